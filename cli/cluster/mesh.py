@@ -15,6 +15,7 @@ from itertools import groupby
 from pathlib import Path
 from typing import Any
 
+import msgspec
 from msgspec.structs import replace
 
 from cli.client import Api, quote
@@ -29,6 +30,7 @@ from cli.sidecar.app_checks import app_check
 from node.host.files import write_private
 from node.host.free_ports import is_free
 from raftstate.model.address import LOOPBACK, host_port
+from raftstate.model.ports import ports_from_pairs
 
 READY_AFTER_S = 1.5
 """An app without a port counts as ready once it has run for this long."""
@@ -149,6 +151,8 @@ class Mesh:
         if workload.port:
             definition["Address"] = LOOPBACK
             definition["Check"] = app_check(LOOPBACK, workload.port, supervised=True)
+        if workload.ports:
+            definition["Ports"] = msgspec.to_builtins(ports_from_pairs(workload.ports.items()))
         api.put("/v1/agent/service/register", definition)
 
     def _deregister(self, workload: Workload) -> None:

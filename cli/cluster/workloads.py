@@ -33,6 +33,8 @@ class Workload(msgspec.Struct, frozen=True):
     command: tuple[str, ...] = ()
     port: int = 0
     env: dict[str, str] = {}
+    ports: dict[str, int] = {}
+    """The named ports. The first is ``port``."""
 
     @property
     def host_port(self) -> int:
@@ -55,18 +57,28 @@ def _instances(service: ServiceConfig, agents: list[str]) -> Iterator[Workload]:
         raise UsageError(f"services.{service.name}.upstreams: {error}") from None
     flags = ("-upstreams", upstreams) if upstreams else ()
     nodes = cycle([service.node] if service.node else agents)
-    for (name, port), node in zip(service.instances(), nodes, strict=False):
+    for (name, port, ports), node in zip(service.instances(), nodes, strict=False):
+        variables = {f"PORT_{key.upper().replace('-', '_')}": str(number) for key, number in ports.items()}
         yield Workload(
             name,
             SERVICE,
             service.name,
             node,
             ("connect", "-service-id", name, *flags, *_transparent_flags(service)),
-            tuple(word.replace(PORT_PLACEHOLDER, str(port)) for word in service.command),
+            tuple(_with_ports(word, port, ports) for word in service.command),
             port,
             ({"PORT": str(port)} if port else {})
-            | {key: value.replace(PORT_PLACEHOLDER, str(port)) for key, value in service.env.items()},
+            | variables
+            | {key: _with_ports(value, port, ports) for key, value in service.env.items()},
+            ports,
         )
+
+
+def _with_ports(text: str, port: int, ports: dict[str, int]) -> str:
+    """Replace ``{port}`` and ``{port.NAME}``."""
+    for name, number in ports.items():
+        text = text.replace(f"{{port.{name}}}", str(number))
+    return text.replace(PORT_PLACEHOLDER, str(port))
 
 
 def _transparent_flags(service: ServiceConfig) -> tuple[str, ...]:

@@ -26,6 +26,7 @@ from raftstate.model.acl import MANAGEMENT_ID, READ_ONLY_ID, NodeIdentity, Servi
 from raftstate.model.input_warnings import warn
 from raftstate.model.intention import DENY, Permission, peer_reference
 from raftstate.model.jwt import JwtRequirement
+from raftstate.model.ports import port_names_problem
 from raftstate.model.wire import Wire
 
 INTENTION, POLICY, ROLE, KEY = "intention", "policy", "role", "key"
@@ -87,6 +88,7 @@ class _Intention(Wire, frozen=True):
     description: str = ""
     meta: dict[str, str] = {}
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
+    ports: tuple[str, ...] = ()
 
 
 class _Policy(Wire, frozen=True):
@@ -271,7 +273,8 @@ def _intentions_of_entry(name: str, entry: Mapping[str, Any]) -> Iterator[Row]:
             source.get("JWT") or (None if action == DENY else entry.get("JWT")), JwtRequirement | None
         )
         reference = peer_reference(str(source.get("Peer") or "").lower(), source["Name"])
-        yield _intention(_Intention(reference, name, action, permissions, text, entry.get("Meta") or {}, jwt))
+        meta, ports = entry.get("Meta") or {}, tuple(source.get("Ports") or ())
+        yield _intention(_Intention(reference, name, action, permissions, text, meta, jwt, ports))
 
 
 def _intention(part: _Intention) -> Row:
@@ -282,6 +285,8 @@ def _intention(part: _Intention) -> Row:
         raise _InvalidRow(f"intention {name} needs either an Action or Permissions")
     if part.action not in ("", "allow", "deny"):
         raise _InvalidRow(f"intention {name}: Action must be allow or deny, not {part.action!r}")
+    if problem := port_names_problem(part.ports):
+        raise _InvalidRow(f"intention {name}: Ports: {problem}")
     for path, text in input_problems_of(part.jwt, "JWT"):
         raise _InvalidRow(f"intention {name}: {path}: {text}")
     for number, permission in enumerate(part.permissions):

@@ -17,6 +17,7 @@ from cli.errors import EXIT_USAGE, CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, called_as_consul, echo, note, print_table
 from raftstate.model import reason_codes as reasons
+from raftstate.model.ports import describe_ports
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 INTENTIONS = "/v1/connect/intentions"
@@ -39,6 +40,7 @@ _SOURCE_DESTINATION_FLAGS = (
 _DEFINITION_FLAGS = (
     *_SOURCE_DESTINATION_FLAGS,
     Flag("verb", "allow only HTTP: http for any method, or a list such as GET,POST", "VERBS"),
+    Flag("port", "allow or deny only these named ports; may be repeated", "NAME", many=True),
     Flag("allow", "allow (the default)", switch=True),
     Flag("deny", "deny", switch=True),
     Flag("description", "description", "TEXT"),
@@ -88,6 +90,8 @@ def body_from_flags(args: Args) -> dict[str, Any]:
             raise UsageError(f"lictor intentions create: -verb: {error}") from None
         if permissions:
             body = {"Permissions": msgspec.to_builtins(permissions)}
+    if args.given("port"):
+        body["Ports"] = [name.strip() for text in args.texts("port") for name in text.split(",")]
     if args.given("description"):
         body["Description"] = args.text("description")
     if args.texts("meta"):
@@ -143,7 +147,7 @@ def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, re
                 ) from None
             raise
     action = body.get("Action") or body.get("action") or "allow"
-    echo(f"Created: {source} => {destination} ({action})")
+    echo(f"Created: {source} => {destination} ({action}{_on_ports(body.get('Ports') or body.get('ports'))})")
     _note_unknown_services(api, source, destination)
 
 
@@ -236,15 +240,19 @@ def delete(args: Args) -> None:
     echo(f"Intention deleted: {label}")
 
 
+def _on_ports(ports: Any) -> str:
+    return f" on {describe_ports(ports)}" if ports else ""
+
+
 def format_action(row: dict[str, Any]) -> str:
     """Return an intention's action in a word or two."""
     permissions = row.get("Permissions") or ()
     if not permissions:
-        return str(row.get("Action") or "deny")
+        return str(row.get("Action") or "deny") + _on_ports(row.get("Ports"))
     first = permissions[0]
     methods = (first.get("HTTP") or {}).get("Methods") or ()
     extra = f" +{len(permissions) - 1}" if len(permissions) > 1 else ""
-    return f"{first['Action']} http{' ' + ','.join(methods) if methods else ''}{extra}"
+    return f"{first['Action']} http{' ' + ','.join(methods) if methods else ''}{extra}" + _on_ports(row.get("Ports"))
 
 
 def format_side(row: dict[str, Any], side: str) -> str:
@@ -303,11 +311,19 @@ def get(args: Args) -> None:
         echo(f"Meta[{key}]:   {value}")
 
 
-@commands.add("intentions check", *_SOURCE_DESTINATION_FLAGS, *READ_FLAGS, arguments=_PAIR, example="web api")
+@commands.add(
+    "intentions check",
+    *_SOURCE_DESTINATION_FLAGS,
+    Flag("port", "the destination's named port (default: its default port)", "NAME"),
+    *READ_FLAGS,
+    arguments=_PAIR,
+    example="web api",
+)
 def check(args: Args) -> int:
     """Check whether a connection would be allowed (exit code 1 if not)."""
     source, destination = _source_and_destination(args, "check")
-    result = Api.of(args).get("/v1/connect/intentions/check", _pair(source, destination)).json()
+    params = _pair(source, destination) | ({"port": args.text("port")} if args.given("port") else {})
+    result = Api.of(args).get("/v1/connect/intentions/check", params).json()
     if print_if_json(args, result):
         return 0 if result["Allowed"] else 1
     echo(Styled("Allowed", "green") if result["Allowed"] else Styled("Denied", "red"))

@@ -15,12 +15,14 @@ from cli.commands.overview import problem_lines
 from cli.commands.rows import print_if_json
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, port
+from cli.named_ports import ports_flag
 from cli.output import Styled, echo, note, one_line, print_json, print_table
 
 _DEFINITION_FLAGS = (
     Flag("name", "the service's name", "NAME"),
     Flag("id", "the instance's id, unique on this agent (default: the name)", "ID"),
     Flag("port", "the port the app listens on; 0 if it accepts no connections", "PORT", parse=port),
+    ports_flag(),
     Flag("address", "the app's address (default: the agent's)", "ADDRESS"),
     Flag("tag", "a tag; may be repeated", "TAG", many=True),
     Flag("meta", "metadata; may be repeated", "KEY=VALUE", many=True),
@@ -78,6 +80,8 @@ def definition_from_flags(args: Args) -> dict[str, Any]:
             definition[field] = args.text(flag)
     if args.given("port"):
         definition["Port"] = args.number("port")
+    if args.given("ports"):
+        definition["Ports"] = args.value("ports")
     if args.texts("tag"):
         definition["Tags"] = [tag.strip() for text in args.texts("tag") for tag in text.split(",") if tag.strip()]
     if args.texts("meta"):

@@ -27,6 +27,7 @@ commands = Commands()
     "why",
     Flag("method", "HTTP method to test (default with -path: GET)", "METHOD"),
     Flag("path", "HTTP path to test against routes and permissions", "PATH"),
+    Flag("port", "the destination's named port (default: its default port)", "NAME"),
     Flag("json", "print all findings as JSON", switch=True),
     *API_FLAGS,
     arguments="[SOURCE] DESTINATION",
@@ -51,10 +52,12 @@ def _explain(args: Args) -> int:
         return _explain_ingress(args, args.positional[0])
     if args.text("path") and is_url:
         raise UsageError("lictor why: -path does not apply to a URL: put the path in the URL")
+    if args.text("port") and is_url:
+        raise UsageError("lictor why: -port does not apply to a URL: its route selects the port")
     if args.text("path") and not args.text("path").startswith("/"):
         raise UsageError("lictor why: -path must begin with /")
     params = dict(zip(("url",) if is_url else ("source", "destination"), args.positional, strict=True))
-    params |= {name: args.text(name) for name in ("method", "path") if args.text(name)}
+    params |= {name: args.text(name) for name in ("method", "path", "port") if args.text(name)}
     result = get_diagnosis(Api.of(args), "/v1/mesh/why", params).json()
     if print_if_json(args, result):
         return int(result["Status"])
@@ -72,7 +75,7 @@ def _explain(args: Args) -> int:
 
 def _explain_ingress(args: Args, service: str) -> int:
     """Show the gateways, listeners and routes through which external clients reach a service, and any problems."""
-    if flag := next((name for name in ("method", "path") if args.text(name)), ""):
+    if flag := next((name for name in ("method", "path", "port") if args.text(name)), ""):
         raise UsageError(
             f"lictor why: -{flag} needs a source too, such as the gateway: lictor why GATEWAY {shlex.quote(service)}"
         )

@@ -24,6 +24,7 @@ NODE_SUFFIX = "-lictor"
 CHECK_PREFIX = "lictor:"
 """The prefix of copied check IDs, so that Consul does not mistake a copied ``serfHealth`` for a check it manages."""
 _SERVICE_FIELDS = ("ID", "Service", "Tags", "Address", "Port", "Meta", "TaggedAddresses", "Weights")
+"""Without ``Ports``, which Consul before 1.22 rejects: a copy has the default port."""
 _CHECK_FIELDS = ("CheckID", "Name", "Status", "ServiceID")
 _RESERVED_META = ("consul-", "external-")
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -25,7 +25,7 @@ class SidecarPorts:
     is_transparent: bool = True
 
 
-def ports_of(row: Mapping[str, Any], *entries: Mapping[str, Any], app_port: int = 0) -> SidecarPorts:
+def ports_of(row: Mapping[str, Any], *entries: Mapping[str, Any], app_ports: Iterable[int] = ()) -> SidecarPorts:
     """Return a sidecar's ports. Its registration takes precedence over ``entries``, which are in order."""
     sources = (row["Proxy"], *entries)
 
@@ -39,11 +39,15 @@ def ports_of(row: Mapping[str, Any], *entries: Mapping[str, Any], app_port: int 
         *(path.get("ListenerPort") for path in first("Expose", "Paths") or ()),
         *(str(config.get(name, "")).rpartition(":")[2] for name in _METRICS_SETTINGS),
     ]
+    local_ports = (
+        row["Proxy"].get("LocalServicePort"),
+        *(item["Port"] for item in row["Proxy"].get("LocalServicePorts") or ()),
+    )
     return SidecarPorts(
         inbound=_port(config.get("bind_port")) or _port(row.get("Port")),
         outbound=_port(first("TransparentProxy", "OutboundListenerPort")) or DEFAULT_OUTBOUND_PORT,
         dns=_port(config.get(DNS_PORT_KEY)),
-        app=tuple(sorted({_port(row["Proxy"].get("LocalServicePort")), _port(app_port)} - {0})),
+        app=tuple(sorted(set(map(_port, (*local_ports, *app_ports))) - {0})),
         plaintext=tuple(filter(None, map(_port, plaintext))),
         is_transparent=next(filter(None, (source.get("Mode") for source in sources)), "") == TRANSPARENT,
     )

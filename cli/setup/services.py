@@ -84,6 +84,8 @@ def add(args: Args) -> None:
     held = _listeners(before["Port"], _upstreams_of(before)) if before and not supervisor.failure(unit) else []
     _require_free(_listeners(sidecar_port, upstreams), app_port, {number for _, number in held})
     definition: dict[str, Any] = {"Name": name, "ID": instance, "Port": app_port, "Tags": tags}
+    if app.get("Ports") and app_port == app["Port"]:
+        definition["Ports"] = app["Ports"]
     definition["Connect"] = {"SidecarService": {"Port": sidecar_port, "Proxy": {"Upstreams": upstreams}}}
     if app_port:
         definition["Check"] = app_check("127.0.0.1", app_port)

@@ -7,9 +7,12 @@ from contextlib import redirect_stdout
 from dataclasses import replace
 from typing import Any
 
+import msgspec
+
 from cli.client import API_FLAGS, Api, quote
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, port
+from cli.named_ports import ports_flag
 from cli.output import echo, note
 from cli.sidecar import envoy, expose, proxy_command, redirect_command
 from cli.sidecar.app_checks import APP_CHECK, app_check, register_check
@@ -31,7 +34,7 @@ _DETAILS = """
 there is none, to the only service registered on PORT that this one may call. The app reaches the upstream at
 127.0.0.1:21000 (or the next free port), and gets the address from NAME_ADDR and NAME_PORT. If PORT is the
 service's own port and no service is called NAME, the upstream is the app itself. SERVICE@DATACENTER and
-SERVICE@PEER.peer name a service in another cluster.
+SERVICE@PEER.peer name a service in another cluster. PORT may be the name of a port: api:grpc sets API_GRPC_ADDR.
 
 A sidecar that is already registered (Connect.SidecarService) keeps its port, its settings and, without -upstreams,
 its upstreams. It stays registered when it exits.
@@ -40,7 +43,7 @@ With -- CMD ARGS, the app starts once the sidecar is ready, with those variables
 output, and every signal but SIGUSR2, and the command exits with its status.
 Otherwise, run:  eval "$(lictor connect env -service-id ID)"
 
-With -transparent, -container or -netns, the app needs no upstreams: it calls NAME.service.consul at any port. All of
+With -transparent, -container or -netns, the app needs no upstreams: it calls NAME.service.consul at its port. All of
 its network traffic goes through the sidecar, which needs no root (docs/tasks/transparent-proxy.md).
 """
 
@@ -77,6 +80,7 @@ def _ensure_service(
     api: Api, args: Args, name: str, instance: str, entry: ProxyService | None
 ) -> tuple[str, int, bool]:
     """Return the service's name, the app's port, and whether it was registered because of ``-register``."""
+    ports = args.value("ports") if args.given("ports") else msgspec.to_builtins(entry.ports if entry else ())
     registration = fetch_registration(api, instance)
     if registration is not None:
         where = f"the agent has {instance} registered as {registration['Service']} on port {registration['Port']}"
@@ -91,6 +95,10 @@ def _ensure_service(
                 f"{where}, but {args.text('proxy')} specifies port {entry.port}. Correct one of them, or: lictor "
                 f"services deregister -id {instance}"
             )
+        if ports and registration.get("Ports") != list(ports):
+            raise CliError(
+                f"{where}, with other named ports. Correct them, or: lictor services deregister -id {instance}"
+            )
         from_earlier_run = args.boolean("register") and _has_check(api, instance, APP_CHECK, SIDECAR_CHECK)
         return str(registration["Service"]), int(registration["Port"]), from_earlier_run
     if not args.boolean("register"):
@@ -100,10 +108,12 @@ def _ensure_service(
         )
     if not name:
         raise UsageError("lictor connect: -register needs -name NAME or a -proxy file with the name")
-    app_port = entry.port if entry is not None else 0
-    definition: dict[str, Any] = {"Name": name, "ID": instance, "Port": app_port}
-    if entry is not None and app_port:
-        definition["Check"] = app_check(entry.app_address, entry.port)
+    app_port = ports[0]["Port"] if ports else entry.port if entry is not None else 0
+    definition: dict[str, Any] = {"Name": name, "ID": instance, "Port": app_port} | (
+        {"Ports": ports} if ports else {}
+    )
+    if app_port:
+        definition["Check"] = app_check(entry.app_address if entry is not None else LOOPBACK, app_port)
     api.put("/v1/agent/service/register", definition)
     echo(f"Registered service: {name} ({instance})")
     return name, app_port, True
@@ -125,7 +135,7 @@ def _registered_sidecar(args: Args, api: Api) -> dict[str, Any]:
     """Return the registration of the sidecar that ``-sidecar-for`` selects."""
     instance = args.text("sidecar-for")
     conflicting = [
-        flag for flag in ("proxy", "register", "name", "id", "service-id", "upstreams") if args.given(flag)
+        flag for flag in ("proxy", "register", "name", "id", "service-id", "upstreams", "ports") if args.given(flag)
     ]
     if conflicting:
         raise UsageError(
@@ -178,6 +188,7 @@ def _metrics_address(text: str) -> tuple[str, int] | None:
     Flag("register", "register the service if it is not registered yet", switch=True),
     Flag("name", "the service's name", "NAME"),
     Flag("id", "the instance's id, for -register", "ID"),
+    ports_flag("for -register: "),
     Flag("auto-register", "register the sidecar itself (always done)", switch=True),
     Flag("service-id", "the service instance that the sidecar serves", "ID"),
     Flag(

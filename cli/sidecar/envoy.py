@@ -157,6 +157,7 @@ def sidecar_registration(api: Api, args: Args) -> tuple[dict[str, Any], str, boo
     startup = _startup(api, app["Service"], instance)
     reserved = startup.reserved_ports
     proxy = dict(existing.get("Proxy") or {})
+    proxy.pop("LocalServicePorts", None)  # they may be the app's, which the agent keeps current
     config = dict(proxy.get("Config") or {})
     if args.given("protocol"):
         config["protocol"] = args.text("protocol")

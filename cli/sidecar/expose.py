@@ -51,8 +51,12 @@ def expose(args: Args) -> None:
         return
     rows = api.get("/v1/connect/intentions/match", {"by": "destination", "name": service}).json()[service]
     matching: dict[str, Any] = next((row for row in rows if _applies(row, gateway)), {})
-    # A new intention would override the permissions or the JWT requirement of a wildcard intention.
-    if matching.get("Permissions") or (matching.get("JWT") and matching["Action"] == "allow"):
+    # A new intention would override the permissions, ports or JWT requirement of a wildcard intention.
+    if (
+        matching.get("Permissions")
+        or matching.get("Ports")
+        or (matching.get("JWT") and matching["Action"] == "allow")
+    ):
         echo(f'Intention already exists for "{matching["SourceName"]}" -> "{matching["DestinationName"]}"')
         return
     api.put("/v1/connect/intentions/exact", {"Action": "allow"}, pair)

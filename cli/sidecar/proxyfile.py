@@ -20,11 +20,12 @@ from cli.flags import suggest
 from cli.sidecar.upstreams import UpstreamSpec, parse_upstream
 from node.host.text_files import NotText, read_text
 from raftstate.model.address import LOOPBACK, is_loopback
+from raftstate.model.ports import ServicePort, default_port, port_name_problem, ports_from_pairs, ports_problem
 
 PROTOCOLS = ("tcp", "http", "http2", "grpc")
 _SERVICE_KEYS = (
     "name", "port", "id", "protocol", "app_address", "public_address", "public_port", "bind_address", "bind_port",
-    "upstreams", "workers",
+    "upstreams", "workers", "ports",
 )  # fmt: skip
 MAX_WORKERS = 64
 _UPSTREAM_KEYS = ("name", "service", "port", "bind_address", "bind_port", "config")
@@ -53,6 +54,8 @@ class ProxyService:
     """``bind_address`` and ``bind_port``, if the listener does not bind to the public address. For a registered
     sidecar, this is its whole ``Config``.
     """
+    ports: tuple[ServicePort, ...] = ()
+    """The app's named ports. ``port`` is then the default one."""
 
 
 class _Reader:
@@ -123,7 +126,10 @@ class _Reader:
         entry = self.keys(path, value, _UPSTREAM_KEYS)
         name = self.text(f"{path}.name", entry.get("name"), required=True)
         service = self.text(f"{path}.service", entry.get("service"))
-        port, bind_port = self.port(path, entry, "port"), self.port(path, entry, "bind_port")
+        port_name = entry["port"] if isinstance(entry.get("port"), str) and not entry["port"].isdigit() else ""
+        if port_name and (problem := port_name_problem(port_name)):
+            self.fail(f"{path}.port", problem)
+        port, bind_port = 0 if port_name else self.port(path, entry, "port"), self.port(path, entry, "bind_port")
         bind_address = self.address(f"{path}.bind_address", entry.get("bind_address"))
         if bind_address and not is_loopback(bind_address):
             self.fail(f"{path}.bind_address", f"must be a loopback address, such as ::1, not {bind_address}")
@@ -135,7 +141,20 @@ class _Reader:
         except UsageError as error:
             self.fail(path, str(error))
             return None
-        return UpstreamSpec(spec.name, spec.service, port, bind_port, config, bind_address or LOOPBACK, spec.cluster)
+        service = spec.service or (spec.name if port_name else "")
+        return UpstreamSpec(
+            spec.name, service, port, bind_port, config, bind_address or LOOPBACK, spec.cluster, port_name
+        )
+
+    def named_ports(self, path: str, value: Any, port: int) -> tuple[ServicePort, ...]:
+        """Read ``{"NAME": PORT, …}``. ``port`` is the entry's single port, if it has one too."""
+        if not isinstance(value, dict):
+            self.fail(path, "must be an object")
+            return ()
+        ports = ports_from_pairs((name, self.port(path, value, name)) for name in value)
+        if problem := ports_problem(ports, port):
+            self.fail(path, problem)
+        return ports
 
     def service(self, path: str, value: Any) -> ProxyService:
         entry = self.keys(path, value, _SERVICE_KEYS)
@@ -154,9 +173,12 @@ class _Reader:
         specs = [
             self.upstream(f"{path}.upstreams[{position}]", upstream) for position, upstream in enumerate(upstreams)
         ]
+        port = self.number(f"{path}.port", entry.get("port", 0), "port", 0, 65535)
+        ports = self.named_ports(f"{path}.ports", entry.get("ports", {}), port)
         return ProxyService(
             name=self.text(f"{path}.name", entry.get("name"), required=True),
-            port=self.number(f"{path}.port", entry.get("port", 0), "port", 0, 65535),
+            port=port or default_port(ports),
+            ports=ports,
             id=self.text(f"{path}.id", entry.get("id")),
             protocol=protocol,
             public_port=self.port(path, entry, "public_port"),

@@ -88,7 +88,9 @@ class RegisteredPorts:
                 "the ACL token may not read it: register it first, or use -proxy-inbound-port instead of -proxy-id"
             )
         service, instance = row["Proxy"]["DestinationServiceName"], row["Proxy"].get("DestinationServiceID", "")
-        return ports_of(row, *_defaults(api, service, instance), app_port=rows.get(instance, {}).get("Port", 0))
+        app = rows.get(instance, {})
+        app_ports = [item.get("Port", 0) for item in app.get("Ports") or (app,)]
+        return ports_of(row, *_defaults(api, service, instance), app_ports=app_ports)
 
 
 def _defaults(api: Api, service: str, instance: str) -> list[dict[str, Any]]:

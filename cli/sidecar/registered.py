@@ -74,10 +74,12 @@ def _upstream(where: str, row: Mapping[str, Any]) -> UpstreamSpec:
     if not is_loopback(host):
         raise CliError(f"{where}: LocalBindAddress is {host}, but upstreams can listen only on loopback")
     name = str(row.get("UpstreamName") or row.get("DestinationName") or "")
+    port = row.get("DestinationPort") or 0
     return UpstreamSpec(
         name,
         service=str(row.get("DestinationName") or ""),
-        port=int(row.get("DestinationPort") or 0),
+        port=0 if isinstance(port, str) else int(port),
+        port_name=port if isinstance(port, str) else "",
         bind_port=int(row.get("LocalBindPort") or 0),
         config=dict(row.get("Config") or {}),
         bind_address=host,

@@ -1,6 +1,7 @@
 """Parses ``-upstreams``, a comma-separated list of ``NAME[=SERVICE][:PORT]``: the services that an app calls.
 
-A service in another cluster is written ``SERVICE@DATACENTER`` or ``SERVICE@PEER.peer``.
+A service in another cluster is written ``SERVICE@DATACENTER`` or ``SERVICE@PEER.peer``. PORT is a number, or the
+name of one of the service's ports.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from raftstate.model.clusters import (
     qualified_name,
     split_qualified_name,
 )
+from raftstate.model.ports import port_name_problem
 
 _SPEC = re.compile(r"(?P<name>[^=:,\s]+)(?:=(?P<service>[^=:,\s]+))?(?::(?P<port>[^=:,\s]+))?")
 _NAME = re.compile(r"[^\W_]([\w.-]*[^\W_])?")
@@ -43,6 +45,8 @@ class UpstreamSpec:
     """Address of the local listener."""
     cluster: str = ""
     """The datacenter or peer of ``service`` (`raftstate.model.clusters`); empty for the local cluster."""
+    port_name: str = ""
+    """The named port of ``service`` to call, instead of the default one."""
 
     @property
     def variable(self) -> str:
@@ -53,7 +57,7 @@ class UpstreamSpec:
         """Return this upstream in registration format. ``port`` is its listener's port."""
         return {
             "DestinationName": self.service or ("" if self.port else self.name),
-            "DestinationPort": self.port,
+            "DestinationPort": self.port_name or self.port,
             "UpstreamName": self.name,
             "LocalBindAddress": self.bind_address,
             "LocalBindPort": port,
@@ -64,7 +68,7 @@ class UpstreamSpec:
 
     def __str__(self) -> str:
         service = f"={qualified_name(self.service, self.cluster)}" if self.service else ""
-        return self.name + service + (f":{self.port}" if self.port else "")
+        return self.name + service + (f":{port}" if (port := self.port_name or self.port) else "")
 
 
 def parse_upstreams(text: str) -> tuple[UpstreamSpec, ...]:
@@ -87,8 +91,10 @@ def parse_upstream(text: str) -> UpstreamSpec:
                 f"upstream {text!r}: {part!r} is not a valid name (use letters and digits, with - _ . between them)"
             )
     port = match["port"]
+    if port is not None and not port_name_problem(port):
+        return UpstreamSpec(name if match["service"] else f"{name}-{port}", service, cluster=cluster, port_name=port)
     if port is not None and not (port.isascii() and port.isdigit() and 0 < int(port) <= 65535):
-        raise UsageError(f"upstream {text!r}: {port!r} is not a port from 1 to 65535")
+        raise UsageError(f"upstream {text!r}: {port!r} is not a port from 1 to 65535, or a port's name")
     return UpstreamSpec(name, service if match["service"] or cluster else "", int(port or 0), cluster=cluster)
 
 

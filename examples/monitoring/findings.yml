@@ -479,6 +479,11 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "connections from <source> to <target>, outside the mesh, fail: <error>", action: "lictor status shows the details; check that the destination is up, its address in the app's configuration, and the firewalls in between"}
+      - alert: LictorFindingPortUndeclared
+        expr: 'lictor_finding{code="port-undeclared", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "connections from <dialers> to {{ $labels.service }} are refused at port numbers that it does not declare: <numbers>", action: "lictor status shows the details; add them to the Ports of its registration, or correct the callers; see docs/tasks/named-ports.md"}
       - alert: LictorFindingEgressBlocked
         expr: 'lictor_finding{code="egress-blocked", severity="problem"}'
         for: 1m

@@ -159,12 +159,16 @@ class FilteredBackend:
                 tags_by_service.setdefault(row["Service"], set()).update(row["Tags"])
         return {service: sorted(tags_by_service[service]) for service in sorted(tags_by_service)}
 
-    async def _plan(self, mode: ReadMode, service: str, datacenter: str = "", cluster: str = "") -> Plan:
+    async def _plan(
+        self, mode: ReadMode, service: str, datacenter: str = "", cluster: str = "", port: str = ""
+    ) -> Plan:
         """Return a service's routing plan, compiled only from the entries that the token may read."""
         rows = (await self.query("config.list", {}, mode=mode)).value
         entries = {(row.pop("Kind"), row.pop("Name")): row for row in map(dict, rows)}
         try:
-            return compile_plan(service, lambda kind, name: entries.get((kind, name)), datacenter, cluster=cluster)
+            return compile_plan(
+                service, lambda kind, name: entries.get((kind, name)), datacenter, cluster=cluster, port=port
+            )
         except BadEntry as error:
             return Plan(service, default=False, error=str(error))
 

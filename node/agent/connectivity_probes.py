@@ -9,6 +9,8 @@ import asyncio
 import os
 from collections.abc import Sequence
 
+from msgspec import UNSET
+
 from node.agent.streams.probes import SidecarProbes
 from node.backend import Backend, backend_of
 from node.protocol.reports import AgentProbeRequest
@@ -20,6 +22,7 @@ from raftstate.model.catalog import InstanceHealth
 from raftstate.model.clusters import split_service_key
 from raftstate.model.linked_trust import LinkedTrust
 from raftstate.model.plan import Target
+from raftstate.model.ports import split_port_reference
 from raftstate.model.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult, SidecarUpstream
 
 CONNECT_TIMEOUT_S = 4.0
@@ -50,13 +53,15 @@ async def run_probes(
 
 
 async def _endpoints(backend: Backend, key: str) -> Sequence[Endpoint]:
-    """Return the endpoints of the service with this `service_key`."""
-    service, cluster = split_service_key(key)
+    """Return the endpoints of the service with this `service_key`, whose name may be a `port_reference`."""
+    reference, cluster = split_service_key(key)
+    service, port = split_port_reference(reference)
+    target = Target("", service, cluster=cluster, port=port or UNSET)
     response = await backend_of(backend, cluster).query(instances_query(cluster), {"service": service}, mode="stale")
     rows = response.decode(list[InstanceHealth])
     if cluster:
-        return [endpoint for _, endpoint in remote_endpoints(rows, Target("", service, cluster=cluster))]
-    return endpoints_of(rows, destination=service)
+        return [endpoint for _, endpoint in remote_endpoints(rows, target)]
+    return endpoints_of(rows, target)
 
 
 async def _probe_from_agent(

@@ -23,6 +23,7 @@ from raftstate.model.catalog import (
     ServiceInstance,
     serves_gateway,
 )
+from raftstate.model.ports import default_port, inherited_ports
 
 Item = tuple[Literal["node", "service", "check"], str]
 """Identifies one of this node's catalog rows: the node itself, or a service or check by id."""
@@ -107,11 +108,28 @@ class LocalState:
         service_id = definition.service_id()
         if (before := self.services.get(service_id)) is not None:
             self.ports.subtract(before.row.port_numbers)
-        self.services[service_id] = LocalService(
-            definition, definition.to_row(self.node, self._datacenter), token, origin
-        )
-        self.ports.update(self.services[service_id].row.port_numbers)
+        row = self._with_app_ports(definition.to_row(self.node, self._datacenter))
+        self.services[service_id] = LocalService(definition, row, token, origin)
+        self.ports.update(row.port_numbers)
         self.changed(("service", service_id))
+        if row.ports != (before.row.ports if before is not None else msgspec.UNSET):
+            self._update_sidecars(service_id)
+
+    def _with_app_ports(self, row: ServiceInstance) -> ServiceInstance:
+        """Return a sidecar's row with the ports of its app. Its definition has only those registered for it."""
+        proxy = row.proxy
+        if proxy is None or (app := self.services.get(proxy.destination_service_id)) is None or not app.row.ports:
+            return row
+        ports = inherited_ports(app.row.ports, proxy.local_service_ports, proxy.local_service_port)
+        proxy = msgspec.structs.replace(proxy, local_service_port=default_port(ports), local_service_ports=ports)
+        return msgspec.structs.replace(row, proxy=proxy)
+
+    def _update_sidecars(self, instance: str) -> None:
+        for id, sidecar in list(self.services.items()):
+            if sidecar.row.proxy is not None and sidecar.row.proxy.destination_service_id == instance:
+                proxy = self._with_app_ports(sidecar.definition.to_row(self.node, self._datacenter)).proxy
+                sidecar.row = msgspec.structs.replace(sidecar.row, proxy=proxy)
+                self.changed(("service", id))
 
     def drop_service(self, service_id: str) -> LocalService | None:
         """Remove a service; the caller removes its checks first."""

@@ -13,6 +13,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from node.config.reader import Address, Setting, TableReader, texts
+from raftstate.model.ports import ports_from_pairs, ports_problem
 
 REPLICAS_MAX = 50
 _NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9_-]{0,61}[A-Za-z0-9])?")
@@ -40,6 +41,16 @@ def files(table: TableReader, key: str, default: object = ()) -> tuple[str, ...]
     return tuple(str(table.directory / path) for path in texts(table, key))
 
 
+def named_ports(table: TableReader, key: str, default: object = None) -> dict[str, int]:
+    """A table of port numbers by name."""
+    ports: dict[str, int] = table.get(key, {}, dict, "a table, such as { http = 8080, grpc = 9090 }")
+    is_numeric = all(type(port) is int for port in ports.values())
+    if problem := ports_problem(ports_from_pairs(ports.items())) if is_numeric else "each port must be a number":
+        table.add_error(key, problem)
+        return {}
+    return ports
+
+
 class ServiceConfig(msgspec.Struct, frozen=True, kw_only=True):
     """``[services.NAME]``: an app and its sidecar."""
 
@@ -48,6 +59,8 @@ class ServiceConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The app's command. If empty, only the sidecar is started."""
     port: int = 0
     """The first replica's port. Further replicas use consecutive ports. 0 means that the app accepts no calls."""
+    ports: Annotated[dict[str, int], Setting(read=named_ports)] = {}
+    """Instead of ``port``: the first replica's named ports. The first one is the default."""
     upstreams: tuple[str, ...] = ()
     replicas: Annotated[int, Setting(1, REPLICAS_MAX)] = 1
     node: str = ""
@@ -58,10 +71,12 @@ class ServiceConfig(msgspec.Struct, frozen=True, kw_only=True):
     pass_ports: tuple[str, ...] = ()
     """As ``lictor connect -pass``."""
 
-    def instances(self) -> Iterator[tuple[str, int]]:
-        """Yield the ID and the port of each replica."""
+    def instances(self) -> Iterator[tuple[str, int, dict[str, int]]]:
+        """Yield the ID, the default port and the named ports of each replica."""
+        first = next(iter(self.ports.values()), self.port)
         for number in range(self.replicas):
-            yield f"{self.name}-{number + 1}", self.port + number if self.port else 0
+            ports = {name: port + number for name, port in self.ports.items()}
+            yield f"{self.name}-{number + 1}", first + number if first else 0, ports
 
 
 class GatewayConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -114,20 +129,25 @@ def _conflicts(workloads: Workloads, nodes: Collection[str]) -> Iterator[str]:
     names = {name: f"nodes.{name}" for name in nodes}
     ports: dict[int, str] = {}
     sections = [(f"services.{s.name}", s.node, list(s.instances())) for s in workloads.services]
-    sections += [(f"gateways.{g.name}", g.node, [(g.name, 0)]) for g in workloads.gateways]
+    sections += [(f"gateways.{g.name}", g.node, [(g.name, 0, {})]) for g in workloads.gateways]
     private = {f"services.{s.name}" for s in workloads.services if s.transparent}  # these use no port of the host
     for service in workloads.services:
         if service.transparent and not service.command:
             yield f"services.{service.name}.transparent: it needs a command, which is run in the private network"
+        if service.port and service.ports:
+            yield f"services.{service.name}.ports: it replaces port: remove one of them"
         if service.pass_ports and not service.transparent:
             yield f"services.{service.name}.pass_ports: it needs transparent = true"
     for section, node, instances in sections:
         if node and node not in nodes:
             yield f"{section}.node: {node!r} is not in this file, which defines {', '.join(nodes)}"
-        for name, port in instances:
+        used = {} if section in private else ports  # even so, a number must select one port of the service
+        for name, default, named in instances:
             if (other := names.setdefault(name, section)) != section:
                 yield f"{section}: the name {name} is already used by {other}: rename one of them"
-            if port > 65535:
-                yield f"{section}.port: {name} would use port {port}: choose a lower one"
-            elif port and section not in private and (other := ports.setdefault(port, name)) != name:
-                yield f"{section}.port: {name} would use port {port}, as {other} does: choose another one"
+            key = f"{section}.ports" if named else f"{section}.port"
+            for port in named.values() or [default]:
+                if port > 65535:
+                    yield f"{key}: {name} would use port {port}: choose a lower one"
+                elif port and (other := used.setdefault(port, name)) != name:
+                    yield f"{key}: {name} would use port {port}, as {other} does: choose another one"

@@ -21,7 +21,17 @@ from node.diagnosis.findings import (
     Relation,
     worst_first,
 )
-from node.diagnosis.rules import RULES, calls, cluster, configuration, gateways, instances, streaks, targets  # noqa: F401 - they register
+from node.diagnosis.rules import (  # noqa: F401 - they register
+    RULES,
+    calls,
+    cluster,
+    configuration,
+    gateways,
+    instances,
+    ports,
+    streaks,
+    targets,
+)  # fmt: skip
 from raftstate.model.clusters import split_qualified_name
 from raftstate.model.wording import join_names
 

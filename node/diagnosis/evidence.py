@@ -24,7 +24,7 @@ from raftstate.chain.certificate_status import CertificateStatus
 from raftstate.model.catalog import Check, InstanceHealth
 from raftstate.model.exposed_key import ExposedKey
 from raftstate.model.identity import Identity
-from raftstate.model.intention import AUDIT, Intention
+from raftstate.model.intention import ANY_PORT, AUDIT, Intention
 from raftstate.model.observations import APP_CLIENT_ERROR, APP_REGRESSION, INBOUND, FailureStreak, merged_streaks
 from raftstate.model.sidecar import ProbeResult
 
@@ -46,6 +46,8 @@ class Decision(Enum):
     PER_REQUEST = auto()
     PER_REQUEST_WITH_DENY = auto()
     """By permissions, some of which deny."""
+    PER_PORT = auto()
+    """By an intention for some named ports."""
 
 
 @dataclass(frozen=True)
@@ -138,7 +140,7 @@ class Evidence:
     @cached_property
     def policy(self) -> Policy:
         """The intentions."""
-        return compile_policy(self.intentions, self.default_allow)
+        return compile_policy(self.intentions, self.default_allow, port=ANY_PORT)
 
     def allows(self, source: str, target: str) -> bool:
         """Whether any instance of ``source`` may call any instance of ``target``, or the target does not exist."""

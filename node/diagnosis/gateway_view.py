@@ -237,7 +237,7 @@ class GatewayViews:
 
     def _backends(self, backends: Iterable[Backend]) -> tuple[BackendView, ...]:
         return tuple(
-            BackendView(item.service, self._health(SERVICE, item.service), round(item.weight, 1)) for item in backends
+            BackendView(item.name, self._health(SERVICE, item.name), round(item.weight, 1)) for item in backends
         )
 
     def _certificate(self, kind: str, name: str) -> CertificateView:

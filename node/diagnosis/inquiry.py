@@ -32,6 +32,7 @@ from raftstate.chain.kinds.http_route import HTTP_ROUTE
 from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER
 from raftstate.model.listener_name import listener_service
 from raftstate.model.plan import Plan
+from raftstate.model.ports import split_port_reference
 from raftstate.model.sidecar import PROBE_TARGETS_MAX
 
 _PROBE_CAUSES = ("port", "app", "unclear")
@@ -78,7 +79,8 @@ class IngressInquiry:
         self, gateway: str, service: str, request: tuple[str, str] | None = None, sent: str = ""
     ) -> Answer:
         """Explain the calls from a gateway to a service. ``sent``: the request's target before any rewrite."""
-        collector = PathCollector(self.collector, End(gateway), End(service), request)
+        name, port = split_port_reference(service)
+        collector = PathCollector(self.collector, End(gateway), End(name, port=port), request)
         return explain(self.diagnosis, await collector.collect(includes_clients=False, sent_target=sent))
 
     def reason(self, finding: Finding | ObjectState) -> Reason:

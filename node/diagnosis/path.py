@@ -39,6 +39,12 @@ class Verdict(Wire, frozen=True):
     """Whether the service is in audit mode, which allows calls that the intentions deny."""
     service: str = ""
     """The service whose intentions were evaluated, which may be a failover target."""
+    port: str = ""
+    """The named port for which they were evaluated."""
+    by_ports: bool = False
+    """Whether the intention's ``Ports`` deny the call."""
+    on_tcp_port: bool = False
+    """Whether the call is denied because the intention allows only HTTP requests, and the port's protocol is TCP."""
 
 
 class Path(Wire, frozen=True):
@@ -48,6 +54,10 @@ class Path(Wire, frozen=True):
     destination: str
     services: tuple[str, ...] = ()
     """Names in the catalog."""
+    port: str = ""
+    """The destination's named port, unless it is the default one."""
+    port_names: tuple[str, ...] | None = None
+    """The named ports of the local targets' sidecars; None if there are no such sidecars."""
     callers: tuple[InstanceStatus, ...] = ()
     is_gateway: bool = False
     """Whether the caller is an API gateway, which calls on behalf of external clients."""

@@ -14,9 +14,9 @@ from node.dns.message import Address
 from raftstate.model.transparent import alias_address, instance_on_node, upstream_name
 
 
-def service_alias(service: str, instances: Instances, upstreams: set[str]) -> Instances:
-    """Return one target that routes to a service as a whole, and add its upstream's name to ``upstreams``."""
-    return Instances([_aliased(next(instances.endpoints()), upstream_name(service), upstreams)])
+def service_alias(service: str, port: str, instances: Instances, upstreams: set[str]) -> Instances:
+    """Return one target that routes to a service or its named port, and add its upstream's name to ``upstreams``."""
+    return Instances([_aliased(next(instances.endpoints()), upstream_name(service, port=port), upstreams)])
 
 
 def instance_aliases(service: str, instances: Instances, sidecars: Instances, upstreams: set[str]) -> Instances:

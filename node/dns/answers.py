@@ -209,11 +209,11 @@ class Zone:
             return instances
         key = qualified_name(mesh_name, cluster)
         if name.lookup != QUERY and not name.tag and question.kind != QTYPE.SRV:
-            return service_alias(key, instances, upstreams)
+            return service_alias(key, name.port, instances, upstreams)
         return instance_aliases(key, instances, await directory.instances(mesh_name, "", connect=True), upstreams)
 
     async def _virtual(self, question: _Question, service: str) -> bool:
-        """Answer with a service's virtual address."""
+        """Answer with a service's virtual address, or with the alias of ``PORT.SERVICE``."""
         address, ttl_s = await self._directory.virtual_address(service), self._settings.service_ttl_s(service)
         if address and question.wants(QTYPE.A):
             question.reply.answer(QTYPE.A, ipaddress.ip_address(address).packed, ttl_s)

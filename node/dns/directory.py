@@ -32,7 +32,7 @@ from raftstate.acl import ALLOW_ALL, READ, Authorizer
 from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance
 from raftstate.model.observations import DNS_TOKEN_DENIED, NO_DNS_TOKEN
 from raftstate.model.prepared_query import ServiceQuery
-from raftstate.model.transparent import MeshService
+from raftstate.model.transparent import MeshService, named_virtual_address
 
 VIEW_LOAD_TIMEOUT_S = 2.0
 """How long a query may wait for a view that has not been loaded yet."""
@@ -154,16 +154,16 @@ class ViewDirectory:
             return shown
 
     async def virtual_address(self, service: str) -> str:
-        """Return the virtual IPv4 address of a service, given in lower case; empty if it has none."""
+        """Return the virtual IPv4 address of a service, or of ``PORT.SERVICE``, in lower case; empty for none."""
         async with self._views.acquired("catalog.virtual_addresses", timeout_s=VIEW_LOAD_TIMEOUT_S) as view:
             authorizer = await self._authorizer()
             depend_on(view.unchanged_check())
-            row = view.by_key(MeshService).get(service)
+            row, address = named_virtual_address(view.by_key(MeshService), service)
             if row is None:
                 return ""
             is_allowed = authorizer.allows("service", row.service, READ)
             self._record("service", row.name, None if is_allowed else ("service", row.service))
-            return row.address if is_allowed else ""
+            return address if is_allowed else ""
 
     async def mesh_name(self, service: str) -> str:
         """Return the registered spelling of a service that has or had sidecars; empty for any other."""

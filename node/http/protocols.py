@@ -19,6 +19,7 @@ from raftstate.chain import INTENTIONS, KINDS
 from raftstate.chain.kinds.api_gateway import API_GATEWAY
 from raftstate.chain.kinds.ingress_gateway import INGRESS_GATEWAY
 from raftstate.chain.kinds.request_tests import REQUEST_TESTS
+from raftstate.chain.kinds.service_defaults import port_protocols
 from raftstate.chain.rate_limits import rate_limits
 from raftstate.model.intention import WILDCARD, Intention
 from raftstate.model.plan import HTTP_PROTOCOLS
@@ -83,6 +84,8 @@ def violations(entries: Entries, l7_services: Iterable[str]) -> set[str]:
                 text = f"{name!r} has only 'tcp' listeners, and {reason}"
                 messages.add(f"{kind} {name!r}: {text}: set Protocol http on a listener first")
             continue
+        if kind != REQUEST_TESTS.name and _has_http_port(entries, name):
+            continue
         if (protocol := _protocol(entries, name) or "tcp") not in HTTP_PROTOCOLS:
             messages.add(
                 f"{kind} {name!r}: the protocol of {name!r} is {protocol!r}, and {reason}: "
@@ -93,9 +96,13 @@ def violations(entries: Entries, l7_services: Iterable[str]) -> set[str]:
             messages |= _request_test_violations(entries, name, entry)
     for name in l7_services:
         protocol = _protocol(entries, name)
-        if name != WILDCARD and protocol and protocol not in HTTP_PROTOCOLS:
+        if name != WILDCARD and protocol and protocol not in HTTP_PROTOCOLS and not _has_http_port(entries, name):
             messages.add(_not_http_reason(name, protocol))
     return messages
+
+
+def _has_http_port(entries: Entries, name: str) -> bool:
+    return any(protocol in HTTP_PROTOCOLS for _, protocol in port_protocols(entries.get((SERVICE_DEFAULTS, name))))
 
 
 def _request_test_violations(entries: Entries, name: str, entry: Mapping[str, Any]) -> set[str]:

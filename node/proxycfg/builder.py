@@ -21,7 +21,13 @@ from node.proxycfg.caller_trust import CallerTrustFeed
 from node.proxycfg.jwt_providers import JwtProviders, required_by_intentions
 from node.proxycfg.key_sets import KeySets
 from node.proxycfg.leaf import LeafEntry, LeafManager
-from node.proxycfg.older_proxies import remote_targets, without_gateways, without_remote_endpoints
+from node.proxycfg.named_ports import app_ports
+from node.proxycfg.older_proxies import (
+    remote_targets,
+    without_gateways,
+    without_named_ports,
+    without_remote_endpoints,
+)
 from node.proxycfg.request_rules import RequestRules
 from node.proxycfg.traffic import (
     default_protocol,
@@ -48,10 +54,11 @@ from raftstate.model.certificates import CARoots, Revocation
 from raftstate.model.clusters import describe_cluster, peer_of
 from raftstate.model.expose import Expose
 from raftstate.model.identity import Identity
-from raftstate.model.intention import Intention, by_precedence
+from raftstate.model.intention import Intention, by_precedence, for_port
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.linked_trust import LinkedTrust
 from raftstate.model.mesh_gateway import RegisteredModes
+from raftstate.model.ports import default_port_name
 from raftstate.model.sidecar import (
     Endpoint,
     SidecarSelf,
@@ -196,6 +203,8 @@ class ConfigBuilder(ABC):
         if not (linked.is_loaded or partial):
             intentions = None  # there may be peers, whose calls in flight would be closed
         providers = None
+        if intentions is not None and not self.proxy.capabilities.ports:  # it serves only the default port
+            intentions = tuple(for_port(intentions, default_port_name(self.proxy.settings.local_service_ports)))
         if intentions is not None:
             jwts = *required_by_intentions(intentions), *part.jwts
             providers = self.providers.for_requirements(jwts, allow_unknown=partial)
@@ -247,6 +256,11 @@ class ConfigBuilder(ABC):
         config = sidecar_config(normalize_config(proxy.config), defaults, proxy_defaults)
         if proxy_defaults and (proxy_defaults.get("AccessLogs") or {}).get("Enabled"):
             config = {**config, "access_logs": proxy_defaults["AccessLogs"]}
+        protocol = protocol_of(proxy.config) or default_protocol(defaults, proxy_defaults) or "tcp"
+        ports, port_name = (
+            app_ports(proxy.local_service_ports, defaults, protocol),
+            default_port_name(proxy.local_service_ports),
+        )
         return SidecarSelf(
             proxy_id=row.id,
             service=proxy.destination_service_name,
@@ -258,13 +272,15 @@ class ConfigBuilder(ABC):
             public_port=row.port,
             local_address=proxy.local_service_address or "127.0.0.1",
             local_port=proxy.local_service_port,
-            protocol=protocol_of(proxy.config) or default_protocol(defaults, proxy_defaults) or "tcp",
+            protocol=next((item.protocol for item in ports if item.name == port_name), protocol),
             zone=row.locality.get("Zone", "") or row.locality.get("zone", "") or self._options.zone,
             config=config,
             listen_address=listen_address(config, row.address, self._options.address_for_proxies),
             exposed=exposed_paths(self.proxy.exposed.paths, defaults, proxy_defaults),
             normalization=normalization_of(self._mesh.row),
             plaintext_port=self._plaintext_port(),
+            ports=ports,
+            port_name=port_name,
         )
 
     def _new_feed(self, upstream: Upstream, view_set: ViewSet | None = None) -> UpstreamFeed:
@@ -300,6 +316,8 @@ class ConfigBuilder(ABC):
             return None
         supports = self.proxy.capabilities
         config = upstream.configuration(self._defaults.row, flat=supports.accepts < Accepts.ALL, partial=partial)
+        if config is not None and not supports.ports:
+            config = without_named_ports(config)
         if config is not None and not supports.gateways:
             config = without_gateways(config)
         if config is not None and not supports.clusters:

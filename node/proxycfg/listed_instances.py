@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from node.proxycfg.named_ports import PortLists, port_lists
 from node.proxycfg.traffic import endpoint_of, endpoint_sort_key, protocol_of, selector
 from node.queries.wan_addresses import translate_instance
 from node.reads.live_views import View
@@ -52,7 +53,7 @@ def _instances(view: View, target: Target = ALL_INSTANCES) -> list[_Instance]:
         protocol = protocol_of(proxy.config) if proxy is not None else None
         return _Instance(endpoint_sort_key(endpoint), key_of(endpoint), endpoint, protocol)
 
-    name = ("instances", target.subset_filter, target.only_passing)
+    name = ("instances", target.subset_filter, target.only_passing, target.port)
     return view.memo(name, lambda: [item for item in view.mapped(name, convert).values() if item is not None])
 
 
@@ -77,7 +78,7 @@ def remote_endpoints(rows: Iterable[InstanceHealth], target: Target) -> list[tup
 def endpoints_in(view: View, target: Target = ALL_INSTANCES) -> tuple[Endpoint, ...]:
     """Return a target's endpoints in the order in which they are sent to sidecars. Raises BadFilter."""
     return view.memo(
-        ("endpoints", target.subset_filter, target.only_passing),
+        ("endpoints", target.subset_filter, target.only_passing, target.port),
         lambda: tuple(map(_endpoint, sorted(_instances(view, target), key=_sort_key))),
     )
 
@@ -90,6 +91,11 @@ def instances_by_key(view: View) -> Instances:
         return dict(zip(map(_key, instances), map(_endpoint, instances), strict=True))
 
     return view.memo("by key", keyed)
+
+
+def declared_ports(view: View) -> PortLists:
+    """Return the lists of named ports that the instances in a view declare."""
+    return view.memo("ports", lambda: port_lists(endpoints_in(view)))
 
 
 def registered_protocol(view: View) -> str:

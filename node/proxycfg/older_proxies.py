@@ -1,7 +1,8 @@
 """Adapts a configuration for a proxy that lacks a capability (`raftstate.model.sidecar_headers`). Pure.
 
 Sidecars of release 0.2.0 and older lack ``changes`` and ``gateways``. Those of 0.3.0 and older also lack ``routes``,
-``clusters`` and ``transparent``. Each shim names the last release that needs it.
+``clusters`` and ``transparent``. Those of 0.4.0 and older lack ``ports``. Each shim names the last release that needs
+it.
 """
 
 from __future__ import annotations
@@ -14,6 +15,8 @@ from msgspec.structs import replace
 from raftstate.model.intention import ALLOW_JWT, Intention
 from raftstate.model.plan import Plan, ResolverNode, Target
 from raftstate.model.sidecar import SidecarUpstream
+
+_REPLACE = "restart an older proxy with this release, or replace Envoy with a Lictor sidecar"
 
 
 def remote_targets(plan: Plan | None) -> list[Target]:
@@ -49,6 +52,26 @@ def without_gateways(upstream: SidecarUpstream) -> SidecarUpstream:
         f"terminating gateway {external.gateway}; restart an older sidecar, or replace Envoy with a Lictor sidecar"
     )
     return replace(upstream, error=text, endpoints=(), plan=None, targets={})
+
+
+def without_named_ports(upstream: SidecarUpstream) -> SidecarUpstream:
+    """Adapt an upstream for Envoy or release 0.4.0, which would deliver its calls to the default port."""
+    plan = upstream.plan
+    named = [target for target in plan.targets.values() if target.port] if plan is not None else []
+    if plan is not None and named and plan.http_routes:  # the gateway's other routes keep working
+        return replace(upstream, targets=upstream.targets | {target.id: () for target in named})
+    if port := next((item.port for item in named), "") or next((item.port_name for item in upstream.endpoints), ""):
+        text = f"only a current Lictor proxy can call the port {port}, which is not the default port; {_REPLACE}"
+        return replace(upstream, error=text, endpoints=(), plan=None, targets={})
+    return upstream
+
+
+def without_port_numbers(upstream: SidecarUpstream) -> SidecarUpstream:
+    """Adapt an on-demand upstream for release 0.4.0, which delivers every dialed number to the default port."""
+    if not any(upstream.ports.values()):
+        return upstream
+    text = f"{upstream.service} has several ports, which this transparent proxy cannot tell apart; {_REPLACE}"
+    return replace(upstream, error=text, endpoints=(), plan=None, targets={}, ports={})
 
 
 def describe_unsupported(rule_names: str, intentions: Iterable[Intention]) -> str:

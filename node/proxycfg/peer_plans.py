@@ -15,6 +15,7 @@ from raftstate.model.plan import (
     HTTP_PROTOCOLS,
     NO_INSTANCES,
     PEER_HTTP2,
+    PROTOCOLS,
     Node,
     Plan,
     ResolverNode,
@@ -78,7 +79,7 @@ def with_exports(plan: Plan, exports: Exports) -> Plan:
     """Return a plan with the protocols and the routing that its targets in peers are exported with. Pure."""
     if not exports:
         return plan
-    plan = _with_protocols(plan, exports)
+    plan = _with_port_protocols(_with_protocols(plan, exports), exports)
     return _with_splits(plan, exports) if any(export.splits for export in exports.values()) else plan
 
 
@@ -95,16 +96,31 @@ def _with_protocols(plan: Plan, exports: Exports) -> Plan:
     return replace(plan, protocol="grpc" if set(protocols.values()) == {"grpc"} else "http2")
 
 
+def _with_port_protocols(plan: Plan, exports: Exports) -> Plan:
+    """Add the exported protocols of named ports. As in `_with_protocols`, a sidecar accepts both HTTP versions."""
+    if is_listener(plan.service) and not plan.http_routes:
+        return plan  # a TCP listener
+    known = {name: name for name in PROTOCOLS} | ({} if is_listener(plan.service) else {"http": "http2"})
+    targets = {
+        id: replace(
+            plan.targets[id], port_protocols=tuple((port, known[name]) for port, name in pairs if name in known)
+        )
+        for id, export in exports.items()
+        if (pairs := export.port_protocols)
+    }
+    return replace(plan, targets=plan.targets | targets) if targets else plan
+
+
 def _shares(target: Target, export: ExportedService | None) -> list[Share]:
     """Return where the calls to a target go, the largest share first."""
-    if export is None or not export.splits:
+    if export is None or not export.splits or (target.port and len(export.splits) > 1):  # no splitter applies to it
         return [(100.0, [target])]
     total, shares = sum(split.weight for split in export.splits), []
     for split in sorted(export.splits, key=lambda split: -split.weight):
         targets = [
             replace(
                 target,
-                id=target_id(item.service, "", item.subset, target.cluster),
+                id=target_id(item.service, "", item.subset, target.cluster, target.port or ""),
                 service=item.service,
                 subset=item.subset,
                 remote_filter=item.filter,

@@ -13,7 +13,14 @@ from itertools import chain
 import msgspec
 
 from node.backend import ViewEvent
-from node.proxycfg.listed_instances import endpoints_in, instances_by_key, instances_query, registered_protocol
+from node.proxycfg.listed_instances import (
+    declared_ports,
+    endpoints_in,
+    instances_by_key,
+    instances_query,
+    registered_protocol,
+)
+from node.proxycfg.named_ports import port_protocol
 from node.reads.live_views import View, ViewSet
 from raftstate.model.clusters import describe_service, peer_of, service_key, split_service_key
 from raftstate.model.filter import BadFilter
@@ -118,7 +125,8 @@ class PlanInstances:
             if view.is_loaded or service in self._unknown:
                 self._registered[service] = instances_by_key(view)
             for id, target in self._by_service.get(service, {}).items():
-                protocol = self._protocols[service] = registered_protocol(view)
+                protocol = port_protocol(target, declared_ports(view)) if target.port_protocols else ""
+                protocol = self._protocols[service] = protocol or registered_protocol(view)
                 endpoints[id] = self._endpoints_of(id, target, view)
                 current = msgspec.structs.replace(target, protocol=protocol) if protocol else target
                 if id in changed_targets or self.targets.get(id) != current:
@@ -184,7 +192,8 @@ class PlanInstances:
             return ()
 
     def _routed_to(self) -> Instances:
-        if len(self._plan_targets) == 1 and not (target := next(iter(self._plan_targets.values()))).subset:
+        target = next(iter(self._plan_targets.values())) if len(self._plan_targets) == 1 else None
+        if target is not None and not (target.subset or target.port):
             return self._registered[_service_of(target)]  # already keyed, which matters with thousands of instances
         return by_key(chain.from_iterable(self.endpoints.values()))
 
@@ -211,6 +220,11 @@ class PlanInstances:
 
 def _service_of(item: Target | Endpoint) -> str:
     return service_key(item.service, item.cluster)
+
+
+def _instance_key(key: Key) -> Key:
+    """Return a key without its named port. It may be a plain tuple; see `by_key`."""
+    return Key(*key[:-1])
 
 
 class Departures:
@@ -265,11 +279,11 @@ class Departures:
         for key, endpoint in unrouted.items():
             if key in routed_to or (endpoint.gateway and drains_after_deregistration(endpoint.service_id)):
                 continue
-            if _service_of(endpoint) in registered and key not in registered_keys:
+            if _service_of(endpoint) in registered and _instance_key(key) not in registered_keys:
                 self._deregistered[key] = endpoint
             else:
                 self._unrouted[key] = endpoint
-        for key in registered_keys.intersection(self._deregistered):
+        for key in [key for key in self._deregistered if _instance_key(key) in registered_keys]:
             del self._deregistered[key]
         while len(self._deregistered) > DEREGISTERED_MAX:
             del self._deregistered[next(iter(self._deregistered))]

@@ -7,6 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from node.proxycfg.builder import ConfigBuilder, KindPart
+from node.proxycfg.older_proxies import without_port_numbers
 from node.proxycfg.transparent import IntendedUpstreamsFeed, TransparentFeed
 from raftstate.acl import Authorizer
 from raftstate.chain.permissive import is_permissive
@@ -41,10 +42,12 @@ class SidecarBuilder(ConfigBuilder):
                 self.transparent.config(effective, *entries, self._mesh.row) if self._entries_loaded else None
             )
         inputs = *entries, self._entries_loaded, proxy.gateway_modes, partial
-        upstreams += self.transparent.upstreams(
+        on_demand = self.transparent.upstreams(
             settings, lambda item: self._upstream(item, partial), inputs if proxy.capabilities.clusters else None
         )
-        return KindPart(upstreams, sections)
+        if not (proxy.capabilities.ports or proxy.capabilities.is_envoy):
+            on_demand = [item and without_port_numbers(item) for item in on_demand]
+        return KindPart([*upstreams, *on_demand], sections)
 
     def _plaintext_port(self) -> int:
         port = self.proxy.settings.local_service_port

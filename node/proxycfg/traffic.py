@@ -197,15 +197,25 @@ def endpoint_of(row: InstanceHealth, target: Target | None = None, destination: 
         healthy=status == PASSING if target is not None and target.only_passing else status != CRITICAL,
         meta=service.meta,
         maintenance=(status == CRITICAL and row.in_maintenance()) or msgspec.UNSET,
+        ports=proxy.local_service_ports if proxy is not None else msgspec.UNSET,
+        port_name=target.port if target is not None else msgspec.UNSET,
     )
 
 
 def selector(target: Target) -> Callable[[InstanceHealth], bool]:
     """Return a predicate for a target's instances. Raises :class:`raftstate.model.filter.BadFilter`."""
+    if target.port:
+        in_subset = selector(Target("", "", filter=target.subset_filter))
+        return lambda row: _has_port(row, target.port or "") and in_subset(row)
     if not target.subset_filter:
         return lambda row: True
     predicate = compile_filter(target.subset_filter)
     return lambda row: bool(predicate(msgspec.to_builtins(row)))
+
+
+def _has_port(row: InstanceHealth, name: str) -> bool:
+    proxy = row.service.proxy
+    return proxy is not None and any(item.name == name for item in proxy.local_service_ports or ())
 
 
 def endpoint_sort_key(endpoint: Endpoint) -> tuple[str, str, int]:

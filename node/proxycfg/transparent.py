@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from ipaddress import ip_address
+from itertools import chain
 from typing import Any
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
 from node.config.agent_options import AgentOptions
+from node.proxycfg.named_ports import names_by_number, port_lists
 from node.proxycfg.upstream_feed import UpstreamFeed
 from node.reads.live_views import View, ViewSet
 from proxy.authz import compile_policy
@@ -21,7 +23,8 @@ from raftstate.model.address import LOOPBACK, host_port, is_ip
 from raftstate.model.catalog import ServiceProxy, Upstream
 from raftstate.model.clusters import cluster_of, federated_datacenter, peer_of, qualified_name, split_qualified_name
 from raftstate.model.identity import Identity
-from raftstate.model.intention import DENY, Intention
+from raftstate.model.intention import ANY_PORT, Intention
+from raftstate.model.plan import ResolverNode
 from raftstate.model.sidecar import Endpoint, SidecarUpstream, settings_of
 from raftstate.model.transparent import (
     AMBIGUOUS,
@@ -34,6 +37,7 @@ from raftstate.model.transparent import (
     TransparentProxy,
     instance_on_node,
     parse_upstream_name,
+    port_of_upstream,
     restriction,
     upstream_name,
 )
@@ -226,7 +230,7 @@ def _restrictions(service: MeshService) -> Iterator[str]:
         yield restriction(service.key)
     yield from map(restriction, (*service.manual_addresses, *service.ambiguous_addresses))
     endpoints = [(host, service.port) for host in service.hosts]
-    for host, port in (*endpoints, *((item.address, item.port) for item in service.instances)):
+    for host, port in (*endpoints, *((item.address, item.port) for item in service.direct)):
         yield restriction(str(ip_address(host)) if is_ip(host) else host, port)
 
 
@@ -237,9 +241,14 @@ class _OnDemand:
         self.destination = destination
         service, cluster = destination
         self._upstream = Upstream(
-            service, upstream_name=name, datacenter=federated_datacenter(cluster), destination_peer=peer_of(cluster)
+            service,
+            upstream_name=name,
+            datacenter=federated_datacenter(cluster),
+            destination_peer=peer_of(cluster),
+            destination_port_name=port_of_upstream(name) or UNSET,
         )
         self.feed = new_feed(self._upstream, ViewSet(view_set, self._mark_stale))
+        self.feed.watch_ports()
         self.feed.bypasses_chain = bool(parse_upstream_name(name)[1])  # as in Consul
         self.config: SidecarUpstream | None = None
         self.is_stale = True
@@ -254,11 +263,22 @@ class _OnDemand:
             item
             for item in proxy.upstreams
             if (item.destination_name, item.destination_peer) == (own.destination_name, own.destination_peer)
+            and item.destination_port_name == own.destination_port_name
         )
         settings = next((item.config for item in declared), {})
         self.feed.update_settings(replace(self._upstream, config=settings), proxy.local_service_port)
         config = configure(self.feed)
-        self.config, self.is_stale = config and _on_demand(config), config is None
+        self.config, self.is_stale = config and self._with_ports(_on_demand(config)), config is None
+
+    def _with_ports(self, upstream: SidecarUpstream) -> SidecarUpstream:
+        """Add the numbers that select a port, unless the upstream's name selects one."""
+        if self._upstream.destination_port_name:
+            return upstream
+        lists, plan = self.feed.declared_ports, upstream.plan
+        is_redirected = lists is None and plan is not None and isinstance(plan.nodes.get(plan.start), ResolverNode)
+        if is_redirected or (lists and self.feed.bypasses_chain):
+            lists = port_lists(chain(upstream.endpoints, *upstream.targets.values()))
+        return replace(upstream, ports=names_by_number(lists)) if lists else upstream
 
 
 def _on_demand(upstream: SidecarUpstream) -> SidecarUpstream:
@@ -308,9 +328,9 @@ def intended_upstreams(
     cannot displace others at the limit.
     """
     source = Identity(proxy.destination_service_name, proxy.destination_service_id)
-    policy = compile_policy(intentions, default_allow)
+    policy = compile_policy(intentions, default_allow, port=ANY_PORT)
     declared = {qualified_name(up.destination_name, cluster_of(peer=up.destination_peer)) for up in proxy.upstreams}
-    wanted = declared | {row.destination_service for row in intentions if row.action != DENY}
+    wanted = declared | {row.destination_service for row in intentions if not row.denies}
     named = wanted | {row.destination_name for row in intentions}
     for service in sorted(services, key=lambda item: (item.name not in named, item.imported, item.name)):
         name = service.name

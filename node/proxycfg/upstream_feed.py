@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -10,7 +11,9 @@ import msgspec
 
 from node.access.queries import SEPARATOR, SINGLE_ROW_KEY
 from node.config.agent_options import AgentOptions
+from node.proxycfg.listed_instances import declared_ports, instances_query
 from node.proxycfg.mesh_gateway_paths import GatewayPaths, callers_mode
+from node.proxycfg.named_ports import PortLists, is_default_port
 from node.proxycfg.peer_plans import PeerPlan
 from node.proxycfg.plan_instances import PlanInstances
 from node.proxycfg.traffic import (
@@ -27,7 +30,7 @@ from raftstate.chain.flat_plan import flat_plan
 from raftstate.model.catalog import CatalogService, ServiceInstance, Upstream
 from raftstate.model.clusters import peer_of, service_key
 from raftstate.model.identity import Identity
-from raftstate.model.intention import Intention
+from raftstate.model.intention import ANY_PORT, Intention
 from raftstate.model.keyed_changes import changed_items, with_items
 from raftstate.model.listener_name import is_listener
 from raftstate.model.mesh_gateway import RegisteredModes
@@ -62,6 +65,10 @@ class UpstreamFeed:
             self._proxies = view_set.acquire("health.connect", {"service": name})
         if not self._cluster and upstream.destination_port:
             self._on_port = view_set.acquire("catalog.services_by_port", {"port": upstream.destination_port})
+        self._own_instances: View | None = None
+        """The named service's instances, for their ports. Its plan may lead elsewhere."""
+        if upstream.destination_port_name:
+            self.watch_ports()
         self._resolution = Resolution()
         self._is_resolved = False
         self._chain: PlanView | None = None
@@ -81,6 +88,19 @@ class UpstreamFeed:
         plan = self._chain.plan(flat=False) if self._chain is not None else None
         return plan.mirror_targets if plan is not None else ()
 
+    def watch_ports(self) -> None:
+        """Keep `declared_ports` current."""
+        if self._own_instances is None:
+            query = instances_query(self._cluster) if self._cluster else "health.connect"
+            params = {"service": self._upstream.destination_name}
+            self._own_instances = self._view_set.acquire(query, params, cluster=self._cluster)
+
+    @property
+    def declared_ports(self) -> PortLists | None:
+        """The ports of the named service's instances; None if it has no instances."""
+        view = self._own_instances
+        return declared_ports(view) if view is not None and view.rows else None
+
     def update_settings(self, upstream: Upstream, app_port: int) -> None:
         """Update what can change while the destination stays the same: the listener, settings and app port."""
         self._upstream, self._app_port = upstream, app_port
@@ -95,17 +115,23 @@ class UpstreamFeed:
         ``sources`` holds the intentions with this sidecar as their source, if an upstream is specified by port.
         """
         upstream = self._upstream
-        required_views = (self._by_name, self._proxies, self._on_port, sources if upstream.destination_port else None)
+        required_views = [self._by_name, self._proxies, self._on_port, sources if upstream.destination_port else None]
+        # The plan waits for the instances in another cluster, unless it leads elsewhere.
+        required_views += (None if self._cluster else self._own_instances,)
         self._is_resolved = all(view is None or view.is_loaded for view in required_views)
         if not self._is_resolved:
             return False
         resolution = self._resolution_with(sources)
+        if (port := upstream.destination_port_name) and not is_default_port(port, self.declared_ports or ()):
+            resolution = dataclasses.replace(resolution, port=port)
         if resolution != self._resolution or (self._chain is None and resolution.service):
             self._release_plan()
             if resolution.service and not resolution.loopback_port:
                 params = {"service": resolution.service, "datacenter": self._options.datacenter}
                 if self._cluster:
                     params["cluster"] = self._cluster
+                if resolution.port:
+                    params["port"] = resolution.port
                 query = "gateway.plan" if is_listener(resolution.service) else "discovery.chain"
                 self._chain = PlanView(self._view_set.acquire(query, params))
                 self._instances.prefetch(service_key(resolution.service, self._cluster))
@@ -144,11 +170,21 @@ class UpstreamFeed:
         plan = self._chain.plan(flat=flat)
         plan = plan and self._peer_plan.complete(plan, allow_unknown=partial)
         if plan is not None and self.bypasses_chain:
-            plan = plain_plan(resolution.service, self._options.datacenter, self._cluster, plan.protocol)
+            plan = self._plain_plan(plan)
         if plan is None or not self._instances.update(plan.targets, allow_unknown=partial):
             return unavailable
         result = self._with_plan(plan, result)
         return msgspec.structs.replace(result, deregistered=self._instances.deregistered(routed=not result.error))
+
+    def _plain_plan(self, plan: Plan) -> Plan:
+        """Return the plan for all instances of the service, with the protocols of its full ``plan``."""
+        service, port = self._resolution.service, self._resolution.port
+        plain = plain_plan(service, self._options.datacenter, self._cluster, plan.protocol, port)
+        protocols = next((item.port_protocols for item in plan.targets.values() if item.service == service), ())
+        if not protocols:
+            return plain
+        targets = {id: msgspec.structs.replace(item, port_protocols=protocols) for id, item in plain.targets.items()}
+        return msgspec.structs.replace(plain, targets=targets)
 
     def with_gateway_paths(
         self,
@@ -189,7 +225,7 @@ class UpstreamFeed:
         """Release all views."""
         self._paths.close()
         self._release_plan()
-        for view in (self._by_name, self._proxies, self._on_port):
+        for view in (self._by_name, self._proxies, self._on_port, self._own_instances):
             if view is not None:
                 self._view_set.release(view)
 
@@ -215,7 +251,7 @@ class UpstreamFeed:
             policy = compile_policy((), self._options.default_allow)
         else:
             policy = sources.memo(
-                "policy", lambda: compile_policy(sources.typed(Intention), self._options.default_allow)
+                "policy", lambda: compile_policy(sources.typed(Intention), self._options.default_allow, port=ANY_PORT)
             )
         return resolve(upstream, self._source, self._app_port, names, on_port, policy)
 
@@ -225,14 +261,15 @@ class UpstreamSet:
 
     def __init__(self, new_feed: Callable[[Upstream], UpstreamFeed]) -> None:
         self._new_feed = new_feed
-        self._feeds: dict[tuple[str, int, str, str, int], UpstreamFeed] = {}
+        self._feeds: dict[tuple[object, ...], UpstreamFeed] = {}
 
     def update(self, upstreams: Iterable[Upstream], app_port: int) -> list[UpstreamFeed]:
         """Return the feeds of these upstreams, and close all others. ``app_port`` is the app's port."""
         before, self._feeds = self._feeds, {}
-        occurrences = Counter[tuple[str, int, str, str]]()
+        occurrences = Counter[tuple[object, ...]]()
         for item in upstreams:
-            destination = item.destination_name, item.destination_port, item.upstream_name, item.cluster("")
+            port = item.destination_port_name or item.destination_port
+            destination = item.destination_name, port, item.upstream_name, item.cluster("")
             occurrences[destination] += 1
             key = (*destination, occurrences[destination])
             feed = self._feeds[key] = before.pop(key) if key in before else self._new_feed(item)

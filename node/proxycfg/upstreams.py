@@ -25,6 +25,8 @@ class Resolution:
     error: str = ""
     denied: str = ""
     """The service on the port, if the error is that no intention lets the source reach it."""
+    port: str = ""
+    """The named port to call; empty for the default one."""
 
 
 def resolve(

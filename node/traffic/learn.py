@@ -8,7 +8,16 @@ from typing import Any
 from node.traffic.merge import time_text
 from raftstate.chain.http_validation import METHODS
 from raftstate.model.identity import Identity
-from raftstate.model.intention import ALLOW, DENY, WILDCARD, HTTPMatch, Intention, Permission, peer_reference
+from raftstate.model.intention import (
+    ALLOW,
+    DENY,
+    WILDCARD,
+    HTTPMatch,
+    Intention,
+    Permission,
+    as_written,
+    peer_reference,
+)
 from raftstate.model.jwt import JwtRequirement
 from raftstate.state.intention_tables import IntentionKey, intention_key
 from raftstate.state.intentions import PERMISSIONS_MAX
@@ -21,14 +30,16 @@ def learned_intentions(seen: Mapping[str, Any], current: Iterable[Intention], si
     """Return the intentions that allow every call since ``since`` (Unix time) and nothing else.
 
     ``seen`` is the body of ``/v1/mesh/seen``, and ``current`` the existing intentions. An intention is kept if
-    it denies, if its permissions covered all calls, or if calls to its destination are not counted. A learned
-    intention keeps the denials and JWT requirements of the intention that currently applies to its calls.
+    it denies or has ports, if its permissions covered all calls, or if calls to its destination are not counted. A
+    learned intention keeps the denials and JWT requirements of the intention that currently applies to its calls.
     """
-    stored = {intention_key(item): item for item in current}
+    stored = {intention_key(item): as_written(item) for item in current}
     shared_jwts = _shared_jwts(stored.values())
     uncounted = set(seen.get("Uncounted", ()))
     intentions = {
-        key: item for key, item in stored.items() if _denies(item) or _covers(item.destination_name, uncounted)
+        key: item
+        for key, item in stored.items()
+        if _denies(item) or item.ports or _covers(item.destination_name, uncounted)
     }
     for pair in _merge_datacenters(seen["Pairs"]):
         caller, destination = Identity.named(pair["Source"]), pair["Destination"]
@@ -41,6 +52,8 @@ def learned_intentions(seen: Mapping[str, Any], current: Iterable[Intention], si
             intentions[key] = existing
             continue
         current_intention = _matching_intention(stored, scope, source, destination)
+        if current_intention is not None and current_intention.ports:
+            continue  # calls are not recorded by port, and a new intention would open all of them
         permissions = _merged(current_intention.permissions if current_intention else (), pair, since)
         inherited = (current_intention.jwt if current_intention else None) or shared_jwts.get(destination)
         intentions[key] = Intention(

@@ -11,7 +11,7 @@ from typing import Any
 
 from proxy.authz import Decision, JwtVerifier, Policy, Request, compile_policy
 from raftstate.model.identity import Identity
-from raftstate.model.intention import WILDCARD, Intention
+from raftstate.model.intention import ANY_PORT, WILDCARD, Intention, as_written
 from raftstate.model.wire import Wire
 from raftstate.state.intention_tables import IntentionKey, intention_key
 from raftstate.state.intentions import describe
@@ -59,7 +59,8 @@ def simulated(
     ``before`` and ``after``: the intentions, and whether a call that none of them matches is allowed.
     """
     tokens = JwtVerifier(assumes_valid=True)
-    old, new = compile_policy(*before, tokens), compile_policy(*after, tokens)
+    old, new = compile_policy(*before, tokens, ANY_PORT), compile_policy(*after, tokens, ANY_PORT)
+    by_port = _port_intentions(before[0]) ^ _port_intentions(after[0])
     instances = _instance_intentions(before[0]) ^ _instance_intentions(after[0])
     effects: list[Effect] = []
     for pair in pairs:
@@ -73,7 +74,16 @@ def simulated(
                         "the change affects intentions for individual instances, but calls are recorded per service",
                     )
                 )
+            if any(_covers(item, pair) for item in by_port):
+                effects.append(
+                    _row(pair, DEPENDS, "the change affects named ports, but calls are recorded per service")
+                )
     return effects
+
+
+def _port_intentions(intentions: Iterable[Intention]) -> set[tuple[IntentionKey, str, str]]:
+    rows = (as_written(row) for row in intentions if row.ports)
+    return {(intention_key(row), row.action, repr(sorted(row.ports or ()))) for row in rows}
 
 
 def _instance_intentions(intentions: Iterable[Intention]) -> set[tuple[IntentionKey, str, str]]:

@@ -40,13 +40,16 @@ def outbound_listener(
     probes = redirection.probe_addresses(snapshot) if report else ()
     others += [redirection.probe_chain()] if report else []
     ipv6 = {"additional_addresses": [{"address": address("::1", config.outbound_port)}], "freebind": True}
+    names = {name: chain["name"] for name, chain in chains.items()}
     return {
         "name": LISTENER,
         "address": address("127.0.0.1", config.outbound_port),
         **(ipv6 if HAS_IPV6 else {}),  # freebind, because the network namespace may have IPv6 disabled
         "traffic_direction": "OUTBOUND",
         "listener_filters": [types.ORIGINAL_DST],
-        "filter_chain_matcher": _matcher(config, {name: chain["name"] for name, chain in chains.items()}, probes),
+        "filter_chain_matcher": _matcher(
+            config, names, {item.name: item.ports for item in snapshot.upstreams}, probes
+        ),
         "filter_chains": [*chains.values(), *others],
     }
 
@@ -65,20 +68,33 @@ def passthrough_cluster() -> EnvoyConfig:
     }
 
 
-def _matcher(config: TransparentConfig, chains: Mapping[str, str], probes: tuple[str, ...]) -> EnvoyConfig:
-    """Return the matcher that selects a filter chain. ``chains`` has the chains' names by upstream."""
+def _matcher(
+    config: TransparentConfig,
+    chains: Mapping[str, str],
+    ports: Mapping[str, Mapping[int, str]],
+    probes: tuple[str, ...],
+) -> EnvoyConfig:
+    """Return the matcher that selects a filter chain. ``chains`` has the chains' names by upstream.
+
+    ``ports`` has each upstream's `SidecarUpstream.ports`. Envoy can call only a default port.
+    """
     by_address = dict.fromkeys(probes, _use(redirection.PROBE_SINK))
     by_port: dict[str, dict[str, EnvoyConfig]] = {}
     for service in config.services:
         action = _use(chains.get(upstream_name(service.name), REJECTED))
+        if numbers := ports.get(upstream_name(service.name)):
+            defaults = {str(number): action for number, name in numbers.items() if not name}
+            action = (
+                {"matcher": _exact("DestinationPortInput", defaults, _use(REJECTED))} if defaults else _use(REJECTED)
+            )
         by_address |= dict.fromkeys((service.address, ipv6_of(service.address), *service.manual_addresses), action)
         by_address |= dict.fromkeys(service.ambiguous_addresses, _use(REJECTED))
-        for instance in service.instances:
-            chain = chains.get(upstream_name(service.name, instance.id), REJECTED)
+        for instance in service.direct:
+            chain = chains.get(upstream_name(service.name, instance.id, instance.port_name), REJECTED)
             by_port.setdefault(instance.address, {})[str(instance.port)] = _use(chain)
     other = _use(REJECTED if config.mesh_destinations_only else PASSTHROUGH)
-    for host, ports in by_port.items():
-        by_address.setdefault(host, {"matcher": _exact("DestinationPortInput", ports, other)})
+    for host, actions in by_port.items():
+        by_address.setdefault(host, {"matcher": _exact("DestinationPortInput", actions, other)})
     regex = {"safe_regex": {"google_re2": {}, "regex": _NEVER_PASSED}}
     predicate = {"single_predicate": {"input": _input("DestinationIPInput"), "value_match": regex}}
     unknown = {

@@ -8,6 +8,7 @@ from typing import Final
 
 from proxy.admission.callers import Callers
 from proxy.authz import Decision, Request
+from proxy.authz.intentions import denied_on_tcp_port
 from proxy.config.configuration import Configuration
 from proxy.logs.limited_log import LimitedLog
 from proxy.telemetry.metrics import Metrics
@@ -57,7 +58,9 @@ class Authorizer:
             if not config.registered:
                 return _DEREGISTERED
             decision = config.policy.decide(identity, config.self.service, config.self.service_id)
-            if self.audits(identity) and decision.permissions and config.self.protocol not in HTTP_PROTOCOLS:
+            if decision.permissions and config.self.port_name and config.self.protocol not in HTTP_PROTOCOLS:
+                decision = denied_on_tcp_port(decision, config.self.port_name)
+            elif self.audits(identity) and decision.permissions and config.self.protocol not in HTTP_PROTOCOLS:
                 # The service is not declared as HTTP, so parsing its traffic could break the connection.
                 reason = "its requests cannot be authorized: set the service's protocol to http"
                 decision = Decision(False, decision.intention, reason)
@@ -72,8 +75,10 @@ class Authorizer:
         True if the app speaks HTTP, its requests are authorized individually, or JWT claim headers must be stripped.
         """
         me = self._config.self
-        if decision.permissions or self._config.claim_headers:
+        if decision.permissions:
             return True
+        if self._config.claim_headers:
+            return me is None or not any(port.opaque for port in me.ports if port.name == me.port_name)
         return me is not None and me.protocol in HTTP_PROTOCOLS
 
     def authorize_request(self, identity: Identity, request: Request) -> Decision:

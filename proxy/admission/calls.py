@@ -27,6 +27,7 @@ from proxy.mux.probes import APP_ACCEPT_S, probed_service
 from proxy.mux.session import MuxSession
 from proxy.telemetry.metrics import Metrics
 from raftstate.model.identity import Identity
+from raftstate.model.ports import split_port_reference
 
 log = logging.getLogger("lictor.proxy.inbound")
 
@@ -44,6 +45,8 @@ class InboundCalls:
         """Whether a stream has ever arrived. Until then, an external service has no traffic to report."""
         self.external_services: dict[str, InboundCalls] = {}
         """For a terminating gateway: the calls to each external service, by lowercase name."""
+        self.ports: dict[str, InboundCalls] = {}
+        """For the default port of an app with named ports: the calls to each, by lowercase `port_reference`."""
         self._config = config
         self._mode = config.mode
         self._metrics = metrics
@@ -96,6 +99,10 @@ class InboundCalls:
             and (external := self.external_services.get((probe_target or stream.service).lower())) is not None
         ):
             external.admit_stream(session, stream)
+            return
+        if self.ports and (port := self.ports.get((probe_target or stream.service).lower())) is not None:
+            stream.service = stream.service.replace(probe_target or stream.service, service.name)
+            port.admit_stream(session, stream)
             return
         if probe_target:
             service.tasks.spawn(self._respond_to_probe(stream, identity, probe_target))
@@ -172,6 +179,9 @@ class InboundCalls:
         if not config.registered:
             return frames.NOT_READY, f"{me.service_id} was deregistered, or its ACL token was rejected", None
         if service and service.lower() != me.service.lower():
+            name, port = split_port_reference(service)
+            if port and name.lower() == me.service.lower():
+                return frames.WRONG_SERVICE, f"{me.service_id} has no port named {port[:80]}", None
             return frames.WRONG_SERVICE, f"this is {me.service}, not {service}", None
         if self.external_services:
             text = "is a gateway, so callers must name an external service; sidecars of older releases do not"
@@ -234,6 +244,11 @@ class InboundCalls:
             services = ", ".join(sorted({service for service, _ in sources}))
             text = f"ended {ended_count} requests from {services}: the updated permissions do not allow them"
             self._log.warning("requests ended by permissions", text)
+
+    def terminate_all(self, reason: str) -> None:
+        """Close all active calls."""
+        for call in list(self.live.all):
+            self._terminate(call, reason)
 
     def _terminate(self, call: Call, reason: str) -> None:
         cause = "denied" if self._config.registered else "deregistered"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Iterable
 from typing import Final
 
 from proxy.admission.authorizer import Authorizer
@@ -45,11 +46,18 @@ class AppService:
     """State shared by all calls to the local app, or to one external service."""
 
     def __init__(
-        self, config: Configuration, cluster: ServiceCluster, metrics: Metrics, tasks: Tasks, poller: Poller
+        self,
+        config: Configuration,
+        cluster: ServiceCluster,
+        metrics: Metrics,
+        tasks: Tasks,
+        poller: Poller,
+        traffic: InboundTraffic | None = None,
     ) -> None:
+        """``traffic``: the counters of the app's default port, which its other ports share."""
         self.tasks = tasks
         self.poller = poller
-        self.traffic = InboundTraffic(config, metrics)
+        self.traffic = traffic or InboundTraffic(config, metrics)
         self.authorizer = Authorizer(config, self.traffic.callers, metrics)
         self.cluster = cluster
         self.is_external = not cluster.in_mesh
@@ -63,6 +71,11 @@ class AppService:
         """The same object as :attr:`http`, but None until that property is first used."""
         self._config = config
         self._metrics = metrics
+
+    @property
+    def name(self) -> str:
+        """The service's name."""
+        return self._config.self.service if self._config.self is not None else ""
 
     def setting(self, name: str, default: float) -> float:
         """Return a positive number from the registration or service-defaults, else the default."""
@@ -158,6 +171,8 @@ class AppService:
         me = self._config.self
         if self._config.limiter is None or me is None or not me.local_port or me.protocol in HTTP_PROTOCOLS:
             return ""  # an instance without a port is a gateway, or accepts no calls
+        if any(port.protocol in HTTP_PROTOCOLS for port in me.ports):
+            return ""
         return f"rate limits are not applied: {me.service_id} has protocol {me.protocol}; set http, http2 or grpc"
 
     def diagnose(self, source: str) -> str:
@@ -170,9 +185,14 @@ class AppService:
         """Return the outcomes of mirrored requests, by service."""
         return self.mirrors.counts() if self.mirrors is not None else ()
 
-    def report(self) -> tuple[CallerCounts, ...]:
+    def report(self, other_ports: Iterable[AppService] = ()) -> tuple[CallerCounts, ...]:
         """Return the counts of calls by calling service."""
         abandoned: dict[str, int] = {}
+        for service in (self, *other_ports):
+            service._count_abandoned(abandoned)
+        return self.traffic.report(abandoned)
+
+    def _count_abandoned(self, abandoned: dict[str, int]) -> None:
         since = time.monotonic() - ABANDONED_S  # some callers half-close right after sending a request
         for app in self.app_connections:
             if app.http_counter is not None and (count := app.unanswered(since)):
@@ -180,4 +200,3 @@ class AppService:
         if self.existing_http is not None:
             for source in self.existing_http.abandoned(since):
                 abandoned[source] = abandoned.get(source, 0) + 1
-        return self.traffic.report(abandoned)

@@ -131,6 +131,7 @@ class InboundTraffic:
             if direction == "inbound" and source and destination == me.service
         )
         requests, now = self.requests, time.time()
-        if self._has_only_stray_requests(me.protocol, now):  # its calls are connections
+        protocol = next((port.protocol for port in me.ports if port.protocol in HTTP_PROTOCOLS), me.protocol)
+        if self._has_only_stray_requests(protocol, now):  # its calls are connections
             requests, abandoned = {}, {}
-        return self.callers.report(me.service, me.protocol, pairs, requests, now, me.service_id, abandoned)
+        return self.callers.report(me.service, protocol, pairs, requests, now, me.service_id, abandoned)

@@ -21,8 +21,9 @@ from proxy.authz.request import Request
 from proxy.matching.method_override import OVERRIDES_MAX, overriding_methods
 from proxy.message.local_reply import LocalReply
 from raftstate.model.identity import Identity
-from raftstate.model.intention import ALLOW, ALLOW_JWT, DENY, WILDCARD, Intention, Permission, precedence
+from raftstate.model.intention import ALLOW, ALLOW_JWT, DENY, WILDCARD, Intention, Permission, for_port, precedence
 from raftstate.model.jwt import JwtRequirement
+from raftstate.model.ports import describe_ports
 
 SideKey = str | tuple[str, str]
 """``*``, a service's name, or (service, instance id)."""
@@ -270,22 +271,29 @@ def _match(
     return None
 
 
+def denied_on_tcp_port(decision: Decision, port: str) -> Decision:
+    """Return the decision for a call with HTTP permissions to a named port whose protocol is TCP."""
+    return Decision(False, decision.intention, f"{decision.reason}, but port {port} has the protocol tcp: denied")
+
+
 def _no_peer_intention(peer: str) -> _Rule:
     denied = Decision(False, None, f"no intention for peer {peer} matches, or the service is not exported to it")
     return _Rule(denied, denied, (), denied, denied, denied, denied, denied)
 
 
 def compile_policy(
-    intentions: Iterable[Intention], default_allow: bool, verifier: JwtVerifier | None = None
+    intentions: Iterable[Intention], default_allow: bool, verifier: JwtVerifier | None = None, port: str | None = None
 ) -> Policy:
     """Compile ``intentions``; ``default_allow`` applies when none matches.
 
     ``verifier`` verifies the JWTs that intentions require; without it, no JWT is accepted. An intention without a
     valid action denies calls, and so does a permission that cannot be compiled. The state machine stores one
     intention per source and destination; if there were two, the stricter one would apply.
+
+    ``port`` is the destination's port (`for_port`). If it is not known, every intention with ``Ports`` denies.
     """
     rules: dict[str, dict[SideKey, dict[SideKey, _Rule]]] = {}
-    for intention in intentions:
+    for intention in intentions if port is None else for_port(intentions, port):
         rule = _compile(intention)
         by_destination = rules.setdefault(intention.source_peer, {})
         by_source = by_destination.setdefault(_key(intention.destination_name, intention.destination_service), {})
@@ -312,6 +320,12 @@ def _compile(intention: Intention) -> _Rule:
         f"{_side(intention.destination_name, intention.destination_service)} "
         f"(ID: {intention.id}, Precedence: {precedence(intention)})"
     )
+    if intention.ports and intention.action == DENY:
+        verb = "denies" if intention.denies else "allows only"
+        denied = Decision(
+            False, intention, f"matched intention: {label}: it {verb} {describe_ports(intention.ports)}"
+        )
+        return _Rule(denied, denied, (), denied, denied, denied, denied, denied)
     if intention.action in (ALLOW, ALLOW_JWT) and intention.jwt is not None and not intention.permissions:
         return _compile_jwt_only(intention, intention.jwt, label)
     if intention.permissions:

@@ -24,6 +24,7 @@ from proxy.net.mypyc_hints import mypyc_attr
 from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
 from raftstate.model.clusters import peer_of, qualified_name
+from raftstate.model.ports import port_reference
 from raftstate.model.traffic import UNREACHABLE, UNRESPONSIVE, EjectedInstance
 
 log = logging.getLogger("lictor.proxy.outbound")
@@ -82,7 +83,8 @@ class Cluster:
         """
         if dialed and (not key.gateway or peer_of(key.cluster) or key.service != self.options.http.service):
             dialed = ""
-        return session.core.open(key.service, peer, owner, dialed)
+        service = port_reference(key.service, key.port_name) if key.port_name else key.service
+        return session.core.open(service, peer, owner, dialed)
 
     def silent_since(self, instance: Instance) -> float:
         """Return since when an unresponsive instance has not responded, in monotonic seconds."""

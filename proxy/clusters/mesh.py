@@ -22,6 +22,7 @@ from raftstate.model.address import LOOPBACK, host_port
 from raftstate.model.keyed_changes import changed_items
 from raftstate.model.mesh_gateway import GatewayPath
 from raftstate.model.plan import HTTP_PROTOCOLS, Plan, ResolverNode, target_id
+from raftstate.model.ports import ONLY_DEFAULT_PORT
 from raftstate.model.sidecar import Endpoint, SidecarSelf, SidecarUpstream, drains_after_deregistration, key_of
 
 LOCAL_APP_OPTIONS = BalancerOptions(enforced_share=0.0, server_errors_to_eject=0)
@@ -134,7 +135,11 @@ class MeshCluster(Cluster):
         key, options = instance.key, instance.owner.options
         if options is not LOCAL_APP_OPTIONS:
             via = via_of(instance.endpoint, self._paths)
-            return await self.sessions.connect(key, options.connect_timeout_s, http2=http2, via=via)
+            result = await self.sessions.connect(key, options.connect_timeout_s, http2=http2, via=via)
+            if key.port_name and isinstance(result, NonMuxChannel):
+                result.abort()
+                raise ConnectFailed("refused", f"{key.instance} {ONLY_DEFAULT_PORT}")
+            return result
         channel, namespace = NonMuxChannel(), self.sessions.app_namespace
         host = key.address if namespace is None else app_host(key.address)
         source = None if namespace is None else namespace.tcp_socket

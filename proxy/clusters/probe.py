@@ -29,6 +29,7 @@ from raftstate.model.address import host_port
 from raftstate.model.certificates import Leaf
 from raftstate.model.linked_trust import LinkedTrust
 from raftstate.model.mesh_gateway import GatewayPath, HostPort
+from raftstate.model.ports import ONLY_DEFAULT_PORT, port_reference
 from raftstate.model.sidecar import (
     CONNECTION_CAUSES,
     NOT_RELAYED,
@@ -148,12 +149,17 @@ async def _probe(
         check_expected(handshake.identity, callee.gateway or callee.service, callee.service_id, callee.cluster)
         if reason := revoked.reason(handshake.identity) or revoked.reason(material.identity):
             return "revoked", reason
+        if handshake.alpn not in ALPN_VERSIONS and callee.port_name:
+            return "wrong-service", f"it {ONLY_DEFAULT_PORT}"
         if handshake.alpn not in ALPN_VERSIONS:
             return "", "it is not a Lictor sidecar, so only a real call shows whether it accepts one"
-        writer.write(frames.frame(frames.OPEN, 1, probe_name(callee.service).encode()))
+        reference = port_reference(callee.service, callee.port_name or "")
+        writer.write(frames.frame(frames.OPEN, 1, probe_name(reference).encode()))
         code, text = await _read_result(reader)
     finally:
         writer.transport.abort()
+    if code == frames.WRONG_SERVICE and text == f"this is {callee.service}, not {reference}":
+        return "wrong-service", f"it {ONLY_DEFAULT_PORT}"
     if code == frames.NORMAL and text:
         return "unusable-answer", text
     if code == frames.NORMAL or (code == frames.WRONG_SERVICE and probe_name(callee.service) in text):

@@ -103,6 +103,10 @@ class Configuration:
         """Whether calls can be accepted: everything needed for handshakes and authorization is known."""
         return not (self.self is None or self.material is None or self.policy is None or self.revocations is None)
 
+    @property
+    def _port_name(self) -> str:
+        return self.self.port_name if self.self is not None else ""
+
     def missing(self) -> list[str]:
         """Return the missing sections, for an error message."""
         sections = {
@@ -118,8 +122,11 @@ class Configuration:
         """Apply one update; return the sections that actually changed."""
         changed: set[str] = set()
         self.version = update.version
+        port_before = self._port_name
         if self._store_sections(update, "self"):
             changed.add(SELF)
+            if self._port_name != port_before:
+                self._recompile()
         linked_before = self.linked_trust
         new_links = self._store_sections(update, "linked_trust")
         new_linked_roots = new_links and _roots_of(linked_before) != _roots_of(self.linked_trust)
@@ -217,7 +224,9 @@ class Configuration:
         if self.intentions is None:
             return
         try:
-            self.policy = compile_policy(self.intentions, bool(self.default_allow), self.jwt_verifier)
+            self.policy = compile_policy(
+                self.intentions, bool(self.default_allow), self.jwt_verifier, self._port_name
+            )
         except ValueError as error:
             log.warning("the intentions cannot be used, so every call is denied until they are corrected: %s", error)
 

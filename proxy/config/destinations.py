@@ -12,6 +12,7 @@ from raftstate.model.transparent import (
     VIRTUAL_V6,
     MeshService,
     TransparentConfig,
+    alias_address,
     restriction,
     upstream_name,
 )
@@ -45,6 +46,10 @@ class Destinations:
         name = upstream_name(service.name)
         packed = socket.inet_aton(service.address)
         self.by_address[packed] = self.by_address[_V6_PREFIX + packed] = name
+        for port in (upstream_name(service.name, port=item) for item in service.ports):
+            alias = socket.inet_aton(alias_address(port))
+            self.by_address.setdefault(alias, port)
+            self.by_address.setdefault(_V6_PREFIX + alias, port)
         for address in service.manual_addresses:
             self.by_address[ip_address(address).packed] = name
         for address in service.ambiguous_addresses:
@@ -58,10 +63,10 @@ class Destinations:
                 self.hosts_by_port.setdefault(service.port, {}).setdefault(host, name)
                 if "*" not in host:
                     self._hostnames.setdefault(name, []).append(host)
-        for instance in service.instances:
+        for instance in service.direct:
             with suppress(ValueError):  # registered with a hostname
                 endpoint = ip_address(instance.address).packed, instance.port
-                self.by_endpoint[endpoint] = upstream_name(service.name, instance.id)
+                self.by_endpoint[endpoint] = upstream_name(service.name, instance.id, instance.port_name)
 
     def is_restricted(self, name: str, port: int = 0) -> bool:
         """Whether a service's key, a hostname or an address belongs to a service that the token may not read."""

@@ -213,7 +213,9 @@ def _compatible_observations(observations: ProxyObservations, watch: Watch) -> P
     """Like `_compatible`, for observations."""
     if not watch.reason_codes:
         return None
-    return observations if watch.failing_targets else msgspec.structs.replace(observations, failing_targets=())
+    if watch.failing_targets:
+        return observations
+    return msgspec.structs.replace(observations, failing_targets=(), dialed_ports=())
 
 
 _DEFAULTS = CallerCounts("")

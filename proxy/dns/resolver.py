@@ -25,8 +25,16 @@ from proxy.telemetry.failing_targets import FailingTargets
 from raftstate.model.address import is_ip
 from raftstate.model.dns_name import CONNECT, QUERY, SERVICE, VIRTUAL, DnsName, parse_name, split_domain
 from raftstate.model.observations import LOOKUP_FAILED, UNKNOWN_MESH_NAME, UNKNOWN_NAME
+from raftstate.model.ports import port_name_problem
 from raftstate.model.redirection import RELAY_PRIORITY
-from raftstate.model.transparent import DnsMessage, MeshService, alias_address, ipv6_of, is_virtual
+from raftstate.model.transparent import (
+    DnsMessage,
+    alias_address,
+    ipv6_of,
+    is_virtual,
+    named_virtual_address,
+    upstream_name,
+)
 
 log = logging.getLogger("lictor.proxy")
 
@@ -102,6 +110,9 @@ class Resolver:
         name = self._parse(labels, srv=question.qtype == QTYPE.SRV) if domain else None
         if name is not None and (response := self._from_table(request, name)) is not None:
             return response
+        if name is not None and (upstream := self._imported_port(name)):
+            await self._on_resolved(upstream, [socket.inet_aton(alias_address(upstream))])
+            return self._virtual_address(request, alias_address(upstream), with_ipv6=False)
         if name is not None and self._may_be_in_mesh(name):
             response = await self._from_agent(query, name, udp=udp)
         elif domain:
@@ -135,6 +146,11 @@ class Resolver:
             return None
         key = f"{name.tag}.{name.key}" if name.tag else name.key  # a service's name may contain dots
         service = destinations.services.get(key)
+        address = service.address if service is not None else ""
+        if name.port or (service is None and name.lookup == VIRTUAL):
+            service, address = named_virtual_address(
+                destinations.services, f"{name.port}.{key}" if name.port else key
+            )
         if service is None and destinations.is_restricted(key):
             return _reply(request, RCODE.NXDOMAIN)  # the agent's DNS token might reveal its real address
         if (
@@ -142,8 +158,15 @@ class Resolver:
             and request.q.qclass == CLASS.IN
             and (name.lookup == VIRTUAL or not service.outside_mesh)
         ):
-            return self._virtual_address(request, service)
+            return self._virtual_address(request, address)
         return None
+
+    def _imported_port(self, name: DnsName) -> str:
+        """Return the upstream for ``PORT.NAME.virtual.PEER``. Whether the port exists is known only on a call."""
+        port, _, key = name.key.partition(".")
+        service = self._config.destinations.services.get(key) if name.lookup == VIRTUAL else None
+        is_imported = service is not None and service.imported and not port_name_problem(port)
+        return upstream_name(service.name, port=port) if service is not None and is_imported else ""
 
     def _may_be_in_mesh(self, name: DnsName) -> bool:
         """Only the agent knows what a prepared query returns, and which services of other clusters have sidecars."""
@@ -192,12 +215,12 @@ class Resolver:
                 return True
         return False
 
-    def _virtual_address(self, request: DNSRecord, service: MeshService) -> bytes:
+    def _virtual_address(self, request: DNSRecord, address: str, *, with_ipv6: bool = True) -> bytes:
         name, kind, records = request.q.qname, request.q.qtype, []
         if kind in (QTYPE.A, QTYPE.ANY):
-            records.append(RR(name, QTYPE.A, rdata=A(service.address)))
-        if kind in (QTYPE.AAAA, QTYPE.ANY) and self.serves_ipv6:
-            records.append(RR(name, QTYPE.AAAA, rdata=AAAA(ipv6_of(service.address))))
+            records.append(RR(name, QTYPE.A, rdata=A(address)))
+        if kind in (QTYPE.AAAA, QTYPE.ANY) and self.serves_ipv6 and with_ipv6:
+            records.append(RR(name, QTYPE.AAAA, rdata=AAAA(ipv6_of(address))))
         return _reply(request, RCODE.NOERROR, records)
 
     async def _forward(self, query: bytes, servers: Sequence[Server], *, udp: bool) -> bytes:

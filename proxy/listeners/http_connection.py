@@ -37,6 +37,8 @@ class HttpAppConnection(SocketChannel):
         self.on_close: Callable[[HttpAppConnection], None] | None = None
         self.dialed = ""
         """See :attr:`proxy.http.client.Client.dialed`."""
+        self.dialed_port = 0
+        """The number that a transparent app dialed, if that has selected the service's default port."""
         self._telemetry = telemetry
         self._connections = connections
         self._serve_http = serve_http

@@ -11,10 +11,13 @@ import logging
 import os
 import socket
 import time
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from proxy.admission.http import AppHttp
 from proxy.admission.service import AppService
+from proxy.authz import Decision
 from proxy.channels.socket_channel import SocketChannel
 from proxy.config.configuration import Configuration
 from proxy.errors import PortUnavailable, StreamClosed
@@ -34,7 +37,6 @@ from proxy.router.app_client import AppClient
 from proxy.telemetry.metrics import Metrics
 from raftstate.model.address import host_port
 from raftstate.model.permissive import PlaintextCallers, PlaintextReport
-from raftstate.model.plan import HTTP_PROTOCOLS
 from raftstate.model.sidecar import SidecarSelf
 
 log = logging.getLogger("lictor.proxy.inbound")
@@ -42,6 +44,7 @@ log = logging.getLogger("lictor.proxy.inbound")
 CONNECTIONS_MAX = 10_000
 PROBE_TIMEOUT_S = 1.0
 _KIND = "plaintext"
+_PLAINTEXT = Decision(True, None, "intentions do not apply to plaintext")
 
 
 def _host(me: SidecarSelf) -> str:
@@ -77,6 +80,8 @@ class PlaintextListener:
         self._note = ""
         self._callers = PlaintextCallers()
         self._http = AppHttp(ConnectionManager(HttpOptions(), memory=service.memory))
+        self.service_at: Callable[[int], AppService | None] = lambda port: None
+        """Returns the service behind one of the app's other named ports, by its number."""
         self._draining = False
         self._other_family = OtherFamilyPort(service.poller, sockets, self.take_redirected, shared=shared)
 
@@ -170,12 +175,13 @@ class PlaintextListener:
         if self._address is None or me is None:
             return False
         port = original_destination(fd, address)[1]
-        if port == me.bind_port or port not in (me.plaintext_port, me.local_port):
+        service = self._service if port in (me.plaintext_port, me.local_port) else self.service_at(port)
+        if port == me.bind_port or service is None:
             return False
-        self._accept(fd, address)
+        self._accept(fd, address, service)
         return True
 
-    def _accept(self, fd: int, address: tuple[Any, ...]) -> None:
+    def _accept(self, fd: int, address: tuple[Any, ...], service: AppService | None = None) -> None:
         if len(self.connections) >= CONNECTIONS_MAX:
             self._metrics.count("lictor_refused_total", direction="inbound", reason="too-many-connections")
             os.close(fd)
@@ -186,24 +192,24 @@ class PlaintextListener:
         self.connections.add(connection)
         self._callers.record(connection.address, time.time(), opened=1, active=1)
         self._metrics.count("lictor_plaintext_connections_total")
-        self._service.tasks.spawn(self._serve(connection, early))
+        self._service.tasks.spawn(self._serve(service or self._service, connection, early))
 
-    async def _serve(self, connection: _Connection, early: EarlyBuffer) -> None:
+    async def _serve(self, service: AppService, connection: _Connection, early: EarlyBuffer) -> None:
+        dial = partial(self._dial, service)
         app_early = EarlyBuffer(NO_PEER)
         try:
-            app = app_early.peer = await self._dial(app_early)
+            app = app_early.peer = await dial(app_early)
         except OSError as error:
             self._service.traffic.connection_refused("app-down", f"cannot connect to the app: {error.strerror}")
             connection.abort()
             early.done()
             return
-        me = self._config.self
-        if connection not in self.connections or me is None:
+        if connection not in self.connections or self._config.self is None:
             app.abort()
             early.done()
-        elif me.protocol in HTTP_PROTOCOLS or self._config.claim_headers:
+        elif service.authorizer.needs_http(_PLAINTEXT):
             # Parsed, so that the caller cannot forge X-Forwarded-Client-Cert or a JWT's claim headers.
-            client = AppClient(connection, self._service.traffic.requests_of(ANONYMOUS), ANONYMOUS, self._dial)
+            client = AppClient(connection, self._service.traffic.requests_of(ANONYMOUS), ANONYMOUS, dial)
             self._http.serve(client, app, app_early)
             early.release(connection.peer)
         else:
@@ -211,8 +217,7 @@ class PlaintextListener:
             app_early.release(connection)
             early.release(app)
 
-    async def _dial(self, peer: Channel) -> Channel:
-        service = self._service
+    async def _dial(self, service: AppService, peer: Channel) -> Channel:
         async with asyncio.timeout(service.connect_timeout_s):
             return await service.connect(service.cluster, service.traffic.connections_of(ANONYMOUS), peer)
 

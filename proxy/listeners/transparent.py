@@ -4,19 +4,27 @@ from __future__ import annotations
 
 import asyncio
 import os
+import time
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Any
 
 from proxy.config.configuration import Configuration
 from proxy.listeners.egress import Egress
+from proxy.listeners.http_connection import HttpAppConnection
 from proxy.listeners.intercepted import local_address, original_destination
 from proxy.listeners.preread import AcceptedSocket
 from proxy.listeners.upstream import Upstream
 from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import TcpTransport
-from raftstate.model.transparent import NO_UPSTREAM
+from proxy.telemetry.dialed_ports import DialedPorts
+from raftstate.model.transparent import (
+    NO_UPSTREAM,
+    UNDECLARED_PORT,
+    parse_upstream_name,
+    upstream_name,
+)
 
 UPSTREAM_WAIT_S = 10.0
 """How long a connection waits for its upstream to be created. This covers a restart of the agent."""
@@ -36,8 +44,9 @@ class TransparentListener:
         self.on_use: OnUse = lambda names: None
         self._used: set[str] = set()
         """The upstreams that have received a connection since the last call of ``on_use``."""
-        self._waiting: dict[str, list[tuple[float, AcceptedSocket, str]]] = {}
-        """By upstream, the connections that wait for it, each with its deadline and dialed host."""
+        self._waiting: dict[str, list[tuple[float, AcceptedSocket, str, int]]] = {}
+        """By upstream, the connections that wait for it, each with its deadline, dialed host and port number."""
+        self.dialed_ports = DialedPorts()
 
     @property
     def live_calls(self) -> int:
@@ -57,35 +66,51 @@ class TransparentListener:
             raise
         destinations = self._config.destinations
         if (name := destinations.by_address.get(destination[0])) is not None:
-            self._to_upstream(name, AcceptedSocket(fd, peer), "")
+            self._to_upstream(name, AcceptedSocket(fd, peer), "", destination[1])
         elif (name := destinations.by_endpoint.get(destination)) is not None:
             self._to_upstream(name, AcceptedSocket(fd, peer), destinations.dialed.get(destination, ""))
         elif (name := self.egress.names.upstream_of(destination[0], self._upstreams)) is not None:
-            self._to_upstream(name, AcceptedSocket(fd, peer), "")
+            self._to_upstream(name, AcceptedSocket(fd, peer), "", destination[1])
         else:
             self.egress.accept(fd, peer, *destination, tproxy=tproxy)
 
-    def _to_upstream(self, name: str, accepted: AcceptedSocket, dialed: str) -> None:
-        """For ``dialed``, see :attr:`proxy.http.client.Client.dialed`."""
+    def _to_upstream(self, name: str, accepted: AcceptedSocket, dialed: str, number: int = 0) -> None:
+        """For ``dialed``, see :attr:`proxy.http.client.Client.dialed`. ``number`` selects a port, unless it is 0."""
         if (upstream := self._upstreams.get(name)) is not None:
             self._used.add(name)
+            if number and (selected := self._select_port(upstream, number)) != name:
+                if selected:
+                    self._to_upstream(selected, accepted, dialed)
+                else:
+                    self.egress.block(accepted, name, number, UNDECLARED_PORT)
+                return
             connection = upstream.new_connection()
             connection.dialed = dialed
+            if type(connection) is HttpAppConnection:
+                connection.dialed_port = number
             TcpTransport(self._poller, connection).accepted(accepted.fd, accepted.address)
         elif self._waiting_count >= WAITING_MAX:
             self.egress.block(accepted, name, 0, NO_UPSTREAM)
         else:
             waiting = self._waiting.setdefault(name, [])
-            waiting.append((asyncio.get_running_loop().time() + UPSTREAM_WAIT_S, accepted, dialed))
+            waiting.append((asyncio.get_running_loop().time() + UPSTREAM_WAIT_S, accepted, dialed, number))
             if len(waiting) == 1:
                 self.on_use((name,))
+
+    def _select_port(self, upstream: Upstream, number: int) -> str:
+        """Return the upstream for the port that a number selects; empty if the service does not declare it."""
+        name, spec = upstream.name, upstream.spec
+        if spec is None or (port := spec.ports.get(number)) is None:
+            self.dialed_ports.new.add((name, number))
+            return "" if spec is not None and spec.ports else name
+        return upstream_name(*parse_upstream_name(name), port) if port else name
 
     def resume(self) -> None:
         """Serve the connections whose upstreams have been created."""
         for name in self._waiting.keys() & self._upstreams.keys():
-            for _, accepted, dialed in self._waiting.pop(name):
+            for _, accepted, dialed, number in self._waiting.pop(name):
                 with suppress(OSError):  # the client is gone
-                    self._to_upstream(name, accepted, dialed)
+                    self._to_upstream(name, accepted, dialed, number)
 
     def tick(self, now: float, *, sweep: bool) -> None:
         """Time out waiting connections. If ``sweep`` is set, also report which upstreams are in use."""
@@ -94,6 +119,7 @@ class TransparentListener:
                 self.egress.block(waiting.pop(0)[1], name, 0, NO_UPSTREAM)
             if not waiting:
                 del self._waiting[name]
+        self.dialed_ports.tick(time.time())
         used, self._used = self._used | self._waiting.keys(), set()
         if sweep:
             self.egress.count_silent()
@@ -109,5 +135,5 @@ class TransparentListener:
         """Close the connections that no upstream has. Idempotent."""
         self.egress.close()
         while self._waiting:
-            for _, accepted, _ in self._waiting.popitem()[1]:
+            for _, accepted, _, _ in self._waiting.popitem()[1]:
                 accepted.close()

@@ -23,7 +23,10 @@ FIN: Final = 2
 WINDOW: Final = 3
 """Payload u32: further bytes that the receiver grants."""
 OPEN: Final = 4
-"""Opens a stream; payload: the requested service, UTF-8. In version 2, NUL and `MuxStream.dialed` may follow."""
+"""Opens a stream; payload: the requested service or ``SERVICE/PORT``, UTF-8.
+
+In version 2, NUL and `MuxStream.dialed` may follow.
+"""
 ACCEPT: Final = 5
 """The stream is accepted and the app connected; no payload."""
 REFUSE: Final = 6

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from proxy.admission.calls import InboundCalls
 from proxy.admission.service import AppService
+from proxy.admission.traffic import InboundTraffic
 from proxy.clusters.local_app import ServiceCluster
 from proxy.clusters.session_pool import SessionPool
 from proxy.config.configuration import Configuration
@@ -42,9 +43,11 @@ class ProxyContext:
         self.ports = ListenerPorts(upstream_sockets, self.poller, shared=options.shared)
         self.upstreams = Upstreams(self.config, self.pool, self.metrics, self.tasks, self.telemetry)
 
-    def new_admission(self, config: Configuration, cluster: ServiceCluster) -> InboundCalls:
+    def new_admission(
+        self, config: Configuration, cluster: ServiceCluster, traffic: InboundTraffic | None = None
+    ) -> InboundCalls:
         """Return the admission control for mesh calls to the service that ``config`` describes."""
-        service = AppService(config, cluster, self.metrics, self.tasks, self.poller)
+        service = AppService(config, cluster, self.metrics, self.tasks, self.poller, traffic)
         service.tracer, service.memory = self.telemetry.tracer, self.memory
         service.mirrors = Mirrors(self.upstreams.mirror_target)
         service.observe(self.telemetry.inbound)

@@ -15,6 +15,7 @@ from proxy.listeners.exposed import ExposedPaths
 from proxy.listeners.local import LocalListener
 from proxy.listeners.plaintext import PlaintextListener
 from proxy.roles.context import ProxyContext
+from proxy.roles.named_ports import NamedPorts
 from proxy.roles.report import ProxyReport
 from proxy.roles.role import Role
 from raftstate.model.request_tests import MirrorCounts
@@ -29,6 +30,7 @@ class SidecarRole(Role):
             context.config,
             LocalAppCluster(context.config, context.poller, context.tasks, namespace=context.namespace),
         )
+        self._ports = NamedPorts(context, self.inbound)
         self._exposed = ExposedPaths(
             context.config,
             self.inbound.service,
@@ -39,6 +41,7 @@ class SidecarRole(Role):
         self.plaintext = PlaintextListener(
             context.config, self.inbound.service, context.sockets, context.metrics, shared=context.options.shared
         )
+        self.plaintext.service_at = self._ports.service_at
         self._draining = False
 
     def listen(self, name: str) -> None:
@@ -49,6 +52,7 @@ class SidecarRole(Role):
 
     def apply(self, changed: set[str]) -> None:
         self.inbound.apply(changed)
+        self._ports.apply(changed)
         if sections.UPSTREAMS in changed:
             for spec in self._context.config.listeners.local:
                 self.listen(spec.name)
@@ -65,7 +69,7 @@ class SidecarRole(Role):
     def report(self) -> ProxyReport:
         service = self.inbound.service
         return ProxyReport(
-            traffic=service.report(),
+            traffic=service.report(calls.service for calls in self._ports.handlers()),
             error=service.config_error,
             plaintext=self.plaintext.report(
                 is_redirected=bool(self._context.config.destinations.config.outbound_port)
@@ -77,7 +81,7 @@ class SidecarRole(Role):
         return self.inbound.service.mirrored()
 
     def inbound_handlers(self) -> Iterable[InboundCalls]:
-        return (self.inbound,)
+        return self.inbound, *self._ports.handlers()
 
     def drain(self) -> None:
         self._draining = True

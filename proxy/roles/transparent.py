@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import time
 from collections.abc import Sequence
 from functools import partial
 
@@ -83,7 +84,10 @@ class TransparentRole(Role):
 
     def report(self) -> ProxyReport:
         egress = self.listener.egress
-        observations = ProxyObservations(failing_targets=egress.failing_targets())
+        observations = ProxyObservations(
+            failing_targets=egress.failing_targets(),
+            dialed_ports=tuple(self.listener.dialed_ports.report(time.time(), self._context.config.upstreams)),
+        )
         return ProxyReport(egress=egress.report(), observations=observations, redirection=self._redirection.state)
 
     def mirrored(self) -> tuple[MirrorCounts, ...]:

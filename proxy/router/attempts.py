@@ -31,7 +31,7 @@ REPLAY_BYTES: Final = 64 * 1024
 """Bytes of a request that are buffered for a retry; a longer request is sent once."""
 BACKOFF_FACTOR_MAX: Final = 10.0
 """The pause between attempts grows to at most this many times a route's backoff."""
-_RETRIABLE_CODES: Final = frozenset({frames.DRAINING, frames.NOT_READY, frames.TOO_MANY})
+_RETRIABLE_CODES: Final = frozenset({frames.DRAINING, frames.NOT_READY, frames.TOO_MANY, frames.WRONG_SERVICE})
 """Rejection codes that apply to one instance only, so another may accept the request."""
 _GRPC_AS_HTTP: Final = {b"2": 500, b"4": 504, b"13": 500, b"14": 503, b"15": 500, b"8": 503}
 """gRPC statuses that count as failures of the instance."""

@@ -51,6 +51,6 @@ def register_gauges(context: ProxyContext, roles: Roles, mesh: MeshListener, rea
 
 
 def _http_counters(context: ProxyContext, roles: Roles) -> Iterator[tuple[Labels, HttpCounters]]:
-    for handler in roles.inbound_handlers():
-        yield from handler.service.traffic.http_counters()
+    for traffic in {handler.service.traffic: None for handler in roles.inbound_handlers()}:  # ports share them
+        yield from traffic.http_counters()
     yield from context.upstreams.http_counters()

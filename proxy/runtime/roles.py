@@ -95,9 +95,8 @@ class Roles:
     def report(self) -> ProxyReport:
         """Return the merged report of all roles."""
         ports = self._context.ports
-        inbound_failures = tuple(
-            failure for handler in self._active_inbound_handlers() for failure in handler.service.traffic.failures()
-        )
+        counters = {handler.service.traffic: None for handler in self._active_inbound_handlers()}  # ports share them
+        inbound_failures = tuple(failure for traffic in counters for failure in traffic.failures())
         error, limit = EXHAUSTION.current()
         own_report = ProxyReport(
             error="; ".join(ports.errors),

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from raftstate.chain.checks import read_entry
@@ -76,33 +77,41 @@ def compile_plan(
     budget: Budget | None = None,
     cluster: str = "",
     local_only: bool = False,
+    port: str = "",
 ) -> Plan:
     """Compile the plan of ``service``. Raises :class:`BadEntry`, which names the entry and field at fault.
 
     ``at_gateway``: the plan is for a gateway, which serves several protocols on one port. With a ``budget`` it may
     raise :class:`OverBudget`. ``cluster``: the linked cluster in which the service is called. ``local_only``: reject
-    targets in other clusters, as servers below feature level 2 do.
+    targets in other clusters, as servers below feature level 2 do. ``port``: a named port, to which only
+    resolvers apply.
     """
     if peer_of(cluster):
-        return plain_plan(service, datacenter, cluster)
+        return plain_plan(service, datacenter, cluster, port=port)
     at_gateway = at_gateway or is_listener(service)
-    return _Compiler(service, lookup, datacenter, cluster, at_gateway, budget, local_only).plan()
+    return _Compiler(service, lookup, datacenter, cluster, at_gateway, budget, local_only, port).plan()
 
 
-def plain_plan(service: str, datacenter: str, cluster: str, protocol: str = "") -> Plan:
+def plain_plan(service: str, datacenter: str, cluster: str, protocol: str = "", port: str = "") -> Plan:
     """Return the plan that sends calls to all instances of a service, and to which no entry applies."""
-    target = _new_target(service, datacenter, cluster)
+    target = _new_target(service, datacenter, cluster, port=port)
     node = f"resolver:{target.id}"
     return Plan(service, protocol, node, {node: model.ResolverNode(target.id)}, {target.id: target}, not cluster)
 
 
 def _new_target(
-    service: str, datacenter: str, cluster: str, subset: str = "", part: Subset | None = None, protocol: str = ""
+    service: str,
+    datacenter: str,
+    cluster: str,
+    subset: str = "",
+    part: Subset | None = None,
+    protocol: str = "",
+    port: str = "",
 ) -> Target:
     filter, only_passing = (part.filter, part.only_passing) if part is not None else ("", False)
-    id = target_id(service, datacenter, subset, cluster)
-    if cluster:
-        return Target(id, service, subset, model.NO_INSTANCES, only_passing, protocol, cluster, filter)
+    id = target_id(service, datacenter, subset, cluster, port)
+    if cluster or port:
+        return Target(id, service, subset, model.NO_INSTANCES, only_passing, protocol, cluster, filter, port or UNSET)
     return Target(id, service, subset, filter, only_passing, protocol)
 
 
@@ -134,10 +143,11 @@ class _Compiler:
         at_gateway: bool,
         budget: Budget | None,
         local_only: bool,
+        port: str,
     ) -> None:
         self._service, self._lookup, self._datacenter = service, lookup, datacenter
         self._at_gateway, self._budget, self._local_only = at_gateway, budget, local_only
-        self._cluster = cluster
+        self._cluster, self._port = cluster, port
         self._parsed: dict[tuple[str, str], Any] = {}
         self._nodes: dict[str, model.Node] = {}
         self._targets: dict[str, Target] = {}
@@ -145,13 +155,13 @@ class _Compiler:
 
     def plan(self) -> Plan:
         service = self._service
-        router: RouterEntry | None = self._entry(ROUTER, service)
+        router: RouterEntry | None = None if self._port else self._entry(ROUTER, service)
         start = self._route(router) if router is not None else self._start_node(service, "", ROUTER, service, "")
         node = self._nodes[start]
         is_default = (
             isinstance(node, model.ResolverNode)
             and node == model.ResolverNode(node.target)
-            and self._targets[node.target] == Target(node.target, service)
+            and replace(self._targets[node.target], port_protocols=UNSET) == Target(node.target, service)
         )
         return Plan(service, self._protocol, start, self._nodes, self._targets, is_default)
 
@@ -213,7 +223,7 @@ class _Compiler:
 
     def _start_node(self, service: str, subset: str, kind: str, name: str, path: str) -> str:
         """Return the start node of a service or subset. ``kind``, ``name`` and ``path`` locate the reference."""
-        if not subset and self._entry(SPLITTER, service) is not None:
+        if not (subset or self._port) and self._entry(SPLITTER, service) is not None:
             return self._splitter(service)
         return self._resolver(service, subset, kind, name, path)
 
@@ -314,7 +324,8 @@ class _Compiler:
             self._spend(1)
             service, entry = target_service, self._entry(RESOLVER, target_service)
         if peer_of(cluster):  # the peer's service is unrelated to a local one with the same name
-            target = _new_target(service, self._datacenter, cluster, protocol=self._gateway_protocol(self._service))
+            protocol = self._gateway_protocol(self._service)
+            target = _new_target(service, self._datacenter, cluster, protocol=protocol, port=self._port)
             self._targets[target.id] = target
             return target, entry if entry is not None and entry.redirect is not None else None
         if entry is not None:
@@ -329,7 +340,13 @@ class _Compiler:
                 f"service {service!r} has no subset {subset!r} (its service-resolver defines: {names})",
             )
         self._require_same_protocol(service, kind, name, path)
-        target = _new_target(service, self._datacenter, cluster, subset, part, self._gateway_protocol(service))
+        target = _new_target(
+            service, self._datacenter, cluster, subset, part, self._gateway_protocol(service), self._port
+        )
+        defaults: DefaultsEntry | None = self._entry(DEFAULTS, service)
+        if defaults is not None and defaults.ports and not is_listener(self._service):
+            protocols = tuple((item.name, item.protocol) for item in defaults.ports if item.protocol)
+            target = replace(target, port_protocols=protocols)
         self._targets[target.id] = target
         return target, entry
 

@@ -49,7 +49,7 @@ def ingress_route(service: IngressService) -> GatewayRoute:
     """Return the route to one service of an ``ingress-gateway``."""
     hosts = tuple(sorted({host.lower() for host in service.hostnames or (default_host(service.name),)}))
     request, response = service.request_headers or HeaderChange(), service.response_headers or HeaderChange()
-    backend = Backend(service.name, 100.0, request, response)
+    backend = Backend(service.reference, 100.0, request, response)
     return GatewayRoute(hosts, (GatewayRule(_ALL_REQUESTS, _NO_FILTERS, (backend,)),))
 
 
@@ -115,7 +115,7 @@ def _backends(rule: Rule) -> tuple[Backend, ...]:
     total = sum(weight for _, weight in weighted)
     return tuple(
         Backend(
-            item.name,
+            item.reference,
             100 * weight / total,
             _merged_headers(item.filters),
             _merged_headers(item.response_filters),

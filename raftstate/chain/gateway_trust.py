@@ -31,6 +31,7 @@ from raftstate.model.gateway_trust import TrustRow
 from raftstate.model.jwt import JwtForwarding, JwtRequirement, provider_names
 from raftstate.model.keyed_changes import changed_items
 from raftstate.model.listener_name import is_listener, listener_service
+from raftstate.model.ports import split_port_reference
 from raftstate.model.sidecar import TrustedGateway
 
 _KINDS = (API_GATEWAY.name, INGRESS, HTTP_ROUTE.name, TCP_ROUTE.name, JWT_PROVIDER.name, *CHAIN_KINDS)
@@ -115,7 +116,7 @@ class TrustCompiler:
         if not service:
             return []
         plan = self._plans.plans.get(service) or self._plans.compile(service)
-        return [service, *(target.service for target in plan.targets.values())]
+        return [split_port_reference(service)[0], *(target.service for target in plan.targets.values())]
 
     def _tcp_gateways_by_service(self, source: Source) -> dict[str, set[str]]:
         gateways: dict[str, set[str]] = {}

@@ -93,16 +93,20 @@ def translate_ingress(gateway: str, entry: Entry, lookup: Lookup, services: Serv
     for listener in msgspec.convert(entry, IngressEntry).listeners:
         parents = [{"Kind": API_GATEWAY.name, "Name": gateway, "SectionName": str(listener.port)}]
         if is_tcp_listener(listener):
-            backends = [{"Name": item.name} for item in listener.services]
+            backends = [_backend(item) for item in listener.services]
             entries[TCP_ROUTE.name, f"{gateway}:{listener.port}"] = {"Parents": parents, "Services": backends}
             continue
         for service in exposed_services(listener, lookup, services):
-            entries[HTTP_ROUTE.name, f"{gateway}:{listener.port}:{service.name}"] = {
+            entries[HTTP_ROUTE.name, f"{gateway}:{listener.port}:{service.reference}"] = {
                 "Parents": parents,
                 "Hostnames": service.hostnames or [default_host(service.name)],
-                "Rules": [{"Services": [{"Name": service.name}]}],
+                "Rules": [{"Services": [_backend(service)]}],
             }
     return entries
+
+
+def _backend(service: IngressService) -> dict[str, str]:
+    return {"Name": service.name} | ({"Port": service.port} if service.port else {})
 
 
 def exposed_services(listener: IngressListener, lookup: Lookup, services: Services) -> Iterator[IngressService]:

@@ -24,6 +24,7 @@ from raftstate.model.jwt import JwtRequirement
 from raftstate.model.keyed_changes import changed_items, with_items
 from raftstate.model.listener_name import ACME_LISTENER, is_listener
 from raftstate.model.plan import GatewayRoute, GatewayRule, Plan
+from raftstate.model.ports import split_port_reference
 
 _NO_JWT, _DEFAULT_JWT, _OVERRIDE_JWT = range(3)
 CHAIN_KINDS = (GLOBAL, DEFAULTS, ROUTER, SPLITTER, RESOLVER)
@@ -99,8 +100,9 @@ class ServicePlans:
             self._dependents.setdefault((kind, name), set()).add(service)
             return self._entries[kind].get(name)
 
+        name, port = split_port_reference(service)
         try:
-            plan = compile_plan(service, lookup, self._datacenter, at_gateway=True)
+            plan = compile_plan(name, lookup, self._datacenter, at_gateway=True, port=port)
         except BadEntry as error:
             plan = Plan(service, default=False, error=str(error))
         self.plans[service] = plan
@@ -153,7 +155,7 @@ class ListenerCompiler:
         if listener.protocol == "tcp":
             routes = AttachedRoutes(gateway, source.listing).for_listener(listener)
             return tcp_plan(
-                service, (item.name for _, route in routes for item in route.services), source, datacenter
+                service, (item.reference for _, route in routes for item in route.services), source, datacenter
             )
         kind, jwt = _jwt_of(listener)
         hostname, parents = listener.hostname.lower(), [(gateway, *selector) for selector in selectors(listener)]
@@ -170,9 +172,9 @@ class ListenerCompiler:
 
     def _ingress_gateway_plan(self, service: str, listener: IngressListener, source: Source, datacenter: str) -> Plan:
         if is_tcp_listener(listener):
-            return tcp_plan(service, (item.name for item in listener.services), source, datacenter)
+            return tcp_plan(service, (item.reference for item in listener.services), source, datacenter)
         routes = {
-            item.name: ingress_route(item) for item in exposed_services(listener, source.lookup, source.services)
+            item.reference: ingress_route(item) for item in exposed_services(listener, source.lookup, source.services)
         }
         return self._http_plan(service, routes, routes, source, datacenter)
 
@@ -234,12 +236,15 @@ def _jwt_of(listener: Listener) -> tuple[int, JwtRequirement | None]:
 def tcp_plan(service: str, services: Iterator[str], source: Source, datacenter: str) -> Plan:
     """Return the plan of a TCP listener, which forwards to the first of the services."""
     entries: dict[str, Any] = {DEFAULTS: {"Protocol": "tcp"}}
-    if target := next(services, ""):
+    target, port = split_port_reference(next(services, ""))
+    if target:
         entries[RESOLVER] = {"Redirect": {"Service": target}}
-    return _synthetic_plan(service, entries, source, datacenter)
+    return _synthetic_plan(service, entries, source, datacenter, port)
 
 
-def _synthetic_plan(service: str, entries: Mapping[str, Entry], source: Source, datacenter: str) -> Plan:
+def _synthetic_plan(
+    service: str, entries: Mapping[str, Entry], source: Source, datacenter: str, port: str = ""
+) -> Plan:
     """Return the plan of a listener's synthetic service. ``entries`` holds that service's entries by kind."""
 
     def lookup(kind: str, name: str) -> Entry | None:
@@ -247,4 +252,4 @@ def _synthetic_plan(service: str, entries: Mapping[str, Entry], source: Source, 
             return entries.get(kind) if name == service else None
         return source.lookup(kind, name)
 
-    return compile_plan(service, lookup, datacenter)
+    return compile_plan(service, lookup, datacenter, port=port)

@@ -10,7 +10,7 @@ import msgspec
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, CERTIFICATE_KINDS, GatewayEntry
 from raftstate.chain.kinds.http_route import HTTP_ROUTE, HttpRouteEntry
 from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER
-from raftstate.model.intention import DENY, Intention
+from raftstate.model.intention import Intention
 from raftstate.model.jwt import JwtRequirement, provider_names
 
 EntryKey = tuple[str, str]
@@ -33,7 +33,7 @@ def references_of_entry(kind: str, entry: Mapping[str, Any]) -> Iterator[EntryKe
 
 def references_of_intention(intention: Intention) -> Iterator[EntryKey]:
     """Yield the JWT providers that an intention needs. A deny intention needs none."""
-    if intention.action != DENY:
+    if not intention.denies:
         yield from providers_of(intention.jwt, *(permission.jwt for permission in intention.permissions))
 
 

@@ -9,7 +9,7 @@ Source of shapes and precedence: Consul's ``/v1/connect/intentions`` API and its
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import ClassVar
 
 import msgspec
@@ -24,6 +24,8 @@ ALLOW_JWT = "allow-jwt"
 Users see it as ``allow`` with ``JWT``. A release without JWT support treats it as an unknown action, and denies.
 """
 WILDCARD = "*"
+ANY_PORT = "*"
+"""For `for_port`: the port that each intention treats most permissively."""
 ENFORCE, RECORD, AUDIT = "enforce", "record", "audit"
 """How a service's sidecars apply intentions.
 
@@ -73,7 +75,13 @@ class Permission(Wire, frozen=True):
 class Intention(Wire, frozen=True):
     """A stored intention. Either ``action`` is set (L4), or ``permissions`` is non-empty (L7)."""
 
-    field_levels: ClassVar[Mapping[str, int]] = {"position": 1, "jwt": 1, "source_peer": 2}
+    field_levels: ClassVar[Mapping[str, int]] = {
+        "position": 1,
+        "jwt": 1,
+        "source_peer": 2,
+        "ports": 3,
+        "port_action": 3,
+    }
     source_name: str
     destination_name: str
     id: str = ""
@@ -107,6 +115,15 @@ class Intention(Wire, frozen=True):
     """
     source_peer: str = ""
     """The peer that the source is in. If empty, the source is in this or a federated datacenter."""
+    ports: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The named ports that it applies to; unset for all. See `for_port`."""
+    port_action: str | msgspec.UnsetType = msgspec.UNSET
+    """The ``action`` that was written, in the stored form of an intention that allows only some ports."""
+
+    @property
+    def denies(self) -> bool:
+        """Whether it was written with the action ``deny``."""
+        return self.action == DENY and self.port_action is msgspec.UNSET
 
     @property
     def source_scope(self) -> str:
@@ -153,6 +170,35 @@ def without_jwt(row: Intention) -> Intention:
     """Strip the JWT requirements for sidecars of an older release, which treat the `ALLOW_JWT` action as a deny."""
     permissions = tuple(msgspec.structs.replace(permission, jwt=None) for permission in row.permissions)
     return msgspec.structs.replace(row, permissions=permissions, jwt=None)
+
+
+def as_stored(row: Intention) -> Intention:
+    """Return the stored form of an intention. One that allows only some ports has the action ``deny``, so that code
+    that knows no ports, such as an older release, allows nothing instead of every port."""
+    if not row.ports or row.action == DENY:
+        return row
+    return msgspec.structs.replace(row, action=DENY, port_action=row.action)
+
+
+def as_written(row: Intention) -> Intention:
+    """Undo `as_stored`."""
+    if row.port_action is msgspec.UNSET:
+        return row
+    return msgspec.structs.replace(row, action=row.port_action, port_action=msgspec.UNSET)
+
+
+def for_port(rows: Iterable[Intention], port: str) -> Iterator[Intention]:
+    """Yield stored intentions as they apply to a named port, to an unnamed one (``""``), or to `ANY_PORT`.
+
+    One that allows some ports denies the others. One that denies some ports does not apply to the others.
+    """
+    for row in rows:
+        if not row.ports:
+            yield row
+        elif port in row.ports or (port == ANY_PORT and not row.denies):
+            yield as_written(row)
+        elif not row.denies:
+            yield msgspec.structs.replace(as_stored(row), permissions=(), jwt=None)
 
 
 def display_action(action: str) -> str:

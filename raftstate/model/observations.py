@@ -41,6 +41,7 @@ STREAKS_MAX = 64
 """The maximum number of failure streaks that one proxy reports."""
 CLOSED_PORTS_MAX = 64
 """The maximum number of closed ports that one proxy reports."""
+DIALED_PORTS_MAX = 64
 FILES_MAX = 200
 """The maximum number of certificate files that one proxy reports."""
 
@@ -159,6 +160,15 @@ class RelayState(Wire, frozen=True):
     clusters: tuple[ClusterRelay, ...] = ()
 
 
+class DialedPort(Wire, frozen=True):
+    """A number that a transparent app has recently dialed, and that selects no declared port of the service."""
+
+    service: str
+    port: int
+    refused: bool = False
+    """If not, the service declares no ports, so the call went to its only one."""
+
+
 class ProxyObservations(Wire, frozen=True, omit_defaults=True):
     """The observations that only the proxy's own process can make."""
 
@@ -180,6 +190,8 @@ class ProxyObservations(Wire, frozen=True, omit_defaults=True):
     """
     address_error: str = ""
     """Why the mesh listener is not at the registered address."""
+    dialed_ports: tuple[DialedPort, ...] = ()
+    """Sent only if the agent sets ``Watch.failing_targets``."""
 
 
 class UpstreamState(Wire, frozen=True):
@@ -233,11 +245,13 @@ def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations
     unbound: dict[str, str] = {}
     files: dict[str, CertificateFile] = {}
     closed: list[ClosedPort] = []
+    dialed: list[DialedPort] = []
     exhausted, relay, address_error = ProxyObservations(), None, ""
     for part in parts:
         exhausted = part if part.resource_error else exhausted
         relay, address_error = relay or part.relay, address_error or part.address_error
         closed += part.closed_ports
+        dialed += part.dialed_ports
         unbound |= part.unbound
         files |= {file.path: file for file in part.files}
         streaks += part.failures
@@ -253,6 +267,7 @@ def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations
         relay,
         merged_streaks(targets, TARGETS_MAX),
         address_error[:ERROR_CHARS],
+        tuple(dict.fromkeys(dialed))[:DIALED_PORTS_MAX],
     )
 
 

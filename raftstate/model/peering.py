@@ -120,6 +120,8 @@ class ExportedService(Wire, frozen=True):
     """Whether it has instances."""
     splits: tuple[ExportedSplit, ...] = ()
     """Where its resolver and splitter send calls; empty if they do not apply to the peer."""
+    port_protocols: tuple[tuple[str, str], ...] = ()
+    """The named ports that have a protocol of their own, each with that protocol."""
 
 
 def peer_name_problem(name: str) -> str:

@@ -19,6 +19,7 @@ from raftstate.model.clusters import describe_service, peer_of
 from raftstate.model.gateway_filters import GRPC_WEB, ClientAddresses, Compression, ForwardAuth
 from raftstate.model.intention import HeaderMatch
 from raftstate.model.jwt import JwtRequirement
+from raftstate.model.ports import port_reference, split_port_reference
 from raftstate.model.route_filters import PathModifier, RouteFilters
 from raftstate.model.wire import Wire
 
@@ -30,7 +31,7 @@ HTTP_PROTOCOLS = ("http", "http2", "grpc")
 POLICIES = ("random", "round_robin", "least_request", "ring_hash", "maglev")
 CONNECT_TIMEOUT_S = 5.0
 NO_INSTANCES = "Service.ID is empty"
-"""The filter of a target in another cluster. An older agent ignores the cluster, and must not use local instances."""
+"""The filter of a target with a cluster or a port. An older agent ignores both, and must not use any instance."""
 
 
 class HeaderChange(Wire, frozen=True):
@@ -219,24 +220,30 @@ class Target(Wire, frozen=True):
     cluster: str = ""
     """The linked cluster that the instances are in (`raftstate.model.clusters`); empty for local ones."""
     remote_filter: str = ""
-    """Replaces ``filter`` in a linked cluster, where ``filter`` is `NO_INSTANCES`."""
+    """Replaces ``filter`` in a linked cluster or with a ``port``, where ``filter`` is `NO_INSTANCES`."""
+    port: str | msgspec.UnsetType = msgspec.UNSET
+    """The named port that calls go to, instead of the default one."""
+    port_protocols: tuple[tuple[str, str], ...] | msgspec.UnsetType = msgspec.UNSET
+    """The protocols that are set for the service's ports. Only its instances tell which port is the default."""
 
     @property
     def subset_filter(self) -> str:
         """The filter that selects the target's instances in its own cluster."""
-        return self.remote_filter if self.cluster else self.filter
+        return self.remote_filter if self.cluster or self.port else self.filter
 
     @property
     def description(self) -> str:
         """A description of the target for messages."""
         service = describe_service(self.service, self.cluster)
-        return f"subset {self.subset} of {service}" if self.subset else service
+        service = f"subset {self.subset} of {service}" if self.subset else service
+        return f"port {self.port} of {service}" if self.port else service
 
 
 class Backend(Wire, frozen=True, omit_defaults=True):
     """One of the weighted services of a gateway rule."""
 
     service: str
+    """With its port, if the route names one (`port_reference`)."""
     weight: float = 100.0
     """A percentage of the rule's requests."""
     request_headers: HeaderChange = HeaderChange()
@@ -244,6 +251,11 @@ class Backend(Wire, frozen=True, omit_defaults=True):
     filters: RouteFilters | None = None
     redirect: Redirect | None = None
     """Set if this share of the requests is redirected instead of forwarded."""
+
+    @property
+    def name(self) -> str:
+        """The service, without a port."""
+        return split_port_reference(self.service)[0]
 
 
 class GatewayRule(Wire, frozen=True, omit_defaults=True):
@@ -328,8 +340,9 @@ def without_tables(plan: Plan) -> Plan:
     return msgspec.structs.replace(plan, **{table: {} for table in TABLES})
 
 
-def target_id(service: str, datacenter: str, subset: str = "", cluster: str = "") -> str:
+def target_id(service: str, datacenter: str, subset: str = "", cluster: str = "", port: str = "") -> str:
     """Return a target's id, as Consul spells it: ``v1.web.default.default.dc1``, or ``….default.external.PEER``."""
+    service = port_reference(service, port)
     if cluster:
         datacenter = f"external.{peer}" if (peer := peer_of(cluster)) else cluster
     return f"{subset}.{service}.default.default.{datacenter}" if subset else f"{service}.default.default.{datacenter}"

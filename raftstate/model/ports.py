@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
 
 from raftstate.model.wire import Wire
 
 PORTS_MAX = 256
+WEB_PORT = 80
+"""It reaches the default port unless it is declared, so that a URL needs no number."""
+ONLY_DEFAULT_PORT = "serves only its default port, because its proxy is not a current Lictor sidecar"
 _NAME = re.compile(r"(?!\d+$)[a-z0-9][a-z0-9_-]{0,62}")
 
 
@@ -28,9 +32,19 @@ Ports = tuple[ServicePort, ...] | UnsetType
 """Unset rather than empty in a row, so that a row without ports is encoded as older releases encode it."""
 
 
+def ports_from_pairs(pairs: Iterable[tuple[str, int]]) -> tuple[ServicePort, ...]:
+    """Return the ports with these names and numbers. The first is the default."""
+    return tuple(ServicePort(name, number, not position) for position, (name, number) in enumerate(pairs))
+
+
 def default_port(ports: Ports) -> int:
     """Return the number of the default port; 0 if there are no named ports."""
     return next((item.port for item in ports or () if item.default), 0)
+
+
+def default_port_name(ports: Ports) -> str:
+    """Return the name of the default port; empty if there are no named ports."""
+    return next((item.name for item in ports or () if item.default), "")
 
 
 def port_name_problem(name: str) -> str:
@@ -66,3 +80,35 @@ def ports_problem(ports: Ports, single_port: int = 0) -> str:
     if single_port not in (0, default_port(ports)):
         return f"the default port is {default_port(ports)}, but the single port is set to {single_port}: remove that"
     return ""
+
+
+def inherited_ports(app: Ports, local: Ports, local_port: int) -> Ports:
+    """Return the ports that a sidecar serves: those registered for it (``local``), or else its ``app``'s.
+
+    ``local_port`` is its ``LocalServicePort``, which replaces the default port's number unless the app declares it.
+    Callers dial the app's numbers, so those become the virtual ports.
+    """
+    if any(item.port == local_port for item in app or ()):
+        local_port = 0
+    dialed = {item.name: item.virtual_port or item.port for item in app or ()}
+    ports = local or [replace(item, port=local_port or item.port) if item.default else item for item in app or ()]
+    virtual = (item.virtual_port or dialed.get(item.name, item.port) for item in ports)
+    pairs = zip(ports, virtual, strict=True)
+    return tuple(replace(item, virtual_port=UNSET if at == item.port else at) for item, at in pairs) or UNSET
+
+
+def port_reference(service: str, port: str) -> str:
+    """Return ``SERVICE/PORT``, or the service if ``port`` is empty. No service has such a name, so a proxy of an
+    older release that receives it finds nothing, instead of the default port."""
+    return f"{service}/{port}" if port else service
+
+
+def split_port_reference(reference: str) -> tuple[str, str]:
+    """Return the service and the port in the result of `port_reference`."""
+    service, _, port = reference.partition("/")
+    return (service, port) if service and port else (reference, "")
+
+
+def describe_ports(names: Sequence[str]) -> str:
+    """Return ``port a`` or ``ports a, b``."""
+    return f"port{'s' if len(names) > 1 else ''} {', '.join(names)}"

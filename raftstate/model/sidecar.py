@@ -28,6 +28,7 @@ from raftstate.model.linked_trust import LinkedTrust
 from raftstate.model.mesh_gateway import GatewayCluster, GatewayPath, Route
 from raftstate.model.normalization import RequestNormalization
 from raftstate.model.plan import GatewayRoute, Node, Plan, ResolverNode, Target
+from raftstate.model.ports import Ports
 from raftstate.model.request_limits import Demand, LimitShare, RequestLimits
 from raftstate.model.request_tests import MirrorCounts, RequestTests
 from raftstate.model.traffic import SidecarTraffic, Tap, TappedCall
@@ -36,6 +37,16 @@ from raftstate.model.wire import Wire
 
 HANDSHAKE_TIMEOUT_S = 10.0
 """The TLS handshake timeout for callers, unless ``handshake_timeout_ms`` overrides it."""
+
+
+class AppPort(Wire, frozen=True):
+    """One of an app's named ports."""
+
+    name: str
+    port: int
+    protocol: str
+    opaque: bool = False
+    """Its own protocol is set to ``tcp``, so it is not parsed even to strip the service's JWT claim headers."""
 
 
 class SidecarSelf(Wire, frozen=True):
@@ -69,6 +80,10 @@ class SidecarSelf(Wire, frozen=True):
     """From the ``mesh`` entry; None if it sets nothing."""
     plaintext_port: int = 0
     """With permissive mTLS: the app's registered port, at which plaintext is accepted. 0 in strict mode."""
+    ports: tuple[AppPort, ...] = ()
+    """The app's named ports."""
+    port_name: str = ""
+    """The one of ``ports`` that ``local_port`` and ``protocol`` describe: in the stream, the default port."""
 
     @property
     def bind_port(self) -> int:
@@ -109,6 +124,10 @@ class Endpoint(Wire, frozen=True):
     """The linked cluster that the instance is in (`raftstate.model.clusters`); empty for a local instance."""
     maintenance: bool | msgspec.UnsetType = msgspec.UNSET
     """True if it is in maintenance mode. Otherwise unset, because older agents reject the field in reports."""
+    ports: Ports = msgspec.UNSET
+    """The named ports that the instance declares."""
+    port_name: str | msgspec.UnsetType = msgspec.UNSET
+    """The one that calls go to, instead of the default port."""
 
     @property
     def in_service(self) -> bool:
@@ -147,6 +166,8 @@ class Key(NamedTuple):
     instance: str
     gateway: str = ""
     cluster: str = ""
+    port_name: str | msgspec.UnsetType = msgspec.UNSET
+    """Each named port has its own key, and so its own sessions, pools and ejections."""
 
     @property
     def next_hop(self) -> NextHop:
@@ -170,12 +191,20 @@ def drains_after_deregistration(gateway_instance: str) -> bool:
 def key_of(endpoint: Endpoint) -> Key:
     """Return the endpoint's key."""
     return Key(
-        endpoint.address, endpoint.port, endpoint.service, endpoint.service_id, endpoint.gateway, endpoint.cluster
+        endpoint.address,
+        endpoint.port,
+        endpoint.service,
+        endpoint.service_id,
+        endpoint.gateway,
+        endpoint.cluster,
+        endpoint.port_name,
     )
 
 
 Instances = dict[Key, Endpoint]
-_key_fields: Callable[[Endpoint], Any] = attrgetter("address", "port", "service", "service_id", "gateway", "cluster")
+_key_fields: Callable[[Endpoint], Any] = attrgetter(
+    "address", "port", "service", "service_id", "gateway", "cluster", "port_name"
+)
 """A faster :func:`key_of` for thousands of endpoints. It returns a plain tuple, which equals the Key."""
 
 
@@ -291,6 +320,9 @@ class SidecarUpstream(Wire, frozen=True):
     """The sidecar has asked for the upstream to route intercepted connections. It has no listener of its own."""
     gateway_paths: dict[str, GatewayPath] = {}
     """By cluster: the mesh gateways that lead to it. The instances of other clusters are dialed directly."""
+    ports: dict[int, str] = {}
+    """For an on-demand upstream to a service that declares ports: the numbers that may be dialed, each with the name
+    of its port, or ``""`` for the default one. If empty, any number reaches the default port."""
 
     @property
     def cluster(self) -> str:
@@ -470,7 +502,7 @@ class Watch(Wire, frozen=True, omit_defaults=True):
     reason_codes: bool = False
     """Whether the agent accepts reason codes and the other diagnostic fields that agents before 0.4.0 reject."""
     failing_targets: bool = False
-    """Whether the agent accepts `ProxyObservations.failing_targets`, which agents up to 0.4.0 reject."""
+    """Whether the agent accepts `ProxyObservations.failing_targets` and ``dialed_ports``, which 0.4.0 rejects."""
 
 
 class TrustedGateway(Wire, frozen=True, omit_defaults=True):

@@ -23,6 +23,7 @@ CAPABILITY_HEADERS = {
     "routes": "X-Lictor-Routes",
     "clusters": "X-Lictor-Clusters",
     "transparent": "X-Lictor-Transparent",
+    "ports": "X-Lictor-Ports",
 }
 """By field of `Capabilities`. A sidecar sends ``1`` in each header that it knows."""
 
@@ -42,6 +43,8 @@ class Capabilities(NamedTuple):
     """It can verify the certificates of other clusters."""
     transparent: bool = False
     """Transparent mode."""
+    ports: bool = False
+    """Named ports."""
     is_envoy: bool = False
 
     @classmethod

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator
+import re
+from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 from itertools import count
 
@@ -31,6 +32,7 @@ NOT_ATTACHED = "the sidecar is not attached to "
 ON_DEMAND_MAX = 1000
 """The maximum number of on-demand upstreams of one sidecar."""
 _SUFFIX = ".virtual"
+_UPSTREAM = re.compile(r"(.*?)\.virtual(?::([a-z0-9_-]+))?(?:/(.*))?", re.DOTALL)
 
 
 def ipv6_of(address: str) -> str:
@@ -43,15 +45,24 @@ def is_virtual(packed: bytes) -> bool:
     return len(packed) == 4 and packed[0] >= 240
 
 
-def upstream_name(service: str, instance: str = "") -> str:
-    """Return the name of the on-demand upstream for a service, or for one instance that is dialed directly."""
-    return f"{service}{_SUFFIX}/{instance}" if instance else service + _SUFFIX
+def upstream_name(service: str, instance: str = "", port: str = "") -> str:
+    """Return the name of the on-demand upstream for a service, or for one instance that is dialed directly.
+
+    ``port`` is the name of a port, instead of the default one.
+    """
+    return service + _SUFFIX + (port and f":{port}") + (instance and f"/{instance}")
 
 
 def parse_upstream_name(name: str) -> tuple[str, str]:
     """Return the service and instance in the result of :func:`upstream_name`."""
-    service, found, instance = name.partition(_SUFFIX + "/")
-    return (service, instance) if found else (name.removesuffix(_SUFFIX), "")
+    match = _UPSTREAM.fullmatch(name)
+    return (match[1], match[3] or "") if match else (name, "")
+
+
+def port_of_upstream(name: str) -> str:
+    """Return the port in the result of :func:`upstream_name`."""
+    match = _UPSTREAM.fullmatch(name)
+    return match[2] or "" if match else ""
 
 
 def instance_on_node(instance: str, node: str) -> str:
@@ -99,12 +110,14 @@ class TransparentProxy(Wire, frozen=True, omit_defaults=True):
         return "" if 0 <= port <= 65535 else f"OutboundListenerPort must be from 1 to 65535, not {port}"
 
 
-class DirectInstance(Wire, frozen=True):
+class DirectInstance(Wire, frozen=True, omit_defaults=True):
     """The address and port at which an instance is dialed directly."""
 
     id: str
     address: str
     port: int
+    port_name: str = ""
+    """Empty for the default port."""
 
 
 class MeshService(Row, frozen=True, omit_defaults=True):
@@ -133,6 +146,15 @@ class MeshService(Row, frozen=True, omit_defaults=True):
     """Those of them that another service has registered too. They are not stored; the query adds them."""
     registered_direct: bool = False
     """A sidecar is registered with ``DialedDirectly``, or one was when the last sidecar stopped."""
+    ports: tuple[str, ...] = ()
+    """The names of the ports that its sidecars serve. Each has an alias, for ``PORT.NAME.virtual``."""
+    instance_ports: tuple[DirectInstance, ...] = ()
+    """Like ``instances``, for their other ports. An older proxy would take these for default ports."""
+
+    @property
+    def direct(self) -> tuple[DirectInstance, ...]:
+        """All addresses and ports at which its instances are dialed directly."""
+        return *self.instances, *self.instance_ports
 
     @property
     def service(self) -> str:
@@ -143,6 +165,16 @@ class MeshService(Row, frozen=True, omit_defaults=True):
     def key(self) -> str:
         """The name in lower case, because the catalog ignores case."""
         return self.name.lower()
+
+
+def named_virtual_address(services: Mapping[str, MeshService], key: str) -> tuple[MeshService | None, str]:
+    """Return the service and the address for ``NAME.virtual`` or ``PORT.NAME.virtual``. A service's name wins."""
+    if (service := services.get(key)) is not None:
+        return service, service.address
+    port, _, key = key.partition(".")
+    if (service := services.get(key)) is not None and port in service.ports:
+        return service, alias_address(upstream_name(service.name, port=port))
+    return None, ""
 
 
 def restriction(name: str, port: int = 0) -> str:
@@ -205,13 +237,14 @@ class EgressCounts(Wire, frozen=True, omit_defaults=True):
 EGRESS_MAX = 256
 """The maximum number of destinations that one sidecar reports."""
 MESH_ONLY, LOCAL_HOST, UNKNOWN_ADDRESS, NO_UPSTREAM = "mesh-only", "local-host", "unknown-address", "no-upstream"
-UNREADABLE = "unreadable"
+UNREADABLE, UNDECLARED_PORT = "unreadable", "undeclared-port"
 BLOCK_REASONS = {
     UNREADABLE: "the destination belongs to a service that the sidecar's ACL token may not read",
     MESH_ONLY: "MeshDestinationsOnly allows no destinations outside the mesh",
     LOCAL_HOST: "the host's loopback addresses and the agent's API cannot be reached through the sidecar",
     UNKNOWN_ADDRESS: "no service that the sidecar's ACL token may read has this virtual address",
     NO_UPSTREAM: "the agent did not configure the upstream in time",
+    UNDECLARED_PORT: "the service declares its ports, and none has this number",
 }
 """The values of `EgressCounts.blocked_by`, with their descriptions."""
 

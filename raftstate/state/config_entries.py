@@ -127,18 +127,18 @@ class StoredEntries:
                 yield name
 
 
-def chain(store: Store, service: str, datacenter: str = "", cluster: str = "") -> ReadResult:
+def chain(store: Store, service: str, datacenter: str = "", cluster: str = "", port: str = "") -> ReadResult:
     """The discovery chain of a service. It watches exactly the entries that it was compiled from.
 
     For a gateway listener, this returns the flat plan that release 0.3.0 reads; `gateway_plan` returns the compact
-    form. ``cluster``: the linked cluster that an upstream selects.
+    form. ``cluster``: the linked cluster that an upstream selects. ``port``: the named port that it selects.
     """
     if is_listener(service):
         result = gateway_plan(store, service, datacenter)
         return ReadResult(result.index, flat_plan(result.value), result.watch)
     source = StoredEntries(store)
     try:
-        plan = compile_plan(service, source.lookup, datacenter or datacenter_of(store), cluster=cluster)
+        plan = compile_plan(service, source.lookup, datacenter or datacenter_of(store), cluster=cluster, port=port)
     except BadEntry as error:
         plan = Plan(service, default=False, error=str(error))
     return store.result(plan, *source.watch)

@@ -11,7 +11,7 @@ from collections.abc import Collection
 
 import msgspec
 
-from raftstate.model.intention import DENY, Intention
+from raftstate.model.intention import Intention
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.wire import Wire
 from raftstate.state.commands import SetEntryJwt
@@ -58,7 +58,7 @@ def displayed_jwt(store: Store, service: str) -> JwtRequirement | None:
     shown on each of the other sources instead.
     """
     jwt = stored_jwt(store, service)
-    if jwt is None or any(source.jwt is None and source.action != DENY for source in _sources(store, service)):
+    if jwt is None or any(source.jwt is None and not source.denies for source in _sources(store, service)):
         return None
     return jwt
 
@@ -102,7 +102,7 @@ def remove_unused(step: Step) -> None:
     """
     for service in list(step.store.of(EntryJwts).rows):
         sources = _sources(step.store, service)
-        only_denials = bool(sources) and all(source.action == DENY for source in sources)
+        only_denials = bool(sources) and all(source.denies for source in sources)
         if not only_denials and not any(source.jwt for source in sources):
             remove(step, service)
 

@@ -24,11 +24,14 @@ from raftstate.model.intention import (
     HTTPMatch,
     Intention,
     Permission,
+    as_stored,
+    as_written,
     precedence,
     split_peer_reference,
     with_jwt,
 )
 from raftstate.model.jwt import JwtRequirement
+from raftstate.model.ports import port_names_problem
 from raftstate.state import entry_jwt, exports
 from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.changes import WatchKey
@@ -63,7 +66,7 @@ def upsert(step: Step, command: UpsertIntention, *, within_batch: bool = False) 
 def put(step: Step, command: UpsertIntention, intention: Intention) -> Intention:
     """Store ``intention``, which is the command's intention after resolution and validation."""
     intentions = step.store.intentions
-    key = intention_key(intention)
+    key, intention = intention_key(intention), as_stored(intention)
     same_pair = intentions.rows.get(key)
     by_id = intentions.by_id.get(intention.id) if intention.id else None
     old = by_id or same_pair
@@ -112,7 +115,7 @@ def _jwt_of(store: Store, intention: Intention, *, within_batch: bool) -> JwtReq
     old = store.intentions.by_id.get(intention.id) or store.intentions.rows.get(key)
     entry_requirement = entry_jwt.stored_jwt(store, service) if recorded else None
     if old is not None:
-        return old.jwt or (entry_requirement if old.action == DENY else None)
+        return old.jwt or (entry_requirement if old.denies else None)
     if entry_requirement is not None:
         return entry_requirement
     watch = intention_watch_keys(key)[-1]
@@ -159,6 +162,9 @@ def stored_for_pair(store: Store, command: UpsertIntention) -> Intention | None:
 
 def resolve_intention(store: Store, intention: Intention, *, resolve: bool) -> Intention:
     """Validate an intention, and resolve its source and destination."""
+    intention = as_written(intention)
+    if problem := port_names_problem(intention.ports or ()):
+        raise Refused(INVALID, f"intention Ports: {problem}")
     if intention.source_peer:
         source_service, source = _peer_source(intention)
     else:
@@ -185,6 +191,7 @@ def resolve_intention(store: Store, intention: Intention, *, resolve: bool) -> I
         source_ns="default",
         destination_ns="default",
         source_type="consul",
+        ports=intention.ports or msgspec.UNSET,
     )
     return msgspec.structs.replace(row, precedence=precedence(row))
 

@@ -9,7 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from raftstate.chain.kinds.proxy_defaults import PROXY_DEFAULTS
-from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS
+from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS, port_protocols
 from raftstate.model.catalog import InstanceHealth
 from raftstate.model.clusters import cluster_of
 from raftstate.model.exported_instance import exported_instance
@@ -75,12 +75,15 @@ def _exports(store: Store, peer: str) -> ReadResult:
     routed = {service.lower() for service in exported_to(store, peer, only_routed=True)}
     exported, datacenter = {service.lower() for service in services}, datacenter_of(store) if routed else ""
     for service in services:
-        protocol = (entries.lookup(SERVICE_DEFAULTS.name, service) or {}).get("Protocol") or default_protocol
+        defaults = entries.lookup(SERVICE_DEFAULTS.name, service)
+        protocol = (defaults or {}).get("Protocol") or default_protocol
         spellings = [name for name in catalog.spellings.of(service) if name in catalog.by_name]
         tags = sorted({tag for name in spellings for tag in catalog.tags.get(name, ())})
         splits = exported_splits(service, entries.lookup, datacenter, exported) if service.lower() in routed else ()
         protocol = protocol if isinstance(protocol, str) else ""
-        rows.append(ExportedService(service, protocol, tuple(tags), bool(spellings), splits))
+        rows.append(
+            ExportedService(service, protocol, tuple(tags), bool(spellings), splits, port_protocols(defaults))
+        )
     return store.result(rows, *entries.watch, *EXPORT_KEYS, NAMES_KEY)
 
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from raftstate.model.intention import DENY, WILDCARD, Intention, Permission, display_action, with_jwt
+from raftstate.model.intention import WILDCARD, Intention, Permission, as_written, display_action, with_jwt
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.wire import Wire
 from raftstate.state import entry_jwt, intentions
@@ -37,6 +37,7 @@ class _Source(Wire, frozen=True):
     type: str = "consul"
     namespace: str = "default"
     peer: str = ""
+    ports: tuple[str, ...] | None = None
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
 
 
@@ -70,6 +71,7 @@ def put(step: Step, name: str, entry: dict[str, Any], cas_index: int | None) -> 
             position=number + 1 if keeps_order else 0,
             meta=parsed_entry.meta,
             source_peer=source.peer if level_of(step.store) > 1 else "",
+            ports=source.ports or msgspec.UNSET,
         )
         command = UpsertIntention(row, resolve=False)
         row = with_jwt(intentions.resolve_intention(step.store, row, resolve=False), source.jwt or parsed_entry.jwt)
@@ -122,7 +124,7 @@ def _entry_response(store: Store, name: str) -> dict[str, Any] | None:
     return {
         "Kind": KIND,
         "Name": name,
-        "Sources": [_source_response(row, jwt=row.jwt != jwt and row.action != DENY) for row in rows],
+        "Sources": [_source_response(as_written(row), jwt=row.jwt != jwt and not row.denies) for row in rows],
         "Meta": dict(rows[0].meta),
         **({"JWT": to_plain(jwt)} if jwt is not None else {}),
         "CreateIndex": min(row.create_index for row in rows),
@@ -140,6 +142,8 @@ def _source_response(row: Intention, *, jwt: bool) -> dict[str, Any]:
     }
     if row.source_peer:
         response["Peer"] = row.source_peer
+    if row.ports:
+        response["Ports"] = list(row.ports)
     if row.permissions:
         response["Permissions"] = [_permission_response(permission) for permission in row.permissions]
     else:

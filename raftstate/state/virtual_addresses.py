@@ -8,7 +8,7 @@ a service keeps its address for as long as it exists.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_address
 from typing import Any
 
@@ -19,6 +19,7 @@ from raftstate.chain.transparent import transparent_proxy_of
 from raftstate.model.address import is_ip
 from raftstate.model.catalog import KIND_TYPICAL, ServiceInstance
 from raftstate.model.clusters import qualified_name
+from raftstate.model.ports import PORTS_MAX
 from raftstate.model.transparent import (
     AMBIGUOUS,
     NAMESPACE_NOTE,
@@ -157,7 +158,13 @@ def _describe(store: Store, name: str, old: MeshService | None) -> MeshService |
         dialed_directly=is_direct or registered_direct,
         registered_direct=registered_direct,
         registered_addresses=addresses,
+        ports=old.ports if old is not None and not spellings else _port_names(services.with_ports.get(name, {})),
     )
+
+
+def _port_names(sidecars: Mapping[Any, ServiceInstance]) -> tuple[str, ...]:
+    lists = {row.proxy.local_service_ports or () for row in sidecars.values() if row.proxy is not None}
+    return tuple(sorted({item.name for ports in lists for item in ports}))[:PORTS_MAX]
 
 
 def _registered_addresses(instances: Iterable[ServiceInstance]) -> tuple[str, ...]:
@@ -221,11 +228,15 @@ def list_all(store: Store) -> ReadResult:
         if row.dialed_directly:
             watch += [("connect", row.name), ("service", row.name), ("config", "service-defaults", row.name)]
             watch += {("port", str(item.port)) for item in direct[row.key]}
-            instances = (
-                replace(item, id=AMBIGUOUS) if claims[item.address, item.port] > 1 else item
+            instances = [
+                DirectInstance(AMBIGUOUS, item.address, item.port) if claims[item.address, item.port] > 1 else item
                 for item in direct[row.key]
+            ]
+            rows[number] = replace(
+                row,
+                instances=tuple(item for item in instances if not item.port_name),
+                instance_ports=tuple(item for item in instances if item.port_name),
             )
-            rows[number] = replace(row, instances=tuple(instances))
     rows = _with_registered_addresses(rows)
     return store.result([*rows, *_imported(store)], *watch, LINKED_TRUST, *LINK_KEYS)
 
@@ -289,6 +300,8 @@ def _direct_instances(store: Store, service: MeshService) -> Iterator[DirectInst
             id = instance_on_node(app.id, app.node) if ids[app.id] > 1 else app.id
             is_shadowed = key in sidecars and _is_shadowed(store, app, sidecars[key])
             yield DirectInstance(AMBIGUOUS if is_shadowed else id, *_endpoint(store, app))
+            others = (item for item in app.ports or () if not item.default)
+            yield from (DirectInstance(id, _endpoint(store, app)[0], item.port, item.name) for item in others)
 
 
 def _endpoint(store: Store, app: ServiceInstance) -> tuple[str, int]:

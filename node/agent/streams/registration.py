@@ -15,6 +15,7 @@ from node.agent.streams.health import stream_check_id
 from node.errors import NodeError
 from raftstate.model.catalog import KIND_CONNECT_PROXY, PASSING, SIDECAR_SUFFIX, STREAM_CHECK, ServiceProxy, Upstream
 from raftstate.model.expose import Expose
+from raftstate.model.ports import default_port
 
 
 class UnknownTarget(NodeError):
@@ -67,6 +68,10 @@ class SidecarDefinitions:
             proxy = msgspec.structs.replace(proxy, expose=existing.definition.proxy.expose)
         if existing is not None and existing.definition.proxy is not None:
             proxy = proxy.with_gateway_modes(existing.definition.proxy.gateway_modes())  # no sidecar sends them back
+            if not proxy.local_service_ports and (
+                ports := existing.definition.proxy.local_service_ports
+            ):  # nor these
+                proxy = replace(proxy, local_service_ports=ports, local_service_port=default_port(ports))
         app = self._local.services[target].row
         service = app.service
         if proxy.destination_service_name != service:
@@ -120,7 +125,7 @@ class SidecarDefinitions:
 def _with_app_port(definition: ServiceDefinition, port: int) -> ServiceDefinition:
     """Return a sidecar's registration with a different app port."""
     proxy = definition.proxy
-    if proxy is None or proxy.local_service_port == port:
+    if proxy is None or proxy.local_service_port == port or proxy.local_service_ports:
         return definition
     return msgspec.structs.replace(definition, proxy=msgspec.structs.replace(proxy, local_service_port=port))
 

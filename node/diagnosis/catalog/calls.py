@@ -46,6 +46,8 @@ ALLOW_CASES = {
     "exact": REPLACE,
     "permissions": "to allow these calls, add a permission to the intention that applies: lictor intentions match "
     "{service!q}",
+    "ports": "to allow these calls, change the Ports of the intention that applies: lictor intentions match "
+    "{service!q}",
     "deny-permission": "if that is not intended, change the permission: lictor intentions match {service!q}",
     "from-peer": "to allow these calls, export {service} to {peer} and run: lictor intentions create {arguments!q}",
     "to-peer": "the operator of peer {peer} must allow {source} from this cluster, in the intentions of {name}",
@@ -258,6 +260,16 @@ DNS_LOOKUP_DENIED = Code(
 EGRESS_FAILED = Code(
     "egress-failed", "egress", STOPPED, "connections from {source} to {target}, outside the mesh, fail: {error}",
     "check that the destination is up, its address in the app's configuration, and the firewalls in between",
+)
+PORT_UNDECLARED = Code(
+    "port-undeclared", "port", REFUSED,
+    "connections from {dialers} to {service} are refused at port numbers that it does not declare: {numbers}",
+    "add them to the Ports of its registration, or correct the callers; see docs/tasks/named-ports.md",
+)
+PORTS_MERGED = Code(
+    "ports-merged", "port", WARNING,
+    "{service} has one port, which gets the connections from {dialers} to all of these numbers: {numbers}",
+    "if it listens on several, declare them as the Ports of its registration; see docs/tasks/named-ports.md",
 )
 EGRESS_BLOCKED = Code(
     "egress-blocked", "egress", REFUSED,

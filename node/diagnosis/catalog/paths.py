@@ -37,6 +37,7 @@ NO_UPSTREAM = Code(
     "the sidecar of {source} has no upstream for {service}",
     "restart it with -upstreams {service!q} in addition to its current upstreams (or add the upstream to its "
     "registration), and point the application at the address printed by `lictor connect env -service-id {id!q}`",
+    {"port": "its port {port} needs an upstream of its own: restart the sidecar with {service}:{port} in -upstreams"},
 )
 SERVICE_UNREADABLE = Code(
     "service-unreadable", "upstream", STOPPED,
@@ -74,6 +75,19 @@ NO_INTENTION = Code(
 DENIED_BY_INTENTION = Code(
     "denied-by-intention", "denied", REFUSED, "denied by intention {intention}",
     _CREATE, {"exact": _CREATE + " -replace"},
+)
+DENIED_BY_PORTS = Code(
+    "denied-by-ports", "denied", REFUSED, "the call to {port} is denied by intention {intention}: {reason}",
+    "change its Ports: lictor intentions get {pair!q}",
+)
+DENIED_ON_TCP_PORT = Code(
+    "denied-on-tcp-port", "denied", REFUSED,
+    "the call to {port} is denied: its protocol is tcp, and intention {intention} allows only HTTP requests",
+    "set the port's Protocol in the service-defaults of {service}, or give the intention an Action and no JWT",
+)
+PORT_UNKNOWN = Code(
+    "port-unknown", "port", STOPPED, "no sidecar of {service} serves a port named {port}; its named ports: {names}",
+    "correct the name, or add the port to the Ports of its registration",
 )
 DENIED_BY_PERMISSIONS = Code(
     "denied-by-permissions", "denied", REFUSED,

@@ -274,7 +274,9 @@ async def _decisions(collector: Collector, pairs: Iterable[Pair]) -> dict[tuple[
         for source in names:
             result = policy.decide(caller := Identity.named(source), service, "")
             row, decision = result.intention, Decision.ALLOWED if result.allowed else Decision.DENIED
-            if result.permissions:
+            if row is not None and row.ports:
+                decision = Decision.PER_PORT
+            elif result.permissions:
                 denies = any(permission.action == DENY for permission in result.permissions)
                 decision = Decision.PER_REQUEST_WITH_DENY if denies else Decision.PER_REQUEST
             elif not result.allowed and row and (row.source_name, row.destination_name) == (caller.service, service):

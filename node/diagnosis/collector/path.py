@@ -25,7 +25,8 @@ from node.diagnosis.instances import InstanceStatus, gateways_among, instance_st
 from node.diagnosis.path import Path, Share, Verdict
 from node.diagnosis.why import with_older_proxies
 from node.protocol.reports import AgentProbeRequest
-from node.proxycfg.traffic import endpoints_of, mode_of
+from node.proxycfg.named_ports import app_ports, is_default_port, port_lists
+from node.proxycfg.traffic import default_protocol, endpoints_of, mode_of, protocol_of
 from node.proxycfg.transparent import outbound_port
 from node.queries.gateways import entries_of, ingress_routes_to
 from node.traffic.egress import ExternalServices
@@ -43,6 +44,7 @@ from raftstate.model.catalog import (
     GATEWAYS,
     KIND_CONNECT_PROXY,
     InstanceHealth,
+    ServiceProxy,
 )
 from raftstate.model.certificates import Revocation
 from raftstate.model.clusters import peer_of, qualified_name, service_key
@@ -50,8 +52,9 @@ from raftstate.model.filter import BadFilter
 from raftstate.model.identity import Identity
 from raftstate.model.intention import ALLOW_JWT, AUDIT, Intention, without_jwt
 from raftstate.model.peering import ExportedSplit
-from raftstate.model.plan import Plan, ResolverNode, RouterNode, SplitterNode, Target
-from raftstate.model.sidecar import PROBE_TARGETS_MAX, Endpoint
+from raftstate.model.plan import HTTP_PROTOCOLS, Plan, ResolverNode, RouterNode, SplitterNode, Target
+from raftstate.model.ports import default_port_name, port_reference
+from raftstate.model.sidecar import PROBE_TARGETS_MAX, AppPort, Endpoint
 from raftstate.state.intentions import describe
 
 
@@ -87,6 +90,8 @@ class End:
     instance: str = ""
     """Empty for all instances."""
     cluster: str = ""
+    port: str = ""
+    """A destination's named port."""
 
 
 class PathCollector:
@@ -97,6 +102,10 @@ class PathCollector:
         self._revocations: tuple[Revocation, ...] = ()
         self._entries: Entries = {}
         """Unfiltered."""
+        self._port = destination.port
+        """Empty if it is the default port."""
+        self._sidecars: dict[str, ServiceProxy] = {}
+        """The sidecars of the local targets, by instance."""
 
     async def collect(self, *, includes_clients: bool = True, sent_target: str = "") -> Path:
         """Return the path, with probe results if there is anything to probe. `Path` describes the arguments."""
@@ -116,6 +125,9 @@ class PathCollector:
             else ()
         )
         ingress = tuple(route for route in routes if route.gateway == source)
+        if self._port and not cluster:
+            rows = await self._rows("health.connect", list[InstanceHealth], service=destination)
+            self._port = "" if is_default_port(self._port, port_lists(endpoints_of(rows))) else self._port
         caller_gap = None
         if self._source.cluster:  # nothing is known about its side, and its own cluster has routed the call
             callers, sidecars = [InstanceStatus(source, "", cluster=self._source.cluster)], list[InstanceHealth]()
@@ -128,11 +140,14 @@ class PathCollector:
             callers, sidecars, _ = await self._statuses(source, self._source.instance)
             cluster = cluster or _upstream_cluster(sidecars, destination, datacenter)
             params = {"datacenter": datacenter, **({"cluster": cluster} if cluster else {})}
+            params |= {"port": self._port} if self._port else {}
             plan = await self._rows("discovery.chain", Plan, service=destination, **params)
             plan = await with_peer_exports(self._collector, plan)
         splits, routed_by = self._splits(plan)
-        if (peer := peer_of(self._source.cluster)) and (
-            exported := await splits_for_peer(self._collector, destination, peer)
+        if (
+            (peer := peer_of(self._source.cluster))
+            and not self._port
+            and (exported := await splits_for_peer(self._collector, destination, peer))
         ):
             if any(split.weight and split.targets for split in exported):
                 splits, routed_by = _local_splits(exported), f"the resolver or splitter of {destination}"
@@ -160,6 +175,7 @@ class PathCollector:
                 continue
             statuses, proxies, apps = await self._statuses(target.service, self._destination.instance)
             hidden_targets.append(hidden_instances(self._collector, target.service, statuses, names))
+            self._sidecars |= {proxied_id(row): row.service.proxy for row in proxies if row.service.proxy is not None}
             ports |= {app.service.port for app in apps}
             try:
                 matching = {
@@ -169,7 +185,9 @@ class PathCollector:
                 plan = msgspec.structs.replace(plan, error=f"subset {target.subset}: {error}")
                 break
             endpoints |= matching
-            target_callees = [instance for instance in statuses if not target.filter or instance.key in matching]
+            target_callees = [
+                instance for instance in statuses if not (target.filter or target.port) or instance.key in matching
+            ]
             callees += target_callees
             callees_by_target[target] = frozenset(item.key for item in target_callees)
         services = tuple(dict.fromkeys(qualified_name(target.service, target.cluster) for target in targets))
@@ -190,6 +208,8 @@ class PathCollector:
             qualified_name(source, self._source.cluster),
             qualified_name(destination, cluster if routed_to else only_cluster),
             services=tuple(names),
+            port=self._port,
+            port_names=self._port_names(),
             callers=tuple(callers),
             is_gateway=is_gateway,
             has_upstream=self._mirrors(destination)
@@ -197,7 +217,10 @@ class PathCollector:
                 bool(ingress) or destination in filter_services(source, self._entries)
                 if is_gateway
                 else not sidecars
-                or any(_has_upstream(row, destination, ports, cluster, datacenter) for row in sidecars)
+                or any(
+                    _has_upstream(row, destination, self._upstream_ports(), ports, cluster, datacenter)
+                    for row in sidecars
+                )
                 or await self._is_transparent(sidecars)
             ),
             route_error=plan.error,
@@ -314,6 +337,30 @@ class PathCollector:
         rows: list[InstanceHealth] = await self._rows("health.service", list[InstanceHealth], service=service)
         return [row for row in rows if row.service.kind != KIND_CONNECT_PROXY]
 
+    # Named ports
+
+    def _port_names(self) -> tuple[str, ...] | None:
+        names = {item.name for proxy in self._sidecars.values() for item in proxy.local_service_ports or ()}
+        return tuple(sorted(names)) if self._sidecars else None
+
+    def _upstream_ports(self) -> set[str]:
+        """Return the port names with which an upstream leads to the destination's port."""
+        return (
+            {self._port}
+            if self._port
+            else {"", *(default_port_name(item.local_service_ports) for item in self._sidecars.values())}
+        )
+
+    def _called_port(self, callee: str, defaults: Any, proxy_defaults: Any) -> AppPort | None:
+        """Return the named port at which an instance gets the calls, if it has named ports."""
+        if (proxy := self._sidecars.get(callee)) is None:
+            return None
+        protocol = protocol_of(proxy.config) or default_protocol(defaults, proxy_defaults) or "tcp"
+        name = self._port or default_port_name(proxy.local_service_ports)
+        return next(
+            (item for item in app_ports(proxy.local_service_ports, defaults, protocol) if item.name == name), None
+        )
+
     # Routing and intentions
 
     def _mirrors(self, destination: str) -> bool:
@@ -332,7 +379,7 @@ class PathCollector:
         """Return where the calls go, and the entry that routes them there."""
         destination = self._destination.service
         if plan.error or not plan.nodes:
-            return [_Split(100.0, (Target("", destination),))], ""
+            return [_Split(100.0, (Target("", destination, port=self._port or msgspec.UNSET),))], ""
         from proxy.router.routes import route_of  # imported late: agents do not route requests
 
         request = (
@@ -365,7 +412,8 @@ class PathCollector:
         """
         working_callers = [item.id for item in callers if item.is_running] or [item.id for item in callers]
         cluster, peer = self._source.cluster, peer_of(self._source.cluster)
-        audited = not peer and mode_of(*await self._defaults(service)) == AUDIT
+        defaults = await self._defaults(service)
+        audited = not peer and mode_of(*defaults) == AUDIT
         first_denial: tuple[str, Verdict] | None = None
         for callee in [item.id for item in callees[:PROBE_TARGETS_MAX]] or [""]:
             rows = await self._rows(
@@ -373,10 +421,14 @@ class PathCollector:
             )
             if peer:
                 rows = await self._collector.peer_intentions(service, callee or "*")
-            policy, older_policy = self._policy(rows), self._policy(map(without_jwt, rows))
+            port = self._called_port(callee, *defaults)
+            name = port.name if port is not None else self._port
+            policy, older_policy = self._policy(rows, name), self._policy(map(without_jwt, rows), name)
             for caller in working_callers[:PROBE_TARGETS_MAX] or [self._source.instance]:
                 source = Identity(self._source.service, caller, cluster=cluster, peer=peer)
                 decision = policy.decide(source, service, callee)
+                on_tcp_port = bool(decision.permissions) and port is not None and port.protocol not in HTTP_PROTOCOLS
+                by_ports = not decision.allowed and decision.intention is not None and bool(decision.intention.ports)
                 if decision.permissions and self._request_line is not None:
                     request = Request.of(*self._request_line)
                     decision = policy.decide_request(source, service, callee, request)
@@ -386,13 +438,16 @@ class PathCollector:
                 intention_name = describe(decision.intention) if decision.intention is not None else ""
                 reason = decision.reason.rpartition(": ")[2]
                 verdict = Verdict(
-                    decision.allowed,
+                    decision.allowed and not on_tcp_port,
                     intention_name,
                     bool(decision.permissions),
                     reason,
                     needs_token,
                     audited,
                     service,
+                    name,
+                    by_ports,
+                    on_tcp_port,
                 )
                 if verdict.allowed:
                     return caller, verdict
@@ -400,8 +455,8 @@ class PathCollector:
         assert first_denial is not None  # there is at least one pair
         return first_denial
 
-    def _policy(self, rows: Iterable[Intention]) -> Policy:
-        return compile_policy(rows, self._collector.default_allow, JwtVerifier(assumes_valid=True))
+    def _policy(self, rows: Iterable[Intention], port: str) -> Policy:
+        return compile_policy(rows, self._collector.default_allow, JwtVerifier(assumes_valid=True), port)
 
     async def _defaults(self, service: str) -> list[Any]:
         """Return the service's ``service-defaults`` and the ``proxy-defaults``; None for a missing entry."""
@@ -423,7 +478,10 @@ class PathCollector:
         ][:PROBE_TARGETS_MAX]
         if caller is None or not targets:
             return path
-        keys = tuple((service_key(item.service, item.cluster), item.node, item.service_id) for item in targets)
+        keys = tuple(
+            (service_key(port_reference(item.service, self._port), item.cluster), item.node, item.service_id)
+            for item in targets
+        )
         outcomes, apps = await asyncio.gather(
             self._collector.send_probes(
                 AgentProbeRequest(caller.node, self._source.service, caller.id, keys), self._collector.backend
@@ -463,11 +521,13 @@ def _upstream_cluster(sidecars: Iterable[InstanceHealth], service: str, datacent
     return min((item.cluster(datacenter) for item in upstreams if item.destination_name == service), default="")
 
 
-def _has_upstream(sidecar: InstanceHealth, service: str, ports: set[int], cluster: str, datacenter: str) -> bool:
+def _has_upstream(
+    sidecar: InstanceHealth, service: str, port_names: set[str], ports: set[int], cluster: str, datacenter: str
+) -> bool:
     """Whether a sidecar has an upstream for a service in a cluster, by name or by port."""
     proxy = sidecar.service.proxy
     return proxy is None or any(
         (upstream.destination_name or upstream.upstream_name) == service or (upstream.destination_port or -1) in ports
         for upstream in proxy.upstreams
-        if upstream.cluster(datacenter) == cluster
+        if upstream.cluster(datacenter) == cluster and (upstream.destination_port_name or "") in port_names
     )

@@ -81,6 +81,8 @@ def how_to_allow(source: str, destination: str, decision: Decision | None) -> di
     flags = ("-replace",) if decision is Decision.DENIED_EXACTLY else ()
     if decision in (Decision.PER_REQUEST, Decision.PER_REQUEST_WITH_DENY):
         return {"case": "permissions"}
+    if decision is Decision.PER_PORT:
+        return {"case": "ports"}
     if peer := peer_of(cluster):
         return {"case": "to-peer", "peer": peer, "name": name}
     if cluster:
@@ -124,7 +126,8 @@ def denied_calls(evidence: Evidence) -> Iterator[Finding]:
         args["case"] = older.reason_of(pair.refused_by.text) or args["case"]
         age_s = evidence.now - pair.last_refusal
         if pair.refusal_rate:
-            code = codes.CALLS_DENIED_BY_RULE if decision is Decision.DENIED_EXACTLY else codes.CALLS_DENIED
+            is_by_rule = decision in (Decision.DENIED_EXACTLY, Decision.PER_PORT)
+            code = codes.CALLS_DENIED_BY_RULE if is_by_rule else codes.CALLS_DENIED
             is_exposed = decision is Decision.PER_REQUEST and _is_gateway(evidence, source)  # to scanners
             if decision is Decision.PER_REQUEST_WITH_DENY or is_exposed:
                 code = codes.REQUESTS_DENIED

@@ -140,10 +140,13 @@ def _routing_faults(path: Path, callers: Sequence[ProxyState]) -> Iterator[Findi
         yield path.callee_gap
     if not path.callees and path.remote_gap is not None:
         yield path.remote_gap
+    if path.port and not path.callees and path.port_names is not None and path.port not in path.port_names:
+        yield codes.PORT_UNKNOWN(port=path.port, names=", ".join(path.port_names) or "none", **args)
     if not path.callees and not path.routed_to and not path.subset:
         yield _unregistered(path, destination)
     if not path.has_upstream:
-        yield (codes.NO_GATEWAY_ROUTE if path.is_gateway else codes.NO_UPSTREAM)(**args)
+        by_port: dict[str, Any] = {"case": "port", "port": path.port} if path.port else {}
+        yield codes.NO_GATEWAY_ROUTE(**args) if path.is_gateway else codes.NO_UPSTREAM(**args, **by_port)
     if any(destination in proxy.needs.unreadable and not _declares_upstream(proxy, destination) for proxy in callers):
         yield codes.SERVICE_UNREADABLE(**args)
     if path.uses_envoy and path.is_external:
@@ -191,6 +194,13 @@ def denial(path: Path) -> Finding:
         return codes.NOT_EXPORTED(service=service, peer=caller.peer)
     if not intention:
         return codes.NO_INTENTION(caller=source, service=service)
+    port = f"port {verdict.port} of {service}" if verdict.port else service
+    if verdict.by_ports:
+        return codes.DENIED_BY_PORTS(
+            port=port, intention=intention, reason=verdict.reason, pair=intention.split(" => ")
+        )
+    if verdict.on_tcp_port:
+        return codes.DENIED_ON_TCP_PORT(port=port, intention=intention, service=service)
     if verdict.by_request:
         request = " ".join(path.request or ["the call"])
         return codes.DENIED_BY_PERMISSIONS(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, ClassVar
 
 import msgspec
 from aiohttp import web
@@ -26,6 +26,7 @@ from raftstate.chain.entry_limits import intention_entry, too_costly_to_compile
 from raftstate.chain.http_validation import warn_about_duplicate_methods
 from raftstate.chain.jwt import denial_problems
 from raftstate.chain.validation import input_problems_of
+from raftstate.model.catalog import CatalogService
 from raftstate.model.clean import Name
 from raftstate.model.clusters import cluster_of
 from raftstate.model.identity import Identity
@@ -35,11 +36,13 @@ from raftstate.model.intention import (
     WILDCARD,
     HTTPMatch,
     Intention,
+    as_written,
     display_action,
     peer_reference,
     split_peer_reference,
 )
 from raftstate.model.jwt import JwtRequirement
+from raftstate.model.ports import default_port_name, port_name_problem
 from raftstate.model.wire import from_fields_of
 from raftstate.state import commands
 
@@ -48,6 +51,7 @@ routes = Routes("intentions", read=FILTER, write=COMMAND)
 
 def intention_row(row: Intention) -> IntentionRow:
     """Return an intention as Consul shows it."""
+    row = as_written(row)
     permissions = tuple(
         from_fields_of(
             PermissionRow,
@@ -131,6 +135,7 @@ def prepare_intention(body: Intention, **changes: Any) -> Intention:
         source_ns=body.source_ns or "default",
         destination_ns=body.destination_ns or "default",
         source_type=body.source_type or "consul",
+        ports=body.ports or UNSET,
         precedence=0,
         position=0,
         created_at="",
@@ -148,6 +153,8 @@ class IntentionBody(Intention, frozen=True, kw_only=True):
     action: Name = ""
     hash: str | None = None
     jwt: JwtRequirement | UnsetType | None = msgspec.field(default=UNSET, name="JWT")  # type: ignore[assignment]
+
+    internal: ClassVar[tuple[str, ...]] = ("port_action",)
 
     def intention(self, *, clear_omitted: bool = False) -> Intention:
         """Convert to the model's type. ``clear_omitted``: an omitted JWT is cleared, not preserved. Raises
@@ -269,7 +276,12 @@ def _check_permissions(ctx: Context, request: web.Request) -> tuple[Permission]:
     response=IntentionCheck,
 )
 async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Check whether a source may connect to a destination. As in Consul, L7 intentions count as deny."""
+    """Check whether a source may connect to a destination. As in Consul, L7 intentions count as deny.
+
+    ``port`` selects a named port instead of the default one.
+    """
+    if (port := request.query.get("port", "")) and (problem := port_name_problem(port)):
+        raise BadRequest(problem)
     source, destination = _pair(request)
     peer, source = split_peer_reference(source)
     caller = (
@@ -282,7 +294,11 @@ async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
         ctx, request, "intentions.match", {"by": "destination", "name": service, "instance": instance}
     )
     intentions = await peer_intentions(ctx, service, instance) if peer else result.decode(list[Intention])
-    decision = compile_policy(intentions, ctx.default_allow).decide_l4(caller, service, instance)
+    if not port and any(row.ports for row in intentions):
+        rows = (await ctx.backend.query("catalog.service", {"service": service})).decode(list[CatalogService])
+        names = (default_port_name(row.service_ports) for row in rows if instance in ("", row.service_id))
+        port = next(filter(None, names), "")
+    decision = compile_policy(intentions, ctx.default_allow, port=port).decide_l4(caller, service, instance)
     # Reason is a Lictor extension, worded as in the sidecar's log.
     return query_response(result, {"Allowed": decision.allowed, "Reason": decision.reason})
 
@@ -317,7 +333,7 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
     if body.id and body.id != intention_id:
         raise BadRequest("the ID in the body does not match the ID in the path")
     existing = await ctx.backend.query("intentions.get", {"id": intention_id})
-    old = existing.decode(Intention) if existing.raw is not None else None
+    old = as_written(existing.decode(Intention)) if existing.raw is not None else None
     if old is None:
         require_any_read(request, INTENTION)
         raise HttpError(500, f"Cannot modify non-existent intention: '{intention_id}'")
@@ -334,6 +350,7 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
         destination_service=body.destination_service
         or (old.destination_service if not body.destination_name else ""),
         action=body.action or ("" if body.permissions else old.action or ALLOW),
+        ports=old.ports if body.ports is UNSET else body.ports,  # nor one that does not know Ports open all of them
     )
     stored = await write(ctx, request, commands.UpsertIntention(row))
     return json_response({"ID": stored["ID"]})

@@ -18,7 +18,7 @@ from node.http.shapes import health_shape
 from proxy.authz import compile_policy
 from raftstate.model.catalog import CRITICAL, KIND_CONNECT_PROXY, PASSING, WARNING, InstanceHealth
 from raftstate.model.identity import Identity
-from raftstate.model.intention import Intention
+from raftstate.model.intention import ANY_PORT, Intention
 from raftstate.model.kv import KVEntry
 from raftstate.model.transparent import TRANSPARENT
 
@@ -138,7 +138,7 @@ async def topology(ctx: Context, request: web.Request) -> web.StreamResponse:
     result = await read(ctx, request, "health.connect", {"service": name})
     proxies = result.decode(list[InstanceHealth])
     intentions = (await ctx.backend.query("intentions.list", {}, mode="stale")).decode(list[Intention])
-    policy = compile_policy(intentions, ctx.default_allow)
+    policy = compile_policy(intentions, ctx.default_allow, port=ANY_PORT)
     services = await ctx.backend.query("catalog.services", {}, mode="stale")
     names = list(services.raw)[:SERVICES_MAX]
     upstream_names = {

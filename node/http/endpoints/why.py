@@ -28,9 +28,10 @@ from raftstate.acl import READ
 from raftstate.acl.rules import INTENTION
 from raftstate.model.clusters import split_qualified_name
 from raftstate.model.dns_name import CONNECT, SERVICE, VIRTUAL, parse_name, split_domain
+from raftstate.model.ports import port_name_problem
 from raftstate.model.wire import from_fields_of
 
-PARAMETERS = frozenset({"source", "destination", "method", "path", "url", "dc", "datacenter", "token"})
+PARAMETERS = frozenset({"source", "destination", "method", "path", "port", "url", "dc", "datacenter", "token"})
 
 
 async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
@@ -38,7 +39,8 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
     query = request.query
     if unknown := set(query) - PARAMETERS:
         raise BadRequest(
-            f"unknown parameter {min(unknown)!r}; the supported parameters are source, destination, method, path, url"
+            f"unknown parameter {min(unknown)!r}; the supported parameters are source, destination, method, path, "
+            "port, url"
         )
     if "url" in query:
         return await _explain_url(ctx, query["url"], query.get("method", "").upper() or "GET")
@@ -49,6 +51,9 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise BadRequest("path must begin with /")
     called = await _called_service(ctx, query["destination"])
     source, destination = await asyncio.gather(_end(ctx, query["source"]), _end(ctx, called))
+    if (port := query.get("port", "")) and (problem := port_name_problem(port)):
+        raise BadRequest(problem)
+    destination = End(destination.service, destination.instance, destination.cluster, port)
     permissions = (Permission("service", READ, source.service), Permission("service", READ, destination.service))
     require_permissions(request, *permissions, intention_permission(destination.service, READ))
     if source.cluster and destination.cluster:

@@ -88,7 +88,7 @@ class PermissionRow(ResponseBody, frozen=True, kw_only=True):
 class IntentionRow(ResponseBody, frozen=True, kw_only=True):
     """An intention, with either an action or permissions.
 
-    ``SourceService`` and ``DestinationService`` are Lictor extensions, included if set.
+    ``SourceService``, ``DestinationService`` and ``Ports`` are Lictor extensions, included if set.
     """
 
     source_name: str
@@ -98,6 +98,7 @@ class IntentionRow(ResponseBody, frozen=True, kw_only=True):
     source_ns: str
     source_service: str = ""
     source_peer: str = ""
+    ports: tuple[str, ...] | UnsetType = UNSET
     destination_ns: str
     destination_service: str = ""
     source_type: str

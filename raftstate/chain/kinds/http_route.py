@@ -33,6 +33,7 @@ from raftstate.model.input_warnings import warn
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.plan import HeaderChange, Redirect
+from raftstate.model.ports import port_name_problem, port_reference
 from raftstate.model.route_filters import Cors, PathModifier
 from raftstate.model.wire import Wire
 
@@ -222,10 +223,28 @@ class ResponseFilters(Wire, frozen=True):
     headers: tuple[HeaderChange, ...] = ()
 
 
-class RouteService(NamespacedSchema, frozen=True):
-    """One of the services that share the requests of a rule."""
+class BackendSchema(NamespacedSchema, frozen=True):
+    """A service that a gateway routes to."""
 
     name: str = ""
+    port: str = ""
+    """A Lictor extension: the name of a port, instead of the default one."""
+
+    field_levels: ClassVar[Mapping[str, int]] = {"port": 3}
+
+    @property
+    def reference(self) -> str:
+        """The service with its port."""
+        return port_reference(self.name, self.port)
+
+    def input_problems(self) -> Problems:
+        if self.port and (problem := port_name_problem(self.port)):
+            yield "Port", problem
+
+
+class RouteService(BackendSchema, frozen=True):
+    """One of the services that share the requests of a rule."""
+
     weight: int = 1
     """A service with weight 0 receives no requests, unless all of the rule's services have weight 0."""
     filters: Filters | None = None

@@ -7,7 +7,8 @@ from typing import Any
 
 from raftstate.chain.kinds.api_gateway import TLS_VERSIONS, hostname_problems
 from raftstate.chain.kinds.definition import EditorHelp, Kind
-from raftstate.chain.schema import Entry, NamespacedSchema, Problems, Schema, count_problems, duplicate_indexes
+from raftstate.chain.kinds.http_route import BackendSchema
+from raftstate.chain.schema import Entry, Problems, Schema, count_problems, duplicate_indexes
 from raftstate.model.input_warnings import warn
 from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.plan import HTTP_PROTOCOLS, HeaderChange
@@ -48,10 +49,9 @@ class IngressTls(Schema, frozen=True):
             yield "CipherSuites", str(error)
 
 
-class IngressService(NamespacedSchema, frozen=True):
+class IngressService(BackendSchema, frozen=True):
     """One of a listener's ``Services``."""
 
-    name: str = ""
     hosts: tuple[str, ...] = ()
     """Defaults to ``NAME.ingress.*``."""
     request_headers: HeaderChange | None = None
@@ -109,7 +109,7 @@ class IngressListener(Schema, frozen=True):
         is_tcp = self.protocol.lower() in ("", "tcp")
         if is_tcp and len(self.services) > 1:
             yield "Services", "a tcp listener can have only one service"
-        for number in duplicate_indexes(item.name for item in self.services):
+        for number in duplicate_indexes(item.reference for item in self.services):
             yield f"Services[{number}].Name", f"{self.services[number].name!r} is listed twice"
         hosts: set[str] = set()
         for number, service in enumerate(self.services):

@@ -17,6 +17,7 @@ from raftstate.chain.transparent import transparent_problems
 from raftstate.chain.unsupported import CONNECTION_BALANCE, MESH_GATEWAY, PROXY_FIELDS
 from raftstate.model.levels import RequiredLevel
 from raftstate.model.plan import PROTOCOLS
+from raftstate.model.ports import port_names_problem
 
 _LAMBDA = "serverless.consul.hashicorp.com/"
 """The prefix of the ``Meta`` keys with which Consul's gateways invoke AWS Lambda functions."""
@@ -95,6 +96,23 @@ class UpstreamConfig(Schema, frozen=True):
             yield "Defaults.Peer", "is allowed only in Overrides: Defaults apply to all upstreams"
 
 
+class PortDefaults(Schema, frozen=True):
+    """One of ``Ports``."""
+
+    name: str = ""
+    protocol: str = ""
+
+    def problems(self) -> Problems:
+        if self.protocol not in ("", *PROTOCOLS):
+            yield "Protocol", f"{self.protocol!r} is not one of {', '.join(PROTOCOLS)}"
+
+
+def port_protocols(entry: Mapping[str, Any] | None) -> tuple[tuple[str, str], ...]:
+    """Return the ports for which a stored entry sets a protocol, each with that protocol."""
+    ports = (entry or {}).get("Ports") or ()
+    return tuple((item["Name"], item["Protocol"]) for item in ports if item.get("Protocol"))
+
+
 class DefaultsEntry(Entry, frozen=True):
     """``service-defaults``"""
 
@@ -116,8 +134,10 @@ class DefaultsEntry(Entry, frozen=True):
     envoy_extensions: list[Any] | None = None
     trust_forwarded_for: tuple[str, ...] | None = None
     """A Lictor extension: the mesh callers whose ``X-Forwarded-For`` is trusted, in addition to ingress gateways."""
+    ports: tuple[PortDefaults, ...] | None = None
+    """A Lictor extension: the named ports whose protocol is not the service's."""
 
-    field_levels: ClassVar[Mapping[str, int]] = {"trust_forwarded_for": 3}
+    field_levels: ClassVar[Mapping[str, int]] = {"trust_forwarded_for": 3, "ports": 3}
     unsupported_fields = {
         **PROXY_FIELDS,
         "BalanceInboundConnections": CONNECTION_BALANCE,
@@ -132,6 +152,8 @@ class DefaultsEntry(Entry, frozen=True):
     def problems(self) -> Problems:
         if self.protocol not in ("", *PROTOCOLS):
             yield "Protocol", f"{self.protocol!r} is not one of {', '.join(PROTOCOLS)}"
+        if problem := port_names_problem([item.name for item in self.ports or ()]):
+            yield "Ports", problem
         for field, value in (
             ("MaxInboundConnections", self.max_inbound_connections),
             ("LocalConnectTimeoutMs", self.local_connect_timeout_ms),
@@ -178,6 +200,7 @@ SERVICE_DEFAULTS = Kind(
         description="A service's protocol, limits and timeouts.",
         fields={
             "Protocol": "tcp, http, http2 or grpc",
+            "Ports": "the Name and Protocol of each named port that has another protocol",
             "MaxInboundConnections": "maximum concurrent connections; 0 is unlimited",
             "LocalRequestTimeoutMs": "request timeout in milliseconds",
             "RateLimits": "requests per second that each instance accepts",

@@ -23,6 +23,7 @@ from raftstate.model.clusters import cluster_name_problem
 from raftstate.model.intention import DENY, HTTPMatch
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.levels import NO_LEVEL, RequiredLevel
+from raftstate.model.ports import port_names_problem
 
 
 class PermissionSchema(Schema, frozen=True):
@@ -53,7 +54,7 @@ class SourceSchema(NamespacedSchema, frozen=True):
     Consul also returns ``Precedence`` and the legacy fields. Of these, Lictor reads only ``LegacyMeta``.
     """
 
-    field_levels: ClassVar[Mapping[str, int]] = {"jwt": 1}
+    field_levels: ClassVar[Mapping[str, int]] = {"jwt": 1, "ports": 3}
     name: str = ""
     action: str = ""
     permissions: tuple[PermissionSchema, ...] | None = None
@@ -68,6 +69,8 @@ class SourceSchema(NamespacedSchema, frozen=True):
     legacy_update_time: str | None = None
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
     """A Lictor extension: overrides the entry's requirement for this source."""
+    ports: tuple[str, ...] | None = None
+    """A Lictor extension: the named ports that the intention applies to."""
 
     unsupported_fields = {"SamenessGroup": (NO_SAMENESS_GROUPS, ())}
 
@@ -82,6 +85,8 @@ class SourceSchema(NamespacedSchema, frozen=True):
             yield "Name", "'*' matches all services and cannot be part of a name"
         if problem := cluster_name_problem(self.peer):
             yield "Peer", problem
+        if problem := port_names_problem(self.ports or ()):
+            yield "Ports", problem
         if self.action == DENY:
             yield from denial_problems(self.jwt, DENY)
 
@@ -128,6 +133,7 @@ SERVICE_INTENTIONS = Kind(
             "Name": "the calling service, or * for all",
             "Peer": "the peer that the calling service is in",
             "Action": "allow or deny",
+            "Ports": "the named ports that it allows or denies; all if omitted",
             "Permissions": "rules for HTTP requests by path and method, instead of an Action",
             "JWT": "Providers whose tokens are required, for all requests or in one permission",
         },

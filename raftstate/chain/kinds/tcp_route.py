@@ -5,14 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 from raftstate.chain.kinds.definition import EditorHelp, Kind
-from raftstate.chain.kinds.http_route import Parent
-from raftstate.chain.schema import NamespacedSchema, Problems, StatusEntry
+from raftstate.chain.kinds.http_route import BackendSchema, Parent
+from raftstate.chain.schema import Problems, StatusEntry
 
 
-class TcpService(NamespacedSchema, frozen=True):
+class TcpService(BackendSchema, frozen=True):
     """The service that receives the connections."""
 
-    name: str = ""
     tls: dict[str, Any] | None = None
 
     unsupported_fields = {

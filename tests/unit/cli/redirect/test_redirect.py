@@ -71,7 +71,7 @@ def test_the_registration_overrides_the_entries() -> None:
     row = {"Port": 21000, "Proxy": {"LocalServicePort": 81, "Config": {"bind_port": "21001"}, "TransparentProxy": {}}}
     defaults = {"TransparentProxy": {"OutboundListenerPort": 15002}, "Expose": {"Paths": [{"ListenerPort": 9000}]}}
     config = {"bind_port": 1, "envoy_prometheus_bind_addr": "0.0.0.0:9102", "transparent_dns_port": 5353}
-    ports = ports_of(row, defaults, {"Mode": "transparent", "Config": config}, app_port=80)
+    ports = ports_of(row, defaults, {"Mode": "transparent", "Config": config}, app_ports=[80])
     assert ports == SidecarPorts(21001, 15002, 5353, (80, 81), (9000, 9102), is_transparent=True)
     assert not ports_of(row, defaults, {}).is_transparent
 

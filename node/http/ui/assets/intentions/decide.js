@@ -9,6 +9,9 @@ export const PAIR = (source, destination) => `${source}\n${destination}`;
 /** Return what an intention does: "allow", "deny", or "requests" when its permissions decide each request. */
 export const effect = (row) => (row.Permissions?.length ? "requests" : row.Action === "allow" ? "allow" : "deny");
 
+/** Return the named ports that an intention is limited to, in words; empty for all. */
+export const onPorts = (row) => (row.Ports?.length ? ` on ${row.Ports.join(", ")}` : "");
+
 /** Whether an intention names an individual instance, on either side. */
 export const ofInstance = (row) => Boolean(row.SourceService || row.DestinationService);
 

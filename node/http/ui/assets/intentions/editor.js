@@ -32,14 +32,17 @@ export function edit(given, state, live) {
   const side = (name, label) =>
     field(name, label, { value: given[name] ?? "", required: true, suggestions: [ANY, ...state.names], hint: `A service's name, or ${ANY} for all${name === "SourceName" ? "; peer:PEER/NAME in a peer" : ""}` });
   const sides = isNew ? [side("SourceName", "From"), side("DestinationName", "To")] : [];
+  const ports = field("ports", "Ports", { value: given.Ports?.join(", ") ?? "", hint: "Only these named ports, such as http, metrics. Empty for all." });
   const description = field("description", "Description", { value: given.Description ?? "" });
 
   const draft = () => {
     const [source, destination] = isNew ? sides.map((one) => one.read().trim()) : [given.SourceName, given.DestinationName];
     const asked = action.read() === "requests";
+    const names = ports.read().split(/[\s,]+/).filter(Boolean);
     return {
       ...(isNew ? { SourceName: source, DestinationName: destination } : {}),
       ...(asked ? { Permissions: rules.read() } : { Action: action.read() }),
+      ...(names.length || given.Ports ? { Ports: names } : {}),
       ...(given.Meta ? { Meta: given.Meta } : {}),
       Description: description.read().trim(),
     };
@@ -74,7 +77,7 @@ export function edit(given, state, live) {
     isNew ? "New intention" : pairOf(given),
     (close) => {
       const element = form({
-        fields: [...sides, action, rules, description, { element: shown.element, valid: () => true, read: () => null }],
+        fields: [...sides, action, rules, ports, description, { element: shown.element, valid: () => true, read: () => null }],
         action: isNew ? "Create" : "Save",
         scope: scopeNote(true),
         submit: () => save(close),

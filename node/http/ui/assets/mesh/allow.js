@@ -44,6 +44,7 @@ async function allow(source, destination) {
   const read = async () => Object.values(await get(path`/v1/connect/intentions/match?by=destination&name=${destination}`))[0];
   const rows = await read();
   const matching = decider(rows)(source, destination);
+  if (matching?.Ports) throw new Error(`The intention ${pairOf(matching)} is limited to named ports. Change them in Intentions.`);
   if (matching && effect(matching) === "allow") return true;
   const exact = matching?.SourceName === locate(source).service && matching.DestinationName === destination ? matching : null;
   // Once a pair's own denial is changed to allow, it also overrides the next intention that matches.

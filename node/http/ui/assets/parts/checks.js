@@ -44,6 +44,7 @@ export function instanceDetails({ Node, Service, Checks }, sidecar) {
       "dl",
       { class: "terms" },
       h("dt", {}, "Address"), h("dd", {}, h("code", {}, address(Service.Address || Node.Address, Service.Port))),
+      Service.Ports && [h("dt", {}, "Ports"), h("dd", {}, Service.Ports.map((one) => `${one.Name} ${one.Port}${one.Default ? " (default)" : ""}`).join(", "))],
       h("dt", {}, "Node"), h("dd", {}, h("a", { href: path`/ui/nodes/${Node.Node}`, dir: "auto" }, Node.Node)),
       h("dt", {}, "Sidecar"), h("dd", {}, sidecarBadge(sidecar), sidecar?.Trouble && h("p", {}, sidecar.Trouble)),
       sidecar?.CertificateExpires && [h("dt", {}, "Mesh certificate"), h("dd", {}, "expires ", ago(sidecar.CertificateExpires))],

@@ -2,7 +2,7 @@
 import { get } from "../api.js";
 import { selected as selectedDatacenter, TRAFFIC_DENIED } from "../datacenters/selected.js";
 import { fill, h } from "../dom.js";
-import { ANY, PAIR, decider, effect, callerOf, ofInstance, sourceOf } from "../intentions/decide.js";
+import { ANY, PAIR, decider, effect, callerOf, ofInstance, onPorts, sourceOf } from "../intentions/decide.js";
 import { edit, pairOf } from "../intentions/editor.js";
 import { matrix } from "../intentions/matrix.js";
 import { summary } from "../intentions/permissions.js";
@@ -28,7 +28,7 @@ export async function show(page) {
     columns: [
       { title: "From", cell: (row) => [side(row.SourceName, row.SourceService), row.SourcePeer && h("span", { class: "faint" }, ` in peer ${row.SourcePeer}`)], sort: (row) => row.SourceName },
       { title: "To", cell: (row) => side(row.DestinationName, row.DestinationService), sort: (row) => row.DestinationName },
-      { title: "Action", cell: (row) => badge(...BADGES[effect(row)]), sort: effect },
+      { title: "Action", cell: (row) => [badge(...BADGES[effect(row)]), onPorts(row)], sort: effect },
       { title: "Calls/s", cell: (row) => (row.calls ? rate(row.calls) : h("span", { class: "faint" }, "–")), sort: (row) => row.calls, end: true },
       { title: "Details", cell: (row) => [row.Description, row.Permissions && h("p", { class: "faint" }, row.Permissions.slice(0, 3).map((one) => `${one.Action} ${summary(one)}`).join(" · "))], wide: true },
     ],

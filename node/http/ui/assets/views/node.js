@@ -20,7 +20,7 @@ export async function show(page) {
       { title: "Instance", cell: (row) => [row.ID, kindLabel(row.Kind)], sort: (row) => row.ID },
       { title: "Service", cell: (row) => row.Service, sort: (row) => row.Service, wide: true },
       { title: "Health", cell: (row) => health(row.status), sort: (row) => row.status },
-      { title: "Port", cell: (row) => row.Port || "–", sort: (row) => row.Port, end: true, wide: true },
+      { title: "Port", cell: (row) => row.Ports?.map((one) => `${one.Name} ${one.Port}`).join(", ") ?? (row.Port || "–"), sort: (row) => row.Port, end: true, wide: true },
       { title: "Sidecar", cell: (row) => sidecarBadge(row.sidecar), sort: (row) => row.sidecar?.Ready ?? "" },
       { title: "Tags", cell: (row) => (row.Tags ?? []).map(tag), wide: true },
     ],

@@ -3,6 +3,7 @@ import { path } from "../api.js";
 import { go } from "../app.js";
 import { TRAFFIC_DENIED } from "../datacenters/selected.js";
 import { fill, h } from "../dom.js";
+import { onPorts } from "../intentions/decide.js";
 import { allowButton } from "../mesh/allow.js";
 import { cards } from "../mesh/cards.js";
 import { chainPicture } from "../mesh/chain.js";
@@ -157,7 +158,7 @@ const routes = (chain) => [
 const intentions = (service, rows) => [
   h("h2", {}, "Who may call it"),
   rows.length
-    ? h("ul", { class: "sides" }, rows.map((row) => h("li", {}, h("span", { class: "strong" }, h("bdi", {}, row.SourceName === "*" ? "Every service" : row.SourceName), row.SourcePeer && ` in peer ${row.SourcePeer}`, row.DestinationName === "*" && " (to any destination)"), decision(row))))
+    ? h("ul", { class: "sides" }, rows.map((row) => h("li", {}, h("span", { class: "strong" }, h("bdi", {}, row.SourceName === "*" ? "Every service" : row.SourceName), row.SourcePeer && ` in peer ${row.SourcePeer}`, row.DestinationName === "*" && " (to any destination)", onPorts(row)), decision(row))))
     : h("p", { class: "faint" }, "No intention matches this service, so the cluster's default policy applies."),
   h("p", { class: "after" }, h("a", { href: `/ui/intentions?${new URLSearchParams({ q: service })}` }, "Edit its intentions")),
 ];

@@ -24,6 +24,7 @@ function parents(protocol) {
 }
 
 const service = text("Name", "Service", { required: true, suggest: (known) => known.services });
+const portName = text("Port", "Port name", { placeholder: "default" });
 
 function conditions(path, noun, label, choices) {
   const controls = [
@@ -62,7 +63,7 @@ const RULE = [
   text("Name", "Rule name"),
   mode("Action", [["forward", "Forward"], ["redirect", "Redirect"]], { current: (rule) => (redirects(rule) ? "redirect" : "forward"), changed: setAction, restores: { [REDIRECT]: String, Services: String } }),
   list("Matches", "Matches (any of)", "match", MATCH, { fresh: newMatch, none: "All requests" }),
-  list("Services", "Forward to", "service", [service, number("Weight", "Weight", { placeholder: "1" })], { when: forwards, min: 1 }),
+  list("Services", "Forward to", "service", [service, portName, number("Weight", "Weight", { placeholder: "1" })], { when: forwards, min: 1 }),
   newRow("Redirect to", { when: redirects }),
   select(`${REDIRECT}.Scheme`, "Scheme", [["", "Same"], ["https", "https"], ["http", "http"]], { ...REDIRECT_FIELD, size: "narrow" }),
   text(`${REDIRECT}.Hostname`, "Hostname", { ...REDIRECT_FIELD, placeholder: "Same" }),
@@ -91,5 +92,5 @@ export const HTTP_ROUTE = {
 
 export const TCP_ROUTE = {
   fresh: (name, query) => ({ Parents: [newParent(query.get("gateway") ?? "")], Services: [{ Name: name }] }),
-  controls: [parents("tcp"), list("Services", "Forward to", "service", [service], { min: 1, max: 1 })],
+  controls: [parents("tcp"), list("Services", "Forward to", "service", [service, portName], { min: 1, max: 1 })],
 };

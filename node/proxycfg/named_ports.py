@@ -1,0 +1,50 @@
+"""What named ports add to a proxy's configuration. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any
+
+from raftstate.chain.kinds.service_defaults import port_protocols
+from raftstate.model.plan import Target
+from raftstate.model.ports import WEB_PORT, Ports, ServicePort, default_port_name
+from raftstate.model.sidecar import AppPort, Endpoint
+
+PortLists = Collection[tuple[ServicePort, ...]]
+"""The distinct lists of ports that a service's instances declare."""
+
+
+def app_ports(ports: Ports, defaults: Mapping[str, Any] | None, protocol: str) -> tuple[AppPort, ...]:
+    """Return an app's ports, with their protocols from ``service-defaults``, or else the service's ``protocol``."""
+    own = dict(port_protocols(defaults))
+    return tuple(
+        AppPort(item.name, item.port, own.get(item.name, protocol), own.get(item.name) == "tcp")
+        for item in ports or ()
+    )
+
+
+def port_lists(endpoints: Iterable[Endpoint]) -> PortLists:
+    """Return the distinct lists of ports of some instances."""
+    return tuple({endpoint.ports: None for endpoint in endpoints if endpoint.ports})
+
+
+def is_default_port(name: str, lists: PortLists) -> bool:
+    """Whether all instances that declare ports have this one as their default."""
+    return set(map(default_port_name, lists)) == {name}
+
+
+def port_protocol(target: Target, lists: PortLists) -> str:
+    """Return the protocol that is set for the port that a target's calls go to, or ``""``."""
+    names = {target.port} if target.port else set(map(default_port_name, lists))
+    protocols = {dict(target.port_protocols or ()).get(name, "") for name in names}
+    return protocols.pop() if len(protocols) == 1 else ""
+
+
+def names_by_number(lists: PortLists) -> dict[int, str]:
+    """Return `SidecarUpstream.ports`. If instances disagree about a number, the first one decides."""
+    ports = [item for ports in lists for item in ports]
+    numbers = [(item.virtual_port, item.name) for item in ports if item.virtual_port]
+    numbers += [(item.port, item.name) for item in ports]
+    defaults = {name for name in map(default_port_name, lists) if is_default_port(name, lists)}
+    names = {number: "" if name in defaults else name for number, name in reversed(numbers)}
+    return {WEB_PORT: "", **names} if names else {}

@@ -1,0 +1,265 @@
+"""One sidecar serves an HTTP, a gRPC and a TCP port, each with its own protocol and intentions."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+from aiohttp import web
+
+from cli.client import Api
+from cli.sidecar.plan import SidecarPlan
+from cli.sidecar.run import Runner
+from tests.e2e.support_envoy import need_envoy
+from tests.e2e.test_envoy_across_clusters import EnvoyWorkload
+from tests.e2e.test_peer_routing import grpc_versions, set_entry
+from tests.e2e.test_replication import lictor
+from tests.support import released
+from tests.support.federation import Datacenter
+from tests.support.grpc_echo import GrpcEcho
+from tests.support.linked_mesh import Connection, Workload, allow
+from tests.support.peering import clusters, export, peer, wait_until
+from tests.support.ports import free_ports
+from tests.support.reserved_plan import with_reserved_ports
+from tests.support.sidecars import App, naming
+from tests.support.small_mesh import poll
+
+pytestmark = pytest.mark.slow
+PROTOCOLS = [{"Name": "http", "Protocol": "http"}, {"Name": "grpc", "Protocol": "grpc"}]
+
+
+def address_of(cluster: Datacenter) -> str:
+    return f"http://{cluster.config.node('server-1').http_endpoint}"
+
+
+async def start_app(stack: AsyncExitStack, cluster: Datacenter, id: str, names: str = "http grpc db") -> list[Any]:
+    """Register an instance of ``api``. Each port responds with the instance's ID and its own name."""
+
+    async def respond(request: web.BaseRequest) -> web.Response:
+        return web.Response(text=f"{id} http" + " parsed" * ("X-Forwarded-Client-Cert" in request.headers))
+
+    runner, (http_port,) = web.ServerRunner(web.Server(respond)), free_ports(1)
+    await runner.setup()
+    stack.push_async_callback(runner.cleanup)
+    await web.TCPSite(runner, "127.0.0.1", http_port).start()
+    echo, db = await stack.enter_async_context(GrpcEcho(f"{id} grpc")), await App(naming(f"{id} db")).start()
+    stack.push_async_callback(db.stop)
+    numbers = {"http": http_port, "grpc": echo.port, "db": db.port}
+    ports = [{"Name": name, "Port": numbers[name], "Default": name == "http"} for name in names.split()]
+    await register(cluster, id, ports)
+    return ports
+
+
+async def register(cluster: Datacenter, id: str, ports: list[Any]) -> None:
+    await cluster.put("/v1/agent/service/register", {"Name": "api", "ID": id, "Ports": ports})
+
+
+@asynccontextmanager
+async def running(cluster: Datacenter, plan: SidecarPlan) -> AsyncIterator[None]:
+    runner = Runner(with_reserved_ports(plan), Api(address_of(cluster)))
+    task = asyncio.ensure_future(runner.run())
+    try:
+        yield
+    finally:
+        runner.stopping.set()
+        await task
+
+
+async def start_api(stack: AsyncExitStack, cluster: Datacenter, id: str, names: str = "http grpc db") -> list[Any]:
+    ports = await start_app(stack, cluster, id, names)
+    plan = SidecarPlan("api", id, ports[0]["Port"], drain_s=0, preserved_fields={})
+    await stack.enter_async_context(running(cluster, plan))
+    return ports
+
+
+async def texts(port: int) -> set[str]:
+    """Return the responses to the requests of one connection; for an error, its status."""
+    async with aiohttp.ClientSession(f"http://127.0.0.1:{port}") as session:
+        with suppress(aiohttp.ClientError):
+            responses = [(response := await session.get("/"), await response.text()) for _ in range(40)]
+            return {text if item.ok else str(item.status) for item, text in responses}
+    return set()
+
+
+async def ask(port: int) -> str:
+    """Return the reply to a line on a new connection; empty if the call fails."""
+    try:
+        connection = Connection(*await asyncio.open_connection("127.0.0.1", port))
+    except ConnectionError:
+        return ""
+    try:
+        return await connection.ask()
+    finally:
+        connection.writer.close()
+
+
+async def why(cluster: Datacenter, cause: str, port: str = "", source: str = "web") -> str:
+    query = f"/v1/mesh/why?source={source}&destination=api&port={port}"
+    return str((await poll(lambda: cluster.get(query), lambda result: result["Cause"] == cause))["Text"])
+
+
+async def is_allowed(cluster: Datacenter, port: str) -> bool:
+    return bool(
+        (await cluster.get(f"/v1/connect/intentions/check?source=web&destination=api&port={port}"))["Allowed"]
+    )
+
+
+@pytest.mark.parametrize("from_peer", [False, True], ids=["local", "peer"])
+async def test_each_port_has_its_protocol_and_its_intention(tmp_path: Path, from_peer: bool) -> None:
+    async with clusters(tmp_path, eu={}, **({"us": {}} if from_peer else {})) as made, AsyncExitStack() as stack:
+        eu, us = made["eu"], made["us" if from_peer else "eu"]
+        api, source = ("api@eu.peer", {"Peer": "us"}) if from_peer else ("api", {})
+        if from_peer:
+            await peer(us, eu, "us", "eu")
+            await export(eu, us=["api"])
+        await set_entry(eu, "defaults", "api", Ports=PROTOCOLS)
+        await allow(eu, "web", "api", **source)
+        ports = await start_api(stack, eu, "one")
+        await start_api(stack, eu, "two", "http grpc")  # as in a rollout
+        caller = await Workload(stack, us, "web").start(f"{api},{api}:http,{api}:grpc,{api}:db,{api}:admin")
+        at = caller.runner.ports.upstreams
+
+        # Both instances respond on one connection only if the caller's sidecar knows the port's protocol.
+        for name in ("api", "api-http"):
+            await wait_until(partial(texts, at[name]), {"one http parsed", "two http parsed"})
+        await wait_until(partial(grpc_versions, at["api-grpc"]), {b"one grpc", b"two grpc"})
+        assert {await ask(at["api-db"]) for _ in range(10)} == {"one db"}
+        assert await ask(at["api-admin"]) == ""
+
+        connection = await caller.connect("api-db")
+        assert await connection.ask() == "one db"
+        await allow(eu, "web", "api", Ports=["http", "db"], **source)
+        await wait_until(partial(grpc_versions, at["api-grpc"]), set())
+        assert await connection.ask() == "one db"
+        assert await texts(at["api"]) == {"one http parsed", "two http parsed"}
+        await allow(eu, "web", "api", Ports=["grpc", "http"], **source)
+        await connection.closed()
+        await wait_until(partial(grpc_versions, at["api-grpc"]), {b"one grpc", b"two grpc"})
+
+        await allow(eu, "web", "api", **source)
+        await caller.until_reply("api-db", "one db")
+        connection = await caller.connect("api-db")
+        assert await connection.ask() == "one db"
+        await register(eu, "one", ports[:2])
+        await connection.closed()
+        await register(eu, "one", ports)
+        await caller.until_reply("api-db", "one db")
+
+
+async def test_routing_and_diagnosis(tmp_path: Path) -> None:
+    async with clusters(tmp_path, eu={}) as made, AsyncExitStack() as stack:
+        eu, (web_port, tcp_port) = made["eu"], free_ports(2)
+        await set_entry(
+            eu, "defaults", "api", Protocol="http", Ports=[PROTOCOLS[1], {"Name": "db", "Protocol": "tcp"}]
+        )
+        for id in ("one", "two"):
+            await start_api(stack, eu, id)
+        caller = await Workload(stack, eu, "web").start("api:http,api:grpc,api:db")
+        at = caller.runner.ports.upstreams
+
+        await lictor(eu, "intentions create -port http,grpc web api")
+        assert [await is_allowed(eu, port) for port in ("", "grpc", "db")] == [True, True, False]
+        assert "allows only ports http, grpc" in await why(eu, "denied", "db")
+        assert "2 of 2 instances" in await why(eu, "nothing", "grpc")
+        assert "named ports: db, grpc, http" in await why(eu, "port", "admin")
+
+        await allow(eu, "web", "api", Action="", Permissions=[{"Action": "allow", "HTTP": {"PathPrefix": "/"}}])
+        assert "its protocol is tcp" in await why(eu, "denied", "db")
+        assert await ask(at["api-db"]) == ""
+
+        # A splitter applies only to the default port, also where an upstream names it. A resolver applies to all.
+        await allow(eu, "*", "api")
+        subsets = {id: {"Filter": f'Service.Proxy.DestinationServiceID == "{id}"'} for id in ("one", "two")}
+        await set_entry(eu, "resolver", "api", Subsets=subsets, DefaultSubset="one")
+        await set_entry(eu, "splitter", "api", Splits=[{"Weight": 100, "ServiceSubset": "two"}])
+        await wait_until(partial(texts, at["api-http"]), {"two http parsed"})
+        await wait_until(partial(grpc_versions, at["api-grpc"]), {b"one grpc"})
+
+        listeners = [{"Name": "web", "Port": web_port, "Protocol": "http"}]
+        listeners += [{"Name": "db", "Port": tcp_port, "Protocol": "tcp"}]
+        page = {"Matches": [{"Path": {"Match": "exact", "Value": "/"}}], "Services": [{"Name": "api"}]}
+        parent = partial(dict, Name="edge")
+        for entry in (
+            {"Kind": "api-gateway", "Listeners": listeners},
+            {"Kind": "tcp-route", "Parents": [parent(SectionName="db")], "Services": [{"Name": "api", "Port": "db"}]},
+            {
+                "Kind": "http-route",
+                "Parents": [parent(SectionName="web")],
+                "Rules": [page, {"Services": [{"Name": "api", "Port": "grpc"}]}],
+            },
+        ):
+            await eu.put("/v1/config", {"Name": "edge", **entry})
+        await Workload(stack, eu, "edge").start(gateway="api-gateway", config={"bind_address": "127.0.0.1"})
+        await wait_until(partial(texts, web_port), {"two http parsed"})
+        await wait_until(partial(grpc_versions, web_port), {b"one grpc"})
+        await wait_until(partial(ask, tcp_port), "one db")
+
+
+def start_released_sidecar(stack: AsyncExitStack, cluster: Datacenter, instance: str, log: Path) -> None:
+    flags = "-sidecar-for", instance, "-http-addr", address_of(cluster), "-drain", "0s"
+    command = released.command(released.released(released.V0_4), "-m", "cli", "connect", *flags)
+    process = subprocess.Popen(command, stdout=stack.enter_context(log.open("w")), stderr=subprocess.STDOUT)
+    stack.callback(process.wait)
+    stack.callback(process.kill)
+
+
+async def test_a_sidecar_of_0_4_0_serves_and_calls_only_default_ports(tmp_path: Path) -> None:
+    async with clusters(tmp_path, eu={}) as made, AsyncExitStack() as stack:
+        eu, (mesh_port, bind_port) = made["eu"], free_ports(2)
+        await set_entry(eu, "defaults", "api", Ports=PROTOCOLS)
+        await allow(eu, "web", "api")
+        ports = await start_app(stack, eu, "old")
+        upstream = {"DestinationName": "api", "LocalBindPort": bind_port}
+
+        async def register_old(upstream: dict[str, Any]) -> None:
+            sidecar = {"SidecarService": {"Port": mesh_port, "Proxy": {"Upstreams": [upstream]}}}
+            await eu.put(
+                "/v1/agent/service/register", {"Name": "api", "ID": "old", "Ports": ports, "Connect": sidecar}
+            )
+
+        await register_old(upstream)
+        start_released_sidecar(stack, eu, "old", tmp_path / "old.log")
+        at = (await Workload(stack, eu, "web").start("api,api:grpc,api:db")).runner.ports.upstreams
+        await wait_until(partial(texts, at["api"]), {"old http parsed"})
+        assert await ask(at["api-db"]) == ""
+        assert "serves only its default port" in await why(eu, "unclear", "db")
+
+        await start_api(stack, eu, "new")
+        await wait_until(partial(ask, at["api-db"]), "new db")
+        assert {await ask(at["api-db"]) for _ in range(10)} == {"new db"}
+        assert await grpc_versions(at["api-grpc"]) == {b"new grpc"}
+
+        for action, names, expected in (
+            ("allow", ["db"], {"403"}),
+            ("allow", ["http"], {"old http parsed", "new http parsed"}),
+            ("deny", ["http"], {"403"}),
+        ):
+            await allow(eu, "web", "api", Action=action, Ports=names)
+            await wait_until(partial(texts, at["api"]), expected)
+
+        await allow(eu, "api", "api")
+        await wait_until(partial(texts, bind_port), {"old http parsed", "new http parsed"})
+        await register_old(upstream | {"DestinationPort": "db"})
+        await poll(partial(texts, bind_port), lambda seen: not any("http" in text for text in seen))
+        await poll(lambda: eu.get("/v1/mesh/status"), lambda body: "can call the port db" in str(body))
+
+
+@pytest.mark.external
+async def test_envoy_serves_and_calls_only_default_ports(tmp_path: Path) -> None:
+    need_envoy()
+    async with clusters(tmp_path, eu={"xds": True, "clients": 1}) as made, AsyncExitStack() as stack:
+        eu = made["eu"]
+        await allow(eu, "web", "api", Ports=["http", "db"])
+        await start_api(stack, eu, "one")
+        upstreams: Any = {name: {"DestinationName": "api", "DestinationPort": name} for name in ("http", "db")}
+        at = (await EnvoyWorkload(stack, eu, "web").run(**upstreams)).ports
+        await wait_until(partial(texts, at["http"]), {"one http"})
+        assert await texts(at["db"]) == set()
+        assert await ask(at["db"]) == ""
