@@ -9,7 +9,6 @@ _NO_TENANCY = "a cluster has no namespaces or partitions; run a separate cluster
 COMMANDS = {
     "acl translate-rules": "legacy ACL rules (before Consul 1.4) are not supported. See docs/tasks/acl.md",
     "connect envoy pipe-bootstrap": "lictor connect envoy starts Envoy itself",
-    "exec": "agents do not run remote commands. Use ssh, or run on each host: lictor watch -type event PROGRAM",
     "keyring": "there is no gossip. To control which hosts may join, change `encrypt` in the agent configuration",
     "license": "Lictor needs no license",
     "namespace": _NO_TENANCY,

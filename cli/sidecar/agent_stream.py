@@ -12,7 +12,7 @@ from cli.sidecar.startup import WAITING_FOR_TOKEN
 from cli.sidecar.status_lines import log_status
 from proxy.control.stream import AgentEndpoint, AgentNotReady, StreamError, StreamRejected, UpdateStream
 from proxy.net.light_aiohttp import aiohttp
-from proxy.net.namespace import NamespaceLink, app_host
+from proxy.net.namespace import NamespaceLink, loopback_for
 from raftstate.model.address import LOOPBACK
 from raftstate.model.catalog import CRITICAL
 from raftstate.model.sidecar import ProbeResult
@@ -56,8 +56,8 @@ async def run_check(encoded: str, app_address: str, namespace: NamespaceLink | N
     async def resolve(host: str) -> list[str]:
         if namespace is None:
             return await all_addresses(app_address)
-        hosts = dict.fromkeys(app_host(name) for name in (host, app_address))
-        return [ip for name in hosts for ip in ((LOOPBACK, "::1") if name == "localhost" else (name,))]
+        hosts = [loopback_for(host), loopback_for(app_address), *(namespace.app_addresses() or ())]
+        return list({ip: None for name in hosts for ip in ((LOOPBACK, "::1") if name == "localhost" else (name,))})
 
     try:
         definition = msgspec.json.decode(encoded, type=CheckDefinition)

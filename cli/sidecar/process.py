@@ -147,7 +147,7 @@ class SidecarProcess:
         if self._open_files:
             lower_limit(self._open_files)
         if self._namespace is not None and self._namespace.private is not None:
-            self._namespace.private.enter()
+            self._namespace.private.enter_as_app()
 
     def _handle_signals(self) -> None:
         loop = asyncio.get_running_loop()
@@ -214,7 +214,11 @@ def run_sidecar(plan: SidecarPlan, api: Api, *, verbose: bool = False) -> int:
 
     async def main() -> int:
         control = predecessor.sockets.pop(CONTROL_SOCKET, None) if predecessor is not None else None
-        namespace = AppNamespace(plan.namespace, control) if plan.namespace is not None else None
+        namespace = (
+            AppNamespace(plan.namespace, control, (plan.service, plan.service_id))
+            if plan.namespace is not None
+            else None
+        )
         process = SidecarProcess(
             plan, api, open_files=open_files, predecessor=predecessor, backlog=backlog, namespace=namespace
         )

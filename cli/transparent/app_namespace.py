@@ -28,14 +28,17 @@ CONTROL_SOCKET = "namespace"
 class AppNamespace:
     """Gives the proxy the namespace's listeners, and new ones after each restart of a container."""
 
-    def __init__(self, settings: NamespaceSettings, inherited: socket.socket | None = None) -> None:
-        """Start a keeper, or use the control socket ``inherited`` from a predecessor. Raises CliError."""
+    def __init__(self, settings: NamespaceSettings, inherited: socket.socket | None, names: tuple[str, str]) -> None:
+        """Start a keeper, or use the control socket ``inherited`` from a predecessor. Raises CliError.
+
+        ``names``: the service and the instance ID.
+        """
         self.settings = settings
         self._keeper: KeeperProcess | None = None
         self.private: PrivateNamespaces | None = None
         """The namespaces of the app, if this process starts it."""
         if inherited is None:
-            self._keeper = KeeperProcess(settings)
+            self._keeper = KeeperProcess(settings, names)
             inherited = self._keeper.control
             if settings.is_private:
                 self.private = PrivateNamespaces(self._keeper.pid)
@@ -88,6 +91,7 @@ class AppNamespace:
 
                 passed, dns_port = self.settings.pass_tcp, self.settings.dns_port
                 listeners = listen(socket.SOCK_STREAM, OUTBOUND_PORT, *passed)
+                listeners += map(cleanup.enter_context, self.link.packet_sockets())
                 dns = listen(socket.SOCK_DGRAM, dns_port) + listen(socket.SOCK_STREAM, dns_port)
                 self._intercept(InterceptedSockets(listeners=listeners, dns=dns, host_ports=frozenset(passed)))
             for port in self.settings.pass_udp:

@@ -1,4 +1,6 @@
-"""The namespace keeper: ``python -m cli.transparent.keeper FD SETTINGS``, where FD is its end of the control socket.
+"""The namespace keeper: ``python -m cli.transparent.keeper FD SETTINGS [SERVICE ID]``.
+
+FD is its end of the control socket. SERVICE and ID are for `cli.transparent.running`.
 
 It sets up the app's network namespace, and serves sockets from inside. Its first message on the control socket is
 ``[error]``, where the error is empty on success. It exits when the sidecar does.
@@ -32,9 +34,10 @@ from raftstate.backoff import Backoff
 RETRY_MIN_S, RETRY_MAX_S = 0.1, 2.0
 
 
-def _listen(control: socket.socket, settings: NamespaceSettings, *, tproxy: bool = False) -> SocketServer:
+def _listen(control: socket.socket, settings: NamespaceSettings, intercepted: network.Intercepted) -> SocketServer:
     """Bind the sidecar's ports, so that the app's first connections wait for it. Raises CliError."""
-    server = SocketServer(control, (network.OUTBOUND_PORT, settings.dns_port) if tproxy else ())
+    tproxy_ports = (network.OUTBOUND_PORT, settings.dns_port) if intercepted.uses_tproxy else ()
+    server = SocketServer(control, tproxy_ports, intercepted.packet_sockets)
     for kind, port in settings.ports():
         try:
             server.listen(kind, "127.0.0.1", port)
@@ -47,8 +50,7 @@ def _listen(control: socket.socket, settings: NamespaceSettings, *, tproxy: bool
 def keep_private(control: socket.socket, settings: NamespaceSettings) -> None:
     """Create namespaces for an app. When the process that starts the app exits, kill everything in them."""
     parent = os.pidfd_open(os.getppid())
-    uses_tproxy = private.create()
-    server = _listen(control, settings, tproxy=uses_tproxy)
+    server = _listen(control, settings, private.create(settings.pass_tcp))
     try:
         namespace.send(control, [""])
         server.serve(until_readable=parent)
@@ -111,7 +113,8 @@ class Follower:
             targets.enter(descriptor, self._target.name)
             linux.die_with_parent()
             network.enable_loopback()
-            server = _listen(self._control, self._settings)  # first: a second sidecar must not touch the rules
+            # First, because a second sidecar must not touch the rules.
+            server = _listen(self._control, self._settings, network.Intercepted())
             network.redirect()
             network.add_routes(ipv6=ipv6)
             report("", network.other_interfaces())

@@ -12,6 +12,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from cli.errors import CliError
+from cli.transparent.running import KEEPER_MODULE
 from cli.transparent.settings import NamespaceSettings
 from proxy.net import namespace
 
@@ -25,15 +26,18 @@ _ROOT = str(Path(__file__).resolve().parents[2])
 class KeeperProcess:
     """A keeper that this process has started, and the control socket to it."""
 
-    def __init__(self, settings: NamespaceSettings) -> None:
-        """Return once the namespace is ready, or the keeper waits for a stopped container. Raises CliError."""
+    def __init__(self, settings: NamespaceSettings, names: tuple[str, ...] = ()) -> None:
+        """Return once the namespace is ready, or the keeper waits for a stopped container. Raises CliError.
+
+        ``names``: the service and the instance ID, by which ``lictor exec`` finds a private namespace.
+        """
         self.control, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
-        arguments = str(theirs.fileno()), json.dumps(asdict(settings))
+        arguments = str(theirs.fileno()), json.dumps(asdict(settings)), *(names if settings.is_private else ())
         path = os.pathsep.join(filter(None, (_ROOT, os.environ.get("PYTHONPATH"))))
         try:
             with theirs:
                 self._process = subprocess.Popen(
-                    [sys.executable, "-P", "-m", "cli.transparent.keeper", *arguments],
+                    [sys.executable, "-P", "-m", KEEPER_MODULE, *arguments],
                     stdin=subprocess.DEVNULL,
                     pass_fds=(theirs.fileno(),),
                     env={**os.environ, "PYTHONPATH": path},

@@ -79,9 +79,16 @@ def pass_on_net_admin() -> None:
     _prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE, _CAP_NET_ADMIN)
 
 
-def drop_capabilities_on_exec() -> None:
-    """Ensure that the next program has no capabilities and cannot gain any, even with user ID 0."""
-    for capability in range(64):
+def effective_capabilities() -> frozenset[int]:
+    """Return the numbers of this process's capabilities, up to 31."""
+    sets = (ctypes.c_uint32 * 6)()
+    _check(_libc.capget((ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0), sets))
+    return frozenset(number for number in range(32) if sets[0] >> number & 1)
+
+
+def drop_capabilities_on_exec(keep: frozenset[int]) -> None:
+    """Ensure that the next program cannot have or gain capabilities, except ``keep`` if its user ID is 0."""
+    for capability in sorted(set(range(64)) - keep):
         try:
             _prctl(_PR_CAPBSET_DROP, capability)
         except OSError as error:

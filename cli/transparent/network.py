@@ -8,12 +8,13 @@ import os
 import socket
 import struct
 from contextlib import suppress
+from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from pathlib import Path
 
 from cli.redirect import nft
 from cli.redirect.rules import VIRTUAL_NETWORKS, Dns, Redirection, render
-from cli.transparent import linux, tproxy
+from cli.transparent import inspection, linux, tproxy
 
 OUTBOUND_PORT, DNS_PORT = 15001, 15053
 """The sidecar's ports on the namespace's loopback. A private namespace has its resolver at ``tproxy.DNS_PORT``."""
@@ -41,6 +42,22 @@ def has_ipv6_route() -> bool:
     return any(route[1] == "00" and route[-1] != "lo" for route in routes)
 
 
+def ipv6_addresses() -> list[bytes]:
+    """Return the packed global IPv6 addresses of this network namespace."""
+    try:
+        rows = [line.split() for line in Path("/proc/net/if_inet6").read_text().splitlines()]
+    except OSError:
+        return []
+    return [bytes.fromhex(row[0]) for row in rows if row[3] == "00"]
+
+
+def add_ipv6_addresses(addresses: list[bytes]) -> None:
+    """Let the app bind the host's addresses. For IPv4, the local route is enough."""
+    for address in addresses:
+        with suppress(OSError):  # IPv6 may be disabled in new namespaces
+            _add_address(socket.AF_INET6, address)
+
+
 def other_interfaces() -> list[str]:
     """Return the names of the interfaces that have a route, except loopback."""
     names = {line.split()[0] for line in Path("/proc/net/route").read_text().splitlines()[1:]}
@@ -61,15 +78,28 @@ def redirect(dns_port: int = DNS_PORT) -> None:
     nft.load(render(Redirection(OUTBOUND_PORT, dns=Dns(dns_port), isolated=True)))
 
 
-def intercept_private() -> bool:
-    """Send all traffic of a new namespace to the sidecar. Return whether by TPROXY. Raises OSError, RedirectError."""
+@dataclass(frozen=True)
+class Intercepted:
+    """How a namespace's traffic reaches the sidecar."""
+
+    uses_tproxy: bool = False
+    packet_sockets: tuple[socket.socket, ...] = ()
+    """Empty unless the rules are the complete ones of :func:`tproxy.render`."""
+
+
+def intercept_private(pass_tcp: tuple[int, ...]) -> Intercepted:
+    """Send all traffic of a new namespace to the sidecar. Raises OSError and RedirectError."""
     linux.pass_on_net_admin()
+    with suppress(OSError, nft.RedirectError):  # the kernel may lack nfnetlink_log, nft_log or nft_socket
+        sockets = inspection.packet_sockets()
+        nft.load(tproxy.render(OUTBOUND_PORT, pass_tcp, complete=True))
+        return Intercepted(uses_tproxy=True, packet_sockets=tuple(sockets))
     try:
-        nft.load(tproxy.render(OUTBOUND_PORT))
+        nft.load(tproxy.render(OUTBOUND_PORT, pass_tcp, complete=False))
     except nft.RedirectError:  # the kernel may lack the module nft_tproxy; any other cause fails again
         redirect(tproxy.DNS_PORT)
-        return False
-    return True
+        return Intercepted()
+    return Intercepted(uses_tproxy=True)
 
 
 def add_routes(*, ipv6: bool) -> None:

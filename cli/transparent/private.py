@@ -10,38 +10,33 @@ from contextlib import suppress
 from pathlib import Path
 
 from cli.errors import CliError
-from cli.transparent import linux, network, resolver_files
+from cli.transparent import linux, network, resolver_files, user_namespace
 
 ALTERNATIVE = "Without user namespaces, use lictor connect redirect-traffic (needs root), or declare upstreams"
 KILL_TIMEOUT_S = 5.0
 _KINDS = {"user": linux.CLONE_NEWUSER, "net": linux.CLONE_NEWNET, "mnt": linux.CLONE_NEWNS}
 
 
-def create() -> bool:
-    """Move this process into new user, network and mount namespaces, and configure them. Raises CliError.
-
-    Return whether traffic is intercepted by TPROXY, and not by NAT.
-    """
+def create(pass_tcp: tuple[int, ...]) -> network.Intercepted:
+    """Move this process into new user, network and mount namespaces, and configure them. Raises CliError."""
     if os.path.realpath("/proc/self") != f"/proc/{os.getpid()}":  # processes are later found and killed through it
         raise CliError("-transparent needs /proc to be mounted for the sidecar's PID namespace")
-    uid, gid, ipv6 = os.geteuid(), os.getegid(), network.has_ipv6_route()
+    ipv6, host_addresses = network.has_ipv6_route(), network.ipv6_addresses()
     try:
-        linux.unshare(linux.CLONE_NEWUSER)
-        Path("/proc/self/setgroups").write_text("deny")
-        Path("/proc/self/uid_map").write_text(f"{uid} {uid} 1")
-        Path("/proc/self/gid_map").write_text(f"{gid} {gid} 1")
+        user_namespace.create()
         linux.unshare(linux.CLONE_NEWNET | linux.CLONE_NEWNS)
     except OSError as error:
         raise CliError(f"cannot create a user namespace: {why_forbidden(error)}. {ALTERNATIVE}") from None
     try:
         network.enable_loopback()
-        uses_tproxy = network.intercept_private()
+        intercepted = network.intercept_private(pass_tcp)
         network.add_routes(ipv6=ipv6)
+        network.add_ipv6_addresses(host_addresses)
         network.allow_low_ports()
         resolver_files.install()
     except OSError as error:
         raise CliError(f"cannot configure the app's namespaces: {why_forbidden(error)}. {ALTERNATIVE}") from None
-    return uses_tproxy
+    return intercepted
 
 
 def why_forbidden(error: OSError, sysctls: Path = Path("/proc/sys")) -> str:
@@ -72,13 +67,17 @@ class PrivateNamespaces:
         self._links = {name: os.readlink(f"/proc/{pid}/ns/{name}") for name in _KINDS}
 
     def enter(self) -> None:
-        """Move the app into the namespaces, without capabilities. Call between fork and exec."""
-        directory = os.getcwd()
+        """Move this process into the namespaces, and limit the next program's capabilities. Raises OSError."""
+        directory, capabilities = os.getcwd(), user_namespace.app_capabilities()
         for name, kind in _KINDS.items():
             linux.setns(self._descriptors[name], kind)
         with suppress(OSError):  # as with sudo -u, the user may be unable to access it
             os.chdir(directory)
-        linux.drop_capabilities_on_exec()
+        linux.drop_capabilities_on_exec(keep=capabilities)
+
+    def enter_as_app(self) -> None:
+        """Like :meth:`enter`, for a process that must end with its parent. Call between fork and exec."""
+        self.enter()
         linux.die_with_parent()
 
     def kill_processes(self) -> None:

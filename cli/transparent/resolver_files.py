@@ -31,10 +31,12 @@ def install() -> None:
     if not target.exists():  # it was a link into one of the hidden directories
         target.parent.mkdir(parents=True, exist_ok=True)
         target.write_text(text)
+        target.chmod(0o644)  # whatever the umask: the app may switch users
         return
     # The file lives on a tmpfs that is mounted only for a moment, so that nothing is written to the host's disks.
     scratch = tempfile.gettempdir()
     linux.mount("tmpfs", scratch, "tmpfs", options="size=64k")
     Path(scratch, "resolv.conf").write_text(text)
+    Path(scratch, "resolv.conf").chmod(0o644)
     linux.mount(f"{scratch}/resolv.conf", str(target), flags=linux.MS_BIND)
     linux.unmount(scratch)

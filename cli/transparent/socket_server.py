@@ -5,24 +5,30 @@ from __future__ import annotations
 import errno
 import selectors
 import socket
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack
 from typing import Any
 
+from cli.transparent import inspection
+from cli.transparent.tproxy import INBOUND_MARK
 from proxy.listeners.intercepted import make_transparent
 from proxy.net import namespace
 from proxy.net.tcp import KEEPALIVE
+from raftstate.model.address import is_loopback
 
 BACKLOG = 4096
 POLL_S = 0.1
+ADDRESSES_MAX = 32
 
 
 class SocketServer:
     """Serves the channels that arrive on the control socket."""
 
-    def __init__(self, control: socket.socket, tproxy_ports: Collection[int] = ()) -> None:
-        """``tproxy_ports``: the ports to which TPROXY rules deliver packets."""
-        self._control, self._tproxy_ports = control, tproxy_ports
+    def __init__(
+        self, control: socket.socket, tproxy_ports: Collection[int], packet_sockets: Sequence[socket.socket]
+    ) -> None:
+        """``tproxy_ports``: the ports to which TPROXY rules deliver packets. See also `network.Intercepted`."""
+        self._control, self._tproxy_ports, self._packet_sockets = control, tproxy_ports, packet_sockets
         self._selector = selectors.DefaultSelector()
         self._bound: dict[tuple[int, str, int, int], socket.socket] = {}
 
@@ -69,11 +75,19 @@ class SocketServer:
                 return
             with ExitStack() as cleanup:
                 try:
-                    namespace.send(channel, request, self._descriptors(request, cleanup))
+                    if request[0] == namespace.ADDRESSES:
+                        namespace.send(channel, [namespace.ADDRESSES, *self._addresses(request[1])])
+                    else:
+                        namespace.send(channel, request, self._descriptors(request, cleanup))
                 except OSError as error:
                     namespace.send(channel, [namespace.FAILED, error.errno])
         except OSError:
             self._close(channel)
+
+    def _addresses(self, port: int) -> list[str]:
+        """Only the complete rules let the sidecar connect to other addresses than loopback."""
+        addresses = inspection.listening_addresses(port)
+        return [address for address in addresses if self._packet_sockets or is_loopback(address)][:ADDRESSES_MAX]
 
     def _descriptors(self, request: list[Any], cleanup: ExitStack) -> list[int]:
         match request:
@@ -81,7 +95,11 @@ class SocketServer:
                 sockets: list[socket.SocketType] = []
                 cleanup.callback(_close_all, sockets)
                 sockets.extend(socket.SocketType(family, kind | socket.SOCK_NONBLOCK) for _ in range(count))
+                for new in sockets if self._packet_sockets else ():
+                    new.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, INBOUND_MARK)
                 return [sock.fileno() for sock in sockets]
+            case [namespace.PACKETS] if self._packet_sockets:
+                return [sock.fileno() for sock in self._packet_sockets]
             case [namespace.LISTEN, kind, host, port, worker]:
                 return [self.listen(kind, host, port, worker).fileno()]
             case [namespace.UNLISTEN, kind, host, port, worker]:

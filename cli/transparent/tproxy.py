@@ -12,13 +12,27 @@ from raftstate.model.transparent import VIRTUAL_V4, VIRTUAL_V6
 
 DNS_PORT = 53
 """The resolver's port. Without NAT, a response must be sent from the port that was queried."""
+LOG_GROUP = 1
+RELEASED_MARK, INBOUND_MARK = 1, 2
+"""The marks of what `proxy.listeners.handshakes` sends, and of the sidecar's connections to the app. The app has no
+capability to set one."""
+OPEN_S = 1
+"""For how long handshakes with a destination are not held, once the sidecar has let one through."""
+HEARTBEAT_TIMEOUT_S = 5
+DATAGRAMS_PER_S_MAX = 1000
+"""How many dropped datagrams are logged to the sidecar."""
 
 
-def render(outbound_port: int) -> str:
-    """Return a script that creates the table. The two most frequent kinds of packet match the first two rules."""
+def render(outbound_port: int, pass_tcp: tuple[int, ...], *, complete: bool) -> str:
+    """Return a script that creates the table. The two most frequent kinds of packet match the first two verdicts.
+
+    ``complete`` rules need more kernel modules. They hold handshakes, log dropped datagrams, and deliver to an app
+    that is bound to another address than loopback.
+    """
     dns = f"meta l4proto {{ tcp, udp }} th dport {DNS_PORT}"
     statements = (
         "type filter hook prerouting priority -150",
+        *(("tcp flags & (syn | ack) == syn jump opening", "meta l4proto != tcp jump other") if complete else ()),
         "ip daddr 127.0.0.1 accept",
         f"ip daddr != 127.0.0.0/8 tcp dport != {DNS_PORT} tproxy ip to 127.0.0.1:{outbound_port} accept",
         "ip6 daddr ::1 accept",
@@ -31,5 +45,41 @@ def render(outbound_port: int) -> str:
         f"ip daddr {VIRTUAL_V4} ip daddr != 255.255.255.255 reject",
         f"ip6 daddr {VIRTUAL_V6} reject",
     )
-    rules = "".join(f"    {statement};\n" for statement in statements)
-    return f"table inet {TABLE_PREFIX}sidecar {{\n  chain intercept {{\n{rules}  }}\n}}\n"
+    blocks = {**(_complete(pass_tcp) if complete else {}), "chain intercept": statements}
+    lines = [f"table inet {TABLE_PREFIX}sidecar {{"]
+    for name, block in blocks.items():
+        lines += [f"  {name} {{", *(f"    {statement};" for statement in block), "  }"]
+    return "\n".join([*lines, "}\n"])
+
+
+def _complete(pass_tcp: tuple[int, ...]) -> dict[str, tuple[str, ...]]:
+    released, expiring = f"meta mark {RELEASED_MARK}", ("size 65535", "flags dynamic, timeout")
+    passed = f"tcp dport {{ {', '.join(map(str, pass_tcp))} }} goto hold"
+    log_error = f"limit rate {DATAGRAMS_PER_S_MAX}/second burst {DATAGRAMS_PER_S_MAX} packets log group {LOG_GROUP}"
+    return {
+        "set open4": ("type ipv4_addr . inet_service", *expiring, f"timeout {OPEN_S}s"),
+        "set open6": ("type ipv6_addr . inet_service", *expiring, f"timeout {OPEN_S}s"),
+        "set heartbeat": ("type iface_index", *expiring, f"timeout {HEARTBEAT_TIMEOUT_S}s"),
+        "chain hold": (
+            f"{released} update @open4 {{ ip daddr . tcp dport }}",
+            f"{released} update @open6 {{ ip6 daddr . tcp dport }}",
+            f"{released} return",
+            "ip daddr . tcp dport @open4 return",
+            "ip6 daddr . tcp dport @open6 return",
+            f"iif @heartbeat log group {LOG_GROUP} queue-threshold 1 drop",
+        ),
+        "chain opening": (
+            f"meta mark {INBOUND_MARK} accept",
+            *((f"ip daddr 127.0.0.1 {passed}", f"ip6 daddr ::1 {passed}") if pass_tcp else ()),
+            "ip daddr 127.0.0.0/8 return",
+            "ip6 daddr ::1 return",
+            f"tcp dport {DNS_PORT} return",
+            "socket wildcard 0 accept",  # the app calls an address that it has bound
+            "goto hold",
+        ),
+        "chain other": (
+            f"{released} update @heartbeat {{ iif }} drop",
+            f"icmp type destination-unreachable {log_error}",
+            f"icmpv6 type destination-unreachable {log_error}",
+        ),
+    }

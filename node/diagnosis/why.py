@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
@@ -18,6 +19,7 @@ from node.diagnosis.rules import paths as rules
 from node.diagnosis.rules.calls import ejection
 from node.diagnosis.rules.gateways import cut_off_gateways
 from node.diagnosis.rules.streaks import concerns, streak_findings
+from node.diagnosis.rules.targets import dropped_datagrams
 from node.traffic.merge import time_text
 from node.traffic.snapshot import Traffic
 from raftstate.chain.ingress_paths import IngressPath
@@ -40,11 +42,18 @@ class Answer:
     """If nothing does: the settings whose outcome depends on the client."""
     other_failure: str = ""
     """If nothing does: other calls between the two services that keep failing."""
+    dropped: Sequence[str] = ()
+    """The caller's UDP datagrams that are dropped, which no probe shows."""
 
 
 def explain(diagnosis: Diagnosis, path: Path) -> Answer:
     """Return the root cause of the first thing that blocks the calls, or else what was verified."""
-    path = _with_reports(diagnosis, path)
+    found = (item for item in dropped_datagrams(diagnosis.evidence) if item.subject.source == path.source)
+    answer = _explain(diagnosis, _with_reports(diagnosis, path))
+    return dataclasses.replace(answer, dropped=[f"{item.text}: {item.remedy}" for item in found])
+
+
+def _explain(diagnosis: Diagnosis, path: Path) -> Answer:
     if (finding := next(_on_path(diagnosis, path), None)) is not None:
         return Answer(path, reason_for(diagnosis, finding, path))
     if path.routed_to:

@@ -8,7 +8,7 @@ from typing import Protocol
 
 from proxy.clusters.app_channel import AppChannel
 from proxy.config.configuration import Configuration
-from proxy.net.namespace import NamespaceLink, app_host
+from proxy.net.namespace import NamespaceLink
 from proxy.net.poller import Poller
 from proxy.net.reachable import probe_port
 from proxy.net.tasks import Tasks
@@ -58,8 +58,8 @@ class LocalAppCluster:
         me = self._config.self
         if me is None or not (self._port or me.local_port):
             raise ConnectionRefusedError("no app is registered")
-        host = me.local_address or LOOPBACK
-        return host if self._namespace is None else app_host(host), self._port or me.local_port
+        host, port = me.local_address or LOOPBACK, self._port or me.local_port
+        return host if self._namespace is None else self._namespace.app_host(host, port), port
 
     def unavailable(self) -> str:
         """Return a reason if the app is registered without a port."""

@@ -15,7 +15,6 @@ from proxy.clusters.session_pool import SessionPool
 from proxy.clusters.settings import UpstreamSettings, http_options, resolvers_by_target
 from proxy.errors import ConnectFailed
 from proxy.mux.session import MuxSession
-from proxy.net.namespace import app_host
 from proxy.net.tasks import Tasks
 from proxy.telemetry.metrics import Metrics
 from raftstate.model.address import LOOPBACK, host_port
@@ -141,7 +140,7 @@ class MeshCluster(Cluster):
                 raise ConnectFailed("refused", f"{key.instance} {ONLY_DEFAULT_PORT}")
             return result
         channel, namespace = NonMuxChannel(), self.sessions.app_namespace
-        host = key.address if namespace is None else app_host(key.address)
+        host = key.address if namespace is None else namespace.app_host(key.address, key.port)
         source = None if namespace is None else namespace.tcp_socket
         try:
             async with asyncio.timeout(self.settings.connect_timeout_s):

@@ -257,6 +257,11 @@ class SessionPool:
                     return session
         return None
 
+    def lacks_mux(self, key: Key) -> bool:
+        """Return whether the endpoint has been found to have no mux, so that any connection to it reaches its app."""
+        peer = self._peers.get(key)
+        return peer is not None and peer.no_mux_until > 0 and not peer.sessions
+
     async def connect(
         self, key: Key, timeout_s: float = CONNECT_TIMEOUT_S, *, http2: bool = False, via: Via | None = None
     ) -> MuxSession | NonMuxChannel:

@@ -15,10 +15,11 @@ from typing import Any
 from proxy.config.configuration import Configuration
 from proxy.config.destinations import RESTRICTED
 from proxy.listeners.intercepted import local_address
-from proxy.listeners.passthrough import Passthrough
+from proxy.listeners.passthrough import Passthrough, relay_socket
 from proxy.listeners.preread import HELLO_PEEK_BYTES, AcceptedSocket, Preread
 from proxy.net.host_lookups import HostLookups
 from proxy.net.poller import Poller
+from proxy.net.reachable import probe_address
 from proxy.net.resolved_names import ResolvedNames, requested_host
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import LINGER_RESET, with_socket
@@ -38,6 +39,8 @@ from raftstate.model.transparent import (
 
 FIRST_BYTES_WAIT_S = 0.25
 """How long a client has to name its host. In some protocols the server speaks first."""
+PROBE_TIMEOUT_S = 5.0
+FALLBACKS_MAX = 8
 DIALED_MAX = 512
 """The length of the dialed names, which share a control frame with the name of the service."""
 FindNames = Callable[[], Awaitable[tuple[str, ...]]]
@@ -59,7 +62,7 @@ class Egress:
         """The names that the app has resolved."""
         self.host_ports: frozenset[int] = frozenset()
         """The ports on the host's loopback addresses that the app may reach."""
-        self._telemetry = EgressTelemetry()
+        self.telemetry = EgressTelemetry()
         self._relays: set[Passthrough] = set()
         self._undecided = 0
         self._lookups = HostLookups(tasks)
@@ -77,18 +80,49 @@ class Egress:
             self._relay(accepted, [address], Passthrough(self._relays, None, str(address), port))
         elif is_probe(packed):
             accepted.close()
-        elif address in VIRTUAL_V4 or address in VIRTUAL_V6:
-            self.block(accepted, names[0] if names else str(address), port, UNKNOWN_ADDRESS)
-        elif self._is_forbidden(address, port) or (not tproxy and _is_listener(fd, peer, packed, port)):
+        elif (blocked := self._blocked(address, port)) is not None:
+            self.block(accepted, *blocked)
+        elif not tproxy and _is_listener(fd, peer, packed, port):
             self.block(accepted, str(address), port, LOCAL_HOST)
-        elif self._is_restricted(address, port):
-            self.block(accepted, str(address), port, UNREADABLE)
         elif len(names) == 1 and (siblings := destinations.siblings(names, port)):
             self._route_later(accepted, address, port, partial(self._with_siblings, names, siblings, packed))
         elif len(names) != 1 and (destinations.has_hosts(port) or destinations.config.mesh_destinations_only):
             self._route_later(accepted, address, port, partial(self._candidates, accepted, packed, port))
         else:
             self._route(accepted, address, port, names)
+
+    async def would_accept(self, packed: bytes, port: int) -> bool | None:
+        """See `proxy.listeners.handshakes.Accepts`. It is True if the client's first bytes may decide the route."""
+        address, destinations = ip_address(packed), self._config.destinations
+        names = self.names.by_address.get(packed, ())
+        host, is_passed = names[0] if names else str(address), address.is_loopback and port in self.host_ports
+        if not is_passed:
+            blocked, mesh_only = self._blocked(address, port), destinations.config.mesh_destinations_only
+            if len(names) == 1:
+                needs_route = bool(destinations.for_host(host, port))
+            else:
+                needs_route = destinations.has_hosts(port) or mesh_only
+            if blocked is None and needs_route:
+                return True
+            if blocked is not None or mesh_only:
+                self.telemetry.blocked(*(blocked or (host, port, MESH_ONLY)))
+                return False
+        try:
+            async with asyncio.timeout(PROBE_TIMEOUT_S):
+                await probe_address(_probe_socket, _family(address), (str(address), port))
+        except OSError as error:
+            if not is_passed:
+                self.telemetry.unreachable(host, port, error.strerror or f"no response within {PROBE_TIMEOUT_S:g} s")
+            return None if isinstance(error, TimeoutError) else False
+        return True
+
+    def _blocked(self, address: IpAddress, port: int) -> tuple[str, int, str] | None:
+        """Return the host, the port and the reason if a destination is blocked whatever its hostname."""
+        if address in VIRTUAL_V4 or address in VIRTUAL_V6:
+            return self.names.by_address.get(address.packed, (str(address),))[0], port, UNKNOWN_ADDRESS
+        if getattr(address, "ipv4_mapped", None) is not None or self._is_forbidden(address, port):
+            return str(address), port, LOCAL_HOST
+        return (str(address), port, UNREADABLE) if self._is_restricted(address, port) else None
 
     def _is_forbidden(self, address: IpAddress, port: int) -> bool:
         """Whether a destination is the host's loopback or the agent's API."""
@@ -157,25 +191,20 @@ class Egress:
         confirm = None if len(resolved) == 1 else partial(self._confirm, address.packed)
         host = resolved[0] if resolved else str(address)
         addresses = [address, *self._fallback(address, port)]
-        self._relay(accepted, addresses, Passthrough(self._relays, self._telemetry, host, port, confirm))
+        self._relay(accepted, addresses, Passthrough(self._relays, self.telemetry, host, port, confirm))
 
     def _fallback(self, address: IpAddress, port: int) -> list[IpAddress]:
-        """Return the same host's address in the other family, if a connection to it would be passed through too.
+        """Return the same host's other addresses, if connections to them would be passed through too.
 
-        The app would try that address next, but it has already seen its connection succeed.
+        The app would try them next, but it has already seen its connection succeed.
         """
-        destinations, packed = self._config.destinations, self.names.in_other_family(address.packed)
-        if packed is None or packed in destinations.by_address or (packed, port) in destinations.by_endpoint:
-            return []
-        other = ip_address(packed)
-        is_blocked = (
-            other in VIRTUAL_V4
-            or other in VIRTUAL_V6
-            or getattr(other, "ipv4_mapped", None) is not None
-            or self._is_forbidden(other, port)
-            or self._is_restricted(other, port)
+        destinations = self._config.destinations
+        others = (
+            ip_address(packed)
+            for packed in self.names.others(address.packed)[:FALLBACKS_MAX]
+            if packed not in destinations.by_address and (packed, port) not in destinations.by_endpoint
         )
-        return [] if is_blocked else [other]
+        return [other for other in others if self._blocked(other, port) is None]
 
     def _is_restricted(self, address: IpAddress, port: int) -> bool:
         destinations = self._config.destinations
@@ -201,7 +230,7 @@ class Egress:
 
     def block(self, accepted: AcceptedSocket, host: str, port: int, reason: str) -> None:
         """Reset a connection, and count it."""
-        self._telemetry.blocked(host, port, reason)
+        self.telemetry.blocked(host, port, reason)
         with suppress(OSError):
             with_socket(accepted.fd, lambda sock: sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_RESET))
         accepted.close()
@@ -212,16 +241,16 @@ class Egress:
             for relay in [relay for relay in self._relays if relay.leaves_mesh]:
                 relay.count()
                 relay.leaves_mesh = False
-                self._telemetry.blocked(relay.host, relay.port, MESH_ONLY)
+                self.telemetry.blocked(relay.host, relay.port, MESH_ONLY)
                 relay.terminate()
 
     def report(self) -> tuple[EgressCounts, ...]:
         """Return the counts by destination."""
-        return self._telemetry.report()
+        return self.telemetry.report()
 
     def failing_targets(self) -> tuple[FailureStreak, ...]:
         """Return the destinations that accept no connections."""
-        return self._telemetry.failing.report(time.time())
+        return self.telemetry.failing.report(time.time())
 
     def count_silent(self) -> None:
         """Count the connections on which nothing has been sent yet."""
@@ -264,6 +293,10 @@ def _dialed(name: str, others: list[str], port: int) -> str:
         if len(longer := f"{text} {host_port(other, port)}") <= DIALED_MAX:
             text = longer
     return text
+
+
+def _probe_socket(family: int, kind: int) -> socket.socket:
+    return socket.socket(family, kind, fileno=relay_socket(family).detach())
 
 
 def _is_listener(fd: int, peer: tuple[Any, ...], packed: bytes, port: int) -> bool:

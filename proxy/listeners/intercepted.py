@@ -20,7 +20,7 @@ class InterceptedSockets:
     """Bound sockets, usually in another network namespace. Stream sockets are listening."""
 
     listeners: Sequence[socket.socket] = ()
-    """They receive the app's outbound TCP connections."""
+    """They receive the app's outbound TCP connections. Raw sockets are for `proxy.listeners.handshakes`."""
     dns: Sequence[socket.socket] = ()
     """UDP and TCP sockets that receive the app's DNS queries."""
     host_ports: frozenset[int] = frozenset()

@@ -16,7 +16,7 @@ from proxy.telemetry.egress import Counters, EgressTelemetry
 from raftstate.model.redirection import RELAY_PRIORITY
 
 
-def _relay_socket(family: int) -> socket.SocketType:
+def relay_socket(family: int) -> socket.SocketType:
     """Return a socket whose connection the rules never redirect back to the sidecar."""
     sock = socket.SocketType(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, RELAY_PRIORITY)
@@ -54,7 +54,7 @@ class Passthrough:
         client.other, server.other = server, client
         self._sides = [client, server]
         self._live.add(self)
-        server.transport.connect(addresses, _relay_socket)
+        server.transport.connect(addresses, relay_socket)
         server.transport.keep_alive()
 
     def count(self, first_bytes: bytes = b"") -> None:

@@ -13,6 +13,7 @@ from proxy.config.configuration import Configuration
 from proxy.listeners.egress import Egress
 from proxy.listeners.http_connection import HttpAppConnection
 from proxy.listeners.intercepted import local_address, original_destination
+from proxy.listeners.preflight import would_accept
 from proxy.listeners.preread import AcceptedSocket
 from proxy.listeners.upstream import Upstream
 from proxy.net.poller import Poller
@@ -47,6 +48,7 @@ class TransparentListener:
         self._waiting: dict[str, list[tuple[float, AcceptedSocket, str, int]]] = {}
         """By upstream, the connections that wait for it, each with its deadline, dialed host and port number."""
         self.dialed_ports = DialedPorts()
+        self._upstreams_changed = asyncio.Event()
 
     @property
     def live_calls(self) -> int:
@@ -64,15 +66,46 @@ class TransparentListener:
         except OSError:
             os.close(fd)
             raise
-        destinations = self._config.destinations
-        if (name := destinations.by_address.get(destination[0])) is not None:
-            self._to_upstream(name, AcceptedSocket(fd, peer), "", destination[1])
-        elif (name := destinations.by_endpoint.get(destination)) is not None:
-            self._to_upstream(name, AcceptedSocket(fd, peer), destinations.dialed.get(destination, ""))
-        elif (name := self.egress.names.upstream_of(destination[0], self._upstreams)) is not None:
-            self._to_upstream(name, AcceptedSocket(fd, peer), "", destination[1])
+        name, dialed, number = self._upstream_at(destination)
+        if name is not None:
+            self._to_upstream(name, AcceptedSocket(fd, peer), dialed, number)
         else:
             self.egress.accept(fd, peer, *destination, tproxy=tproxy)
+
+    def _upstream_at(self, destination: tuple[bytes, int]) -> tuple[str | None, str, int]:
+        """Return the upstream at a packed address and a port, if any, with the arguments of :meth:`_to_upstream`."""
+        destinations = self._config.destinations
+        if (name := destinations.by_address.get(destination[0])) is not None:
+            return name, "", destination[1]
+        if (name := destinations.by_endpoint.get(destination)) is not None:
+            return name, destinations.dialed.get(destination, ""), 0
+        return self.egress.names.upstream_of(destination[0], self._upstreams), "", destination[1]
+
+    async def would_accept(self, packed: bytes, port: int) -> bool | None:
+        """See `proxy.listeners.handshakes.Accepts`. A failure is counted like that of an accepted connection."""
+        name, _, number = self._upstream_at((packed, port))
+        if name is None:
+            return await self.egress.would_accept(packed, port)
+        try:
+            upstream = await self._await_upstream(name)
+            if not (selected := self._select_port(upstream, number) if number else name):
+                self.egress.telemetry.blocked(name, number, UNDECLARED_PORT)
+                return False
+            upstream = await self._await_upstream(selected)
+        except TimeoutError:
+            self.egress.telemetry.blocked(name, 0, NO_UPSTREAM)
+            return False
+        return await would_accept(upstream, self._poller)
+
+    async def _await_upstream(self, name: str) -> Upstream:
+        """Request an upstream unless it exists. Raises TimeoutError."""
+        self._used.add(name)
+        if name not in self._upstreams:
+            self.on_use((name,))
+        async with asyncio.timeout(UPSTREAM_WAIT_S):
+            while (upstream := self._upstreams.get(name)) is None:
+                await self._upstreams_changed.wait()
+        return upstream
 
     def _to_upstream(self, name: str, accepted: AcceptedSocket, dialed: str, number: int = 0) -> None:
         """For ``dialed``, see :attr:`proxy.http.client.Client.dialed`. ``number`` selects a port, unless it is 0."""
@@ -107,6 +140,8 @@ class TransparentListener:
 
     def resume(self) -> None:
         """Serve the connections whose upstreams have been created."""
+        self._upstreams_changed.set()
+        self._upstreams_changed.clear()
         for name in self._waiting.keys() & self._upstreams.keys():
             for _, accepted, dialed, number in self._waiting.pop(name):
                 with suppress(OSError):  # the client is gone

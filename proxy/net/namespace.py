@@ -18,7 +18,7 @@ import select
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import lru_cache
+from time import monotonic
 from typing import Any
 
 from raftstate.model.address import LOOPBACK, is_loopback
@@ -30,14 +30,18 @@ SOCKETS = "sockets"
 LISTEN, UNLISTEN = "listen", "unlisten"
 """``[LISTEN, type, host, port, worker]`` requests a bound socket. The keeper keeps it open until ``UNLISTEN``, and
 returns the same one to the next process. ``worker`` is -1 for a port that is not shared by SO_REUSEPORT."""
+PACKETS = "packets"
+"""``[PACKETS]`` requests the sockets of `proxy.listeners.handshakes`."""
+ADDRESSES = "addresses"
+"""``[ADDRESSES, port]`` asks where the app listens on a TCP port; 0 for any. The response is ``[ADDRESSES, …]``."""
+ADDRESS_CACHE_S = 5.0
 BATCH = 64
 MESSAGE_BYTES_MAX = 4096
 TIMEOUT_S = 5.0
 
 
-@lru_cache(16)
-def app_host(host: str) -> str:
-    """Return where to reach an app that is registered at ``host``. Other addresses lead back to the sidecar."""
+def loopback_for(host: str) -> str:
+    """Return the loopback address that stands for an app's registered ``host``."""
     return host if host == "localhost" or is_loopback(host) else LOOPBACK
 
 
@@ -65,6 +69,8 @@ class NamespaceLink:
         self._spare: dict[int, list[int]] = {socket.AF_INET: [], socket.AF_INET6: []}
         """Unused TCP sockets, by family."""
         self._prefetching = False
+        self._app_hosts: dict[tuple[str, int], tuple[str, float]] = {}
+        """The results of :meth:`app_host`, and when they expire."""
         self._loop = asyncio.get_running_loop()
         self._connect()
 
@@ -89,6 +95,30 @@ class NamespaceLink:
         """Return a new non-blocking socket of any type. Raises OSError."""
         return self._one([SOCKETS, family, kind, 1])
 
+    def app_host(self, host: str, port: int) -> str:
+        """Return where to connect to a port of an app that is registered at ``host``: wherever it listens."""
+        found, expires = self._app_hosts.get((host, port), ("", 0.0))
+        if expires <= monotonic():
+            preferred, addresses = loopback_for(host), self.app_addresses(port)
+            found = preferred if not addresses or preferred in addresses else addresses[0]
+            if addresses != []:  # an app that is starting must be found as soon as it listens
+                self._app_hosts[host, port] = found, monotonic() + ADDRESS_CACHE_S
+        return found
+
+    def app_addresses(self, port: int = 0) -> list[str] | None:
+        """Return the addresses at which the app listens on a TCP port, or on any; None if that is not known."""
+        try:
+            return self._exchange([ADDRESSES, port])[0][1:]
+        except OSError:  # an older keeper cannot tell
+            return None
+
+    def packet_sockets(self) -> list[socket.socket]:
+        """Return the sockets of `proxy.listeners.handshakes`; none if the rules do not log packets."""
+        try:
+            return [socket.socket(fileno=descriptor) for descriptor in self._request([PACKETS])]
+        except OSError:
+            return []
+
     def listen(self, kind: int, host: str, port: int, worker: int = -1) -> socket.socket:
         """Return a non-blocking socket that is bound, and for TCP listening. Raises OSError."""
         return self._one([LISTEN, kind, host, port, worker])
@@ -101,6 +131,7 @@ class NamespaceLink:
     def close(self) -> None:
         """Close the channel and the unused sockets. Idempotent."""
         self.attached = self._prefetching = False
+        self._app_hosts.clear()
         if self._channel is not None:
             self._loop.remove_reader(self._channel)
             self._channel.close()
@@ -157,6 +188,12 @@ class NamespaceLink:
         return sock
 
     def _request(self, request: list[Any]) -> list[int]:
+        _, descriptors = self._exchange(request)
+        if not descriptors and request[0] != UNLISTEN:  # the kernel drops those that exceed our limit
+            raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
+        return descriptors
+
+    def _exchange(self, request: list[Any]) -> tuple[list[Any], list[int]]:
         self._finish_prefetch()
         if not self.attached or self._channel is None:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "the app's container or network namespace is gone")
@@ -164,9 +201,7 @@ class NamespaceLink:
         message, descriptors = self._receive(TIMEOUT_S)
         if message[0] == FAILED:
             raise OSError(message[1], os.strerror(message[1]))
-        if not descriptors and request[0] != UNLISTEN:  # the kernel drops those that exceed our limit
-            raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
-        return descriptors
+        return message, descriptors
 
     def _receive(self, timeout_s: float) -> tuple[list[Any], list[int]]:
         """Return the next message. Raises OSError, after reconnecting if the channel is no longer usable."""

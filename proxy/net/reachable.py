@@ -29,10 +29,11 @@ async def probe_port(host: str, port: int, new_socket: SocketFactory = socket.so
     except ValueError as error:  # user input: empty or overlong labels, for example
         raise OSError(errno.EINVAL, f"{host[:300]!r} is not a valid hostname: {error}") from error
     addresses = interleave([(family, address) for family, _, _, _, address in address_infos])
-    await race((_connect(new_socket, *address) for address in addresses), ATTEMPT_DELAY_S, lambda _: None)
+    await race((probe_address(new_socket, *address) for address in addresses), ATTEMPT_DELAY_S, lambda _: None)
 
 
-async def _connect(new_socket: SocketFactory, family: int, address: Any) -> None:
+async def probe_address(new_socket: SocketFactory, family: int, address: Any) -> None:
+    """Like :func:`probe_port`, for one socket address."""
     with new_socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock:
         # The kernel delays the acknowledgement that completes the handshake, and closing sends a reset in its place.
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)

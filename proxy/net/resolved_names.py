@@ -21,30 +21,33 @@ class ResolvedNames:
     def __init__(self) -> None:
         self.by_address: dict[bytes, tuple[str, ...]] = {}
         """The latest name is first."""
-        self._latest: dict[tuple[str, int], bytes] = {}
-        """By name and address length: an address that the name was last resolved to."""
+        self._latest: dict[tuple[str, int], tuple[bytes, ...]] = {}
+        """By name and address length: the addresses that the name was last resolved to."""
 
     def add(self, name: str, addresses: Iterable[bytes]) -> dict[bytes, tuple[str, ...]]:
-        """Record a DNS response, and return the entries that have changed. For an alias, ``name`` is its upstream."""
-        changed = {}
-        for address in addresses:
-            if not is_hostname(name) and not _is_alias(address, name):
-                continue
-            names = self.by_address.get(address, ())
-            if names[:1] != (name,):
-                names = changed[address] = tuple(dict.fromkeys((name, *names)))[:NAMES_PER_ADDRESS_MAX]
-            self.update({address: names})
-        return changed
+        """Record a DNS response, and return its entries if it is news. For an alias, ``name`` is its upstream."""
+        entries = {
+            address: tuple(dict.fromkeys((name, *self.by_address.get(address, ()))))[:NAMES_PER_ADDRESS_MAX]
+            for address in addresses
+            if is_hostname(name) or _is_alias(address, name)
+        }
+        before = {item for size in set(map(len, entries)) for item in self._latest.get((name, size), ())}
+        is_news = before != entries.keys() or any(self.by_address.get(key) != value for key, value in entries.items())
+        self.update(entries)
+        return entries if is_news else {}
 
     def update(self, entries: dict[bytes, tuple[str, ...]]) -> None:
         """Store entries that :meth:`add` has returned, possibly in another process."""
         by_address = self.by_address
+        latest: dict[tuple[str, int], list[bytes]] = {}
         for address, names in entries.items():
             by_address.pop(address, None)
             by_address[address] = names
             for name in names[:1]:
-                self._latest.pop((name, len(address)), None)
-                self._latest[name, len(address)] = address
+                latest.setdefault((name, len(address)), []).append(address)
+        for key, addresses in latest.items():
+            self._latest.pop(key, None)
+            self._latest[key] = tuple(addresses)
         while len(by_address) > ADDRESSES_MAX:
             del by_address[next(iter(by_address))]
         while len(self._latest) > ADDRESSES_MAX:
@@ -64,11 +67,11 @@ class ResolvedNames:
         self.add(found[0], [address])
         return found[0]
 
-    def in_other_family(self, address: bytes) -> bytes | None:
-        """Return an IPv6 address of the host at an IPv4 address, or the reverse, if both have the same names."""
+    def others(self, address: bytes) -> list[bytes]:
+        """Return the other addresses that a host was last resolved to, if they have the same names."""
         names = self.by_address.get(address, ())
-        other = self._latest.get((names[0], 16 if len(address) == 4 else 4)) if names else None
-        return other if other is not None and set(self.by_address.get(other, ())) == set(names) else None
+        found = [other for size in (4, 16) for other in self._latest.get((names[0], size), ())] if names else []
+        return [other for other in found if other != address and set(self.by_address.get(other, ())) == set(names)]
 
 
 def _is_alias(address: bytes, upstream: str) -> bool:

@@ -13,13 +13,16 @@ from collections.abc import Sequence
 from functools import partial
 
 from proxy.config import configuration as sections
+from proxy.listeners.handshakes import Handshakes
 from proxy.listeners.intercepted import is_transparent
 from proxy.listeners.port import Port
 from proxy.listeners.redirection import RedirectionCheck
 from proxy.listeners.transparent import TransparentListener
+from proxy.net.packets import DroppedDatagram
 from proxy.roles.context import ProxyContext
 from proxy.roles.report import ProxyReport
 from proxy.roles.role import Role
+from proxy.telemetry.datagrams import DroppedDatagrams
 from raftstate.model.observations import ProxyObservations
 from raftstate.model.redirection import PROBE_INTERVAL_S
 from raftstate.model.request_tests import MirrorCounts
@@ -32,6 +35,8 @@ class TransparentRole(Role):
         self._context = context
         self.listener = TransparentListener(context.config, context.upstreams.by_name, context.poller, context.tasks)
         self._ports: list[Port] = []
+        self._handshakes: Handshakes | None = None
+        self._datagrams = DroppedDatagrams(context.metrics)
         self._serving = self._stopped = False
         self._redirection = RedirectionCheck()
         self._probe: asyncio.Task[None] | None = None
@@ -41,7 +46,8 @@ class TransparentRole(Role):
         """Replace the listening sockets, which the role then owns. See `InterceptedSockets` for ``host_ports``."""
         for port in self._ports:
             port.close()
-        self._ports = [Port(sock, self._context.poller) for sock in sockets]
+        self._ports = [Port(sock, self._context.poller) for sock in sockets if sock.type == socket.SOCK_STREAM]
+        self._replace_handshakes([sock for sock in sockets if sock.type != socket.SOCK_STREAM])
         self.listener.egress.host_ports = host_ports
         for port in self._ports:
             port.sock.setblocking(False)
@@ -51,12 +57,27 @@ class TransparentRole(Role):
         if self._serving:
             self.serve()
 
+    def _replace_handshakes(self, sockets: Sequence[socket.socket]) -> None:
+        if self._handshakes is not None:
+            self._handshakes.close()
+            self._handshakes = None
+        if sockets:
+            self._handshakes = Handshakes(sockets, self.listener.would_accept, self._on_dropped, self._context.tasks)
+            if self._stopped:
+                self._replace_handshakes(())
+
+    def _on_dropped(self, datagram: DroppedDatagram) -> None:
+        me = self._context.config.self
+        self._datagrams.add(datagram, (me.local_port, *(item.port for item in me.ports)) if me else ())
+
     def serve(self) -> None:
         """Accept connections as soon as it is known what the app may reach. Idempotent."""
         self._serving = True
         if self._context.config.destinations.config.outbound_port:
             for port in self._ports:
                 port.serve()
+            if self._handshakes is not None:
+                self._handshakes.serve()
 
     def stop_listening(self) -> None:
         """Accept no more connections. Idempotent."""
@@ -72,6 +93,8 @@ class TransparentRole(Role):
     def tick(self, now: float, *, sweep: bool) -> None:
         self.listener.tick(now, sweep=sweep)
         self._check_rules(now)
+        if self._handshakes is not None:
+            self._handshakes.tick()
 
     def _check_rules(self, now: float) -> None:
         context = self._context
@@ -85,7 +108,7 @@ class TransparentRole(Role):
     def report(self) -> ProxyReport:
         egress = self.listener.egress
         observations = ProxyObservations(
-            failing_targets=egress.failing_targets(),
+            failing_targets=(*egress.failing_targets(), *self._datagrams.failing.report(time.time())),
             dialed_ports=tuple(self.listener.dialed_ports.report(time.time(), self._context.config.upstreams)),
         )
         return ProxyReport(egress=egress.report(), observations=observations, redirection=self._redirection.state)

@@ -86,7 +86,9 @@ class Interception:
             from proxy.dns.server import DnsServer
 
             resolver = Resolver(self._config, self._remember, query_agent=self._query_agent, failing=self._unresolved)
-            resolver.serves_ipv6 = any(sock.family == socket.AF_INET6 for sock in self.sockets.listeners)
+            resolver.serves_ipv6 = any(
+                (sock.family, sock.type) == (socket.AF_INET6, socket.SOCK_STREAM) for sock in self.sockets.listeners
+            )
             self._dns = DnsServer([sock.dup() for sock in self.sockets.dns], resolver, self._tasks)
 
     def _bind(self, outbound_port: int, dns_port: int) -> None:

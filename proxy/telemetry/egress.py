@@ -57,6 +57,13 @@ class EgressTelemetry:
         else:
             self.failing.succeeded(target)
 
+    def unreachable(self, host: str, port: int, error: str) -> None:
+        """Count a connection that has failed before it was accepted."""
+        counters = self.opened(host, port)
+        counters.active -= 1
+        counters.failed += 1
+        self.connected(host, port, error)
+
     def blocked(self, host: str, port: int, reason: str) -> None:
         """Count and log a connection that is rejected or cut; ``reason`` is a key of ``BLOCK_REASONS``."""
         counters = self._of(host, port)

@@ -54,6 +54,7 @@ HELP: Final = {
     "lictor_sessions_opened_total": "TLS sessions to other sidecars that were opened.",
     "lictor_spans_dropped_total": "Trace spans dropped instead of exported, by reason.",
     "lictor_spans_exported_total": "Trace spans accepted by the collector.",
+    "lictor_udp_dropped_total": "UDP datagrams dropped in the app's private network, by destination.",
     "lictor_worker_restarts_total": "Worker processes that were replaced.",
     "lictor_workers": "Worker processes that are serving.",
 }

@@ -28,6 +28,8 @@ UNKNOWN_MESH_NAME, UNKNOWN_NAME, LOOKUP_FAILED = "unknown-mesh-name", "unknown-n
 """The reason codes of an app's lookup that got NXDOMAIN inside or outside the mesh's domains, or another error."""
 EGRESS_FAILED = "egress-failed"
 """The reason code of a connection that leaves the mesh and was not established."""
+UDP_DROPPED = "udp-dropped"
+"""The reason code of a datagram that nothing received. The sample is the flag that lets it pass, if there is one."""
 NO_DNS_TOKEN, DNS_TOKEN_DENIED = "no-dns-token", "dns-token-denied"
 """The reason codes of a lookup at an agent whose answer ACLs hide, without and with a DNS token."""
 TARGETS_MAX, TARGET_CHARS = 16, 300

@@ -44,7 +44,8 @@ while True:
     reply = DNSRecord.parse(query).reply()
     if reply.q.qtype == QTYPE.A and b"vhost" not in query:
         address = "192.0.2.100" if b"shop" in query else "192.0.2.102" if b"dual" in query else sys.argv[2]
-        reply.add_answer(RR(reply.q.qname, rdata=A(address)))
+        for item in ("192.0.2.103", "192.0.2.104") if b"two" in query else (address,):
+            reply.add_answer(RR(reply.q.qname, rdata=A(item)))
     elif reply.q.qtype == QTYPE.AAAA and b"dual" in query:
         reply.add_answer(RR(reply.q.qname, QTYPE.AAAA, rdata=AAAA("2001:db8::2")))
     dns.sendto(reply.pack(), client)
@@ -262,9 +263,13 @@ def test_egress_is_counted_learned_and_closed(mesh: Mesh) -> None:
     assert "lacks service:read" in mesh.api("mesh/why?source=web&destination=secret")["Text"]
 
 
-def test_a_passthrough_call_falls_back_to_the_other_address_family(mesh: Mesh) -> None:
+def test_a_passthrough_call_falls_back_to_the_other_addresses_of_its_name(mesh: Mesh) -> None:
     mesh.api("config", {"Kind": "mesh", "Name": "mesh"})
     mesh.outside.ip("address add 192.0.2.102/24 dev eth0")
     mesh.host.ip("route add local 2001:db8::2 dev lo")  # nothing listens there
     wait_until(lambda: mesh.ask("call 192.0.2.102 25") == "outside")
     assert mesh.ask("prefer6 dual.example. 25") == "outside"
+    mesh.host.ip("route add local 192.0.2.103 dev lo")
+    mesh.outside.ip("address add 192.0.2.104/24 dev eth0")
+    assert mesh.ask("call 192.0.2.103 25") == "closed"
+    assert [mesh.ask(f"{verb} two.example. 25") for verb in ("call", "prefer6")] == ["outside"] * 2

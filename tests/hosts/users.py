@@ -54,7 +54,7 @@ class User:
         os.chown(self.home, uid, uid)
         self.environment = {**environment(), "HOME": str(self.home), "TMPDIR": str(self.home)}
         closed = " ".join(str(path) for path in reversed((ROOT, *ROOT.parents)) if not path.stat().st_mode & 0o001)
-        self.prefix = (
+        self.prefix: tuple[str, ...] = (
             "sh",
             "-c",
             _REACHABLE,

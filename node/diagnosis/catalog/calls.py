@@ -271,6 +271,12 @@ PORTS_MERGED = Code(
     "{service} has one port, which gets the connections from {dialers} to all of these numbers: {numbers}",
     "if it listens on several, declare them as the Ports of its registration; see docs/tasks/named-ports.md",
 )
+UDP_DROPPED = Code(
+    "udp-dropped", "egress", WARNING, "UDP datagrams from {source} to {target} are dropped in its private network",
+    "the mesh carries no UDP: send them to a relay on the host's loopback, and list its port in the sidecar's -pass "
+    "flag, as PORT/udp",
+    {"local": "to let them reach that port of the host, restart the sidecar of {source} with {flag}"},
+)
 EGRESS_BLOCKED = Code(
     "egress-blocked", "egress", REFUSED,
     "connections from {source} to {destinations} were blocked: {reason}", _ALLOW_EGRESS[MESH_ONLY], _ALLOW_EGRESS,

@@ -43,6 +43,16 @@ def failing_targets(evidence: Evidence) -> Iterator[Finding]:
 
 
 @rule
+def dropped_datagrams(evidence: Evidence) -> Iterator[Finding]:
+    """The destinations to which a transparent app keeps sending UDP datagrams in vain."""
+    for source, streaks in evidence.failing_targets.items():
+        for streak in streaks:
+            if streak.reason == observations.UDP_DROPPED:
+                case = "local" if streak.sample else ""
+                yield codes.UDP_DROPPED(case=case, source=source, target=streak.destination, flag=streak.sample)
+
+
+@rule
 def denied_lookups(evidence: Evidence) -> Iterator[Finding]:
     """The DNS lookups whose answers ACLs hide, by agent."""
     grouped: dict[tuple[str, str], list[observations.FailureStreak]] = {}

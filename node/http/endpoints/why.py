@@ -67,7 +67,9 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
         if callee.probe is not None
     )
     visible = (*(() if found.caller_gap else found.callers), *(() if found.callee_gap else found.callees))
-    return _respond(answer.reason, tried=probes, troubles=instance_problems(visible, answer.reason.cause))
+    return _respond(
+        answer.reason, tried=probes, troubles=[*instance_problems(visible, answer.reason.cause), *answer.dropped]
+    )
 
 
 async def _end(ctx: Context, reference: str) -> End:

@@ -196,10 +196,19 @@ def test_any_first_bytes_give_a_printable_host(start: bytes, rest: bytes) -> Non
 def test_an_address_has_a_fallback_only_while_both_have_the_same_names() -> None:
     names, v4, v6 = ResolvedNames(), bytes(4), bytes(16)
     names.add("www.example", [v4])
-    assert names.in_other_family(v4) is None
+    assert names.others(v4) == []
     names.add("www.example", [v6])
-    assert (names.in_other_family(v4), names.in_other_family(v6)) == (v6, v4)
+    assert (names.others(v4), names.others(v6)) == ([v6], [v4])
     names.add("alias.example", [v4])
-    assert (names.in_other_family(v4), names.in_other_family(v6)) == (None, None)
+    assert (names.others(v4), names.others(v6)) == ([], [])
     names.add("alias.example", [v6])
-    assert (names.in_other_family(v4), names.in_other_family(v6)) == (v6, v4)
+    assert (names.others(v4), names.others(v6)) == ([v6], [v4])
+
+
+def test_the_fallbacks_are_those_of_the_latest_response_in_every_worker() -> None:
+    parent, worker = ResolvedNames(), ResolvedNames()
+    first, second, third = (bytes((192, 0, 2, number)) for number in (1, 2, 3))
+    for addresses in ([first, second], [first, second, third], [first, third]):
+        worker.update(parent.add("db.example", addresses))
+        assert parent.others(first) == worker.others(first) == addresses[1:]
+    assert parent.add("db.example", [third, first]) == {}

@@ -1,0 +1,60 @@
+"""Finds the private namespaces on this host, by the command lines of their keepers."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from cli.errors import CliError
+
+KEEPER_MODULE = "cli.transparent.keeper"
+
+
+@dataclass(frozen=True)
+class RunningApp:
+    """An instance that runs under ``lictor connect -transparent``. Any user can claim any name."""
+
+    service: str
+    service_id: str
+    keeper_pid: int
+    sidecar_pid: int
+    uid: int
+    gid: int
+    groups: tuple[int, ...]
+
+
+def running_apps() -> Iterator[RunningApp]:
+    """Yield the instances of all users."""
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        with suppress(OSError):  # it has exited
+            match os.fsdecode(Path("/proc", pid, "cmdline").read_bytes()).split("\0"):
+                case [_, "-P", "-m", module, _, _, service, service_id, ""] if module == KEEPER_MODULE:
+                    lines = Path("/proc", pid, "status").read_text(errors="replace").split("\n")
+                    status = {key: value.split() for key, _, value in (line.partition(":") for line in lines)}
+                    parent, uid, gid = (int(status[key][0]) for key in ("PPid", "Uid", "Gid"))
+                    groups = tuple(map(int, status["Groups"]))
+                    yield RunningApp(service, service_id, int(pid), parent, uid, gid, groups)
+
+
+def select(apps: Sequence[RunningApp], name: str, uid: int, sidecar_pid: int = 0) -> RunningApp:
+    """Return the one instance with this ID, or else of this service, that a user may enter. Raises CliError."""
+    named = [app for app in apps if name == app.service_id or name.lower() == app.service.lower()]
+    named = [app for app in named if sidecar_pid in (0, app.sidecar_pid)]
+    if not named:
+        others = ", ".join(sorted({repr(app.service_id) for app in apps if uid in (0, app.uid)}))
+        raise CliError(
+            f"no instance of {name!r}{f' with -pid {sidecar_pid}' * bool(sidecar_pid)} runs on this host under "
+            f"lictor connect -transparent{f'; these do: {others}' * bool(others)}. For a container, use its engine's "
+            "exec command"
+        )
+    allowed = [app for app in named if uid in (0, app.uid)]
+    if not allowed:
+        raise CliError(f"{name} belongs to user {named[0].uid}: run lictor exec as that user, or as root")
+    found = [app for app in allowed if app.service_id == name] or allowed
+    if len(found) > 1:
+        listed = ", ".join(sorted(f"{app.service_id!r} (user {app.uid}, -pid {app.sidecar_pid})" for app in found))
+        raise CliError(f"{name} has several instances on this host; give the ID of one, or its -pid: {listed}")
+    return found[0]
