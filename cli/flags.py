@@ -105,6 +105,20 @@ class Args:
         """Return the same arguments, with these values for flags that were not given."""
         return Args({**values, **self._values}, self.positional, self.rest)
 
+    def with_values(self, values: Mapping[str, Any]) -> Args:
+        """Return the same arguments, with these values instead of the given ones."""
+        return Args({**self._values, **values}, self.positional, self.rest)
+
+    def without(self, *names: str) -> Args:
+        """Return the same arguments, as if these flags had not been given."""
+        return Args(
+            {name: value for name, value in self._values.items() if name not in names}, self.positional, self.rest
+        )
+
+    def names(self) -> list[str]:
+        """Return the flags that were given."""
+        return list(self._values)
+
     def given(self, name: str) -> bool:
         """Return whether the flag was given."""
         return name in self._values

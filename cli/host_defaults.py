@@ -23,6 +23,11 @@ def agent_address(directory: Path | None = None) -> str:
         return ""
 
 
+def is_host_agent(address: str) -> bool:
+    """Whether ``-http-addr``, which may be empty, selects the agent that was set up on this host."""
+    return bool(own := agent_address()) and address.removeprefix("http://") in ("", own)
+
+
 def default_token_file(address: str, *, instance: str = "", gateway: str = "") -> str:
     """Return the token file for a command that was given no token; empty for none.
 
@@ -31,7 +36,7 @@ def default_token_file(address: str, *, instance: str = "", gateway: str = "") -
     """
     if TOKEN_VARIABLE in os.environ:
         candidates = [os.environ[TOKEN_VARIABLE]]
-    elif (own := agent_address()) and address.removeprefix("http://") in ("", own):
+    elif is_host_agent(address):
         from node.host import host_tokens as tokens
 
         proxies = ((tokens.instance_token, instance), (tokens.service_token, gateway))

@@ -66,6 +66,10 @@ class Layout:
     def token(self, workload: str) -> Path:
         return self.directory / "run" / f"{workload}.token"
 
+    def token_directory(self, proxy: str) -> Path:
+        """Return the ``-token-dir`` of a shared proxy."""
+        return self.directory / "run" / f"{proxy}.tokens"
+
     def processes(self) -> list[str]:
         """Return the names of everything that has a pid file, whether or not it is still declared."""
         return sorted(path.stem for path in (self.directory / "run").glob("*.pid"))

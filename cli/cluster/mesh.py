@@ -23,19 +23,24 @@ from cli.cluster.ports import PortsInUse, owner_of
 from cli.cluster.processes import DEAD, RUNNING, descendants, kill_all, spawn
 from cli.cluster.record import write_record
 from cli.cluster.supervisor import READY_TIMEOUT_S, Supervisor
-from cli.cluster.workloads import SERVICE, Workload, workloads_of
+from cli.cluster.workloads import GATEWAY, PROXY, SERVICE, Workload, workloads_of
 from cli.errors import CliError, Rejected
-from cli.ready_line import ready_lines
+from cli.ready_line import READY, ready_lines
 from cli.sidecar.app_checks import app_check
+from cli.sidecar.upstreams import environment, parse_upstreams
 from node.host.files import write_private
 from node.host.free_ports import is_free
+from node.host.host_tokens import service_token
 from raftstate.model.address import LOOPBACK, host_port
+from raftstate.model.local_sidecars import LOCAL_SIDECARS_PATH
 from raftstate.model.ports import ports_from_pairs
 
 READY_AFTER_S = 1.5
 """An app without a port counts as ready once it has run for this long."""
 _CHECK_DELAY_S = 10.0
 _POLL_S = 0.05
+_SHARED_PORTS = range(20500, 21000)
+"""For the mesh listeners of shared proxies. Separate sidecars pick theirs from 20000."""
 _API_WAIT_S = 10.0
 _TOKEN_VARIABLES = ("LICTOR_HTTP_TOKEN", "CONSUL_HTTP_TOKEN", "LICTOR_HTTP_TOKEN_FILE", "CONSUL_HTTP_TOKEN_FILE")
 
@@ -78,12 +83,18 @@ class Mesh:
 
     def start(self, workloads: Sequence[Workload], *, wait: bool = True) -> list[str]:
         """Start the workloads that are not running, one service at a time, and return their names."""
-        dead_workloads = [workload for workload in workloads if self._cluster.state(workload.name) == DEAD]
+        needed = {workload.proxy for workload in workloads} - {workload.name for workload in workloads}
+        workloads = [*(workload for workload in self._layout.workloads if workload.name in needed), *workloads]
+        dead_workloads = [workload for workload in workloads if self._cluster.state(workload.process_name) == DEAD]
         for _, group in groupby(dead_workloads, key=lambda workload: workload.service):
             started_at = time.monotonic()
-            for workload, log_offset in [(workload, self._spawn(workload)) for workload in group]:
+            with_process = [workload for workload in group if workload.process_name == workload.name]
+            for workload, log_offset in [(workload, self._spawn(workload)) for workload in with_process]:
                 if wait:
                     self._wait_ready(workload, log_offset, started_at)
+        for workload in workloads:
+            if wait and workload.process_name != workload.name:
+                self._wait_for_shared_sidecar(workload)
         return [workload.name for workload in dead_workloads]
 
     def stop(self, workloads: Sequence[Workload]) -> list[str]:
@@ -107,7 +118,7 @@ class Mesh:
             time.sleep(_POLL_S)
 
     def _status(self, workload: Workload) -> WorkloadStatus:
-        process, state = self._cluster.process(workload.name), self._cluster.state(workload.name)
+        process, state = self._cluster.process(workload.process_name), self._cluster.state(workload.process_name)
         try:
             health, upstreams = self._health(workload, 0.0), self._upstreams(workload)
         except CliError:
@@ -153,11 +164,27 @@ class Mesh:
             definition["Check"] = app_check(LOOPBACK, workload.port, supervised=True)
         if workload.ports:
             definition["Ports"] = msgspec.to_builtins(ports_from_pairs(workload.ports.items()))
+        if workload.proxy:
+            if self._cluster.config.acl_enabled:
+                self._token_file(workload)
+            upstreams = [spec.registration(0) for spec in parse_upstreams(workload.upstreams)]
+            sidecar = {"Port": self._free_sidecar_port(), "Proxy": {"Upstreams": upstreams}}
+            definition["Connect"] = {"SidecarService": sidecar}
         api.put("/v1/agent/service/register", definition)
 
+    def _free_sidecar_port(self) -> int:
+        """Return a port that no agent has registered. An agent's own choice would ignore the others on this host."""
+        running = [name for name in self._cluster.names if self._cluster.state(name) == RUNNING]
+        listings = [self._cluster.api(name, _API_WAIT_S).get("/v1/agent/services").json() for name in running]
+        taken = {row["Port"] for listing in listings for row in listing.values()}
+        for port in _SHARED_PORTS:
+            if port not in taken and is_free(LOOPBACK, port):
+                return port
+        raise PortsInUse(f"no port from {_SHARED_PORTS[0]} to {_SHARED_PORTS[-1]} is free for a sidecar")
+
     def _deregister(self, workload: Workload) -> None:
-        if workload.node not in self._cluster.names:
-            return  # its node was removed from the file too
+        if workload.role == PROXY or workload.node not in self._cluster.names:
+            return  # nothing is registered, or its node was removed from the file too
         try:
             self._api(workload).put(f"/v1/agent/service/deregister/{quote(workload.name)}")
         except Rejected as error:
@@ -196,15 +223,40 @@ class Mesh:
                 "Stop that process, or choose another port"
             )
         self._register(workload)
-        arguments = [*workload.arguments, "-http-addr", self._cluster.http_addr(workload.node), "-admin-port", "0"]
-        if self._cluster.config.acl_enabled:
-            arguments += ["-token-file", str(self._token_file(workload).absolute())]
-        if workload.command:
-            arguments += ["--", *workload.command]
+        if workload.proxy:
+            self._wait_for_shared_sidecar(workload)
+            command, variables = list(workload.command), workload.env | environment(self._upstreams(workload))
+        else:
+            command, variables = [*self._cluster.program, *self._arguments(workload)], workload.env
         offset = log.stat().st_size if log.exists() else 0
-        directory, environment = self._layout.config.parent, _environment(workload.env)
-        spawn(arguments, log, pid_file, self._cluster.program, directory=directory, environment=environment)
+        try:
+            spawn(
+                command, log, pid_file, (), directory=self._layout.config.parent, environment=_environment(variables)
+            )
+        except OSError as error:
+            raise CliError(f"cannot run {command[0]} for {workload.name}: {error.strerror}") from None
         return offset
+
+    def _arguments(self, workload: Workload) -> list[str]:
+        arguments = [*workload.arguments, "-http-addr", self._cluster.http_addr(workload.node), "-admin-port", "0"]
+        if self._cluster.config.acl_enabled and workload.role == PROXY:
+            arguments += ["-token-dir", str(self._layout.token_directory(workload.name).absolute())]
+        elif self._cluster.config.acl_enabled:
+            arguments += ["-token-file", str(self._token_file(workload).absolute())]
+        return [*arguments, "--", *workload.command] if workload.command else arguments
+
+    def _wait_for_shared_sidecar(self, workload: Workload) -> None:
+        """Wait until an instance's shared proxy serves it."""
+        deadline, log = time.monotonic() + READY_TIMEOUT_S, self._layout.log(workload.proxy)
+        while True:
+            rows = self._api(workload).get(LOCAL_SIDECARS_PATH).json()
+            pid = next((row["Pid"] for row in rows if row["Instance"] == workload.name), "")
+            if pid and f"({workload.name}) {READY}, pid {pid}" in log.read_text(errors="replace"):
+                return
+            if self._cluster.state(workload.proxy) == DEAD or time.monotonic() > deadline:
+                tail = self._cluster.log_tail(workload.proxy)
+                raise CliError(f"{workload.proxy} does not serve {workload.name}. The end of its log:\n{tail}")
+            time.sleep(_POLL_S)
 
     def _token_file(self, workload: Workload) -> Path:
         """Return the file with a workload's ACL token.
@@ -212,6 +264,8 @@ class Mesh:
         A service gets a token with only its own identity. A gateway runs no app, and uses the cluster's token.
         """
         path = self._layout.token(workload.name)
+        if workload.proxy:
+            path = self._layout.token_directory(workload.proxy) / service_token(workload.service)
         if workload.role != SERVICE:
             write_private(path, self._cluster.token.encode())
         elif not path.exists():
@@ -231,7 +285,8 @@ class Mesh:
                 raise CliError(f"{name} exited during startup. The end of its log:\n{self._cluster.log_tail(name)}")
             with log.open("rb") as file:
                 file.seek(log_offset)
-                problem = "" if ready_lines(file.read(1 << 16).decode(errors="replace")) else "is not ready"
+                is_ready = workload.proxy or ready_lines(file.read(1 << 16).decode(errors="replace"))
+            problem = "" if is_ready else "is not ready"
             if not problem and workload.command and workload.port:
                 if workload.host_port and not _accepts(workload.port):
                     problem = f"does not listen on {host_port(LOOPBACK, workload.port)}"
@@ -242,7 +297,7 @@ class Mesh:
                 problem = (
                     "has not been running long enough" if time.monotonic() - running_since < READY_AFTER_S else ""
                 )
-            if not problem and workload.role != SERVICE and not self._becomes_healthy(workload):
+            if not problem and workload.role == GATEWAY and not self._becomes_healthy(workload):
                 self._report(f"{name} is running, but fails its health check. To see why: lictor status")
                 return
             if not problem:

@@ -205,6 +205,9 @@ class Supervisor:
     def _live_process(self, name: str) -> Process:
         process = self.process(name)
         if process is None or process.state() == DEAD:
+            for workload in self.layout.workloads:
+                if workload.name == name != workload.process_name:
+                    raise CliError(f"{name} has no command, and its sidecar runs in {workload.proxy}")
             raise CliError(f"{name} is not running. Start it: lictor cluster start {name}")
         return process
 

@@ -16,12 +16,12 @@ if TYPE_CHECKING:
     from node.config.settings import ClusterConfig
     from node.config.workloads import GatewayConfig, ServiceConfig
 
-SERVICE, GATEWAY = "service", "gateway"
+SERVICE, GATEWAY, PROXY = "service", "gateway", "proxy"
 PORT_PLACEHOLDER = "{port}"
 
 
 class Workload(msgspec.Struct, frozen=True):
-    """One supervised process: a gateway, or a sidecar that runs its app as a child."""
+    """One supervised process: a gateway, a sidecar that runs its app as a child, a shared proxy, or an app of one."""
 
     name: str
     """The ID of its instance."""
@@ -35,6 +35,15 @@ class Workload(msgspec.Struct, frozen=True):
     env: dict[str, str] = {}
     ports: dict[str, int] = {}
     """The named ports. The first is ``port``."""
+    proxy: str = ""
+    """The shared proxy that runs its sidecar, if any. The process is then only the app."""
+    upstreams: str = ""
+    """The upstreams to register for the shared proxy."""
+
+    @property
+    def process_name(self) -> str:
+        """The workload whose process stands for this one."""
+        return self.proxy if self.proxy and not self.command else self.name
 
     @property
     def host_port(self) -> int:
@@ -43,10 +52,12 @@ class Workload(msgspec.Struct, frozen=True):
 
 
 def workloads_of(config: ClusterConfig) -> list[Workload]:
-    """Return the services' instances in the file's order, then the gateways. Raises :class:`UsageError`."""
+    """Return the shared proxies, the instances in the file's order, and the gateways. Raises :class:`UsageError`."""
     agents = [name for name, node in config.nodes.items() if not node.is_server] or list(config.nodes)
     workloads = [instance for service in config.workloads.services for instance in _instances(service, agents)]
-    return workloads + [_gateway(gateway, agents[0]) for gateway in config.workloads.gateways]
+    nodes = {workload.proxy: workload.node for workload in workloads if workload.proxy}
+    proxies = [Workload(name, PROXY, name, node, ("connect", "-all")) for name, node in nodes.items()]
+    return proxies + workloads + [_gateway(gateway, agents[0]) for gateway in config.workloads.gateways]
 
 
 def _instances(service: ServiceConfig, agents: list[str]) -> Iterator[Workload]:
@@ -64,13 +75,15 @@ def _instances(service: ServiceConfig, agents: list[str]) -> Iterator[Workload]:
             SERVICE,
             service.name,
             node,
-            ("connect", "-service-id", name, *flags, *_transparent_flags(service)),
+            () if service.shared_proxy else ("connect", "-service-id", name, *flags, *_transparent_flags(service)),
             tuple(_with_ports(word, port, ports) for word in service.command),
             port,
             ({"PORT": str(port)} if port else {})
             | variables
             | {key: _with_ports(value, port, ports) for key, value in service.env.items()},
             ports,
+            proxy=f"proxy@{node}" if service.shared_proxy else "",
+            upstreams=upstreams if service.shared_proxy else "",
         )
 
 

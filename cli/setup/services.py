@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import socket
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -17,10 +19,14 @@ from cli.output import echo, note
 from cli.setup.directory import DATA_DIR_FLAG, as_owner, directory_of
 from cli.setup.tokens import create_host_token, valid_host_token
 from cli.setup.units import Unit, await_ready, supervisor_of
-from node.host.host_tokens import file_name_problem, instance_token, save_tokens, service_token, token_path
+from node.host.files import update_private
+from node.host.host_tokens import file_name_problem, instance_token, service_token, token_path
 from raftstate.model.reason_codes import ACLS_DISABLED, PERMISSION_DENIED
 
 SIDECAR_PORTS = range(20000, 21000)
+SHARED_UNIT = "lictor-shared-proxy"
+SHARED_DIRECTORY = "shared-proxy"
+"""In the data directory: a file for each instance that was added with ``-shared``, with the name of its service."""
 _ID = Flag("id", "the instance's id, unique on this host (default: the name)", "ID")
 _FLAGS = tuple(flag for flag in API_FLAGS if flag.name in ("token", "token-file", "wait"))
 
@@ -56,6 +62,7 @@ def _host(args: Args, *names: str) -> tuple[Path, Api]:
          parse=_upstream, many=True),
     Flag("tag", "a tag; may be repeated", "TAG", many=True),
     Flag("sidecar-port", "the sidecar's mTLS port (default: the first free port from 20000)", "PORT", parse=port),
+    Flag("shared", "run its sidecar in this host's shared proxy, instead of a process of its own", switch=True),
     DATA_DIR_FLAG,
     *_FLAGS,
     arguments="NAME",
@@ -74,7 +81,9 @@ def add(args: Args) -> None:
     instance = args.text("id", name)
     directory, api = _host(args, name, instance)
     api = replace(api, token=_service_token(api, directory, name))
-    sidecar_id, supervisor, unit = f"{instance}-sidecar-proxy", supervisor_of(directory), _unit(directory, instance)
+    shared = _is_shared(args, directory, instance)
+    sidecar_id, supervisor = f"{instance}-sidecar-proxy", supervisor_of(directory)
+    unit = _shared_unit(directory) if shared else _unit(directory, instance)
     app, before = fetch_registration(api, instance) or {}, fetch_registration(api, sidecar_id)
     app_port = args.number("port") if args.given("port") else app.get("Port") or 0
     upstreams = list(args.value("upstream")) if args.given("upstream") else _upstreams_of(before)
@@ -89,13 +98,12 @@ def add(args: Args) -> None:
     definition["Connect"] = {"SidecarService": {"Port": sidecar_port, "Proxy": {"Upstreams": upstreams}}}
     if app_port:
         definition["Check"] = app_check("127.0.0.1", app_port)
-    api.put("/v1/agent/service/register", definition, {"replace-existing-checks": "true"})
-    token_file = token_path(directory, instance_token(instance))
-    with as_owner(directory):
-        is_new_token = bool(api.token) and not (token_file.exists() and token_file.read_text().strip() == api.token)
-        save_tokens(directory, {instance_token(instance): api.token} if api.token else {})
-    is_changed = is_new_token or _settings(before) != _settings(fetch_registration(api, sidecar_id))
-    supervisor.start(unit, restart=is_changed)
+    # Before the registration: a running shared proxy leaves an instance alone if it has a token file.
+    record = _shared_file(directory, instance) if shared else token_path(directory, instance_token(instance))
+    with _recorded(directory, record, name if shared else api.token) as is_new_record:
+        api.put("/v1/agent/service/register", definition, {"replace-existing-checks": "true"})
+    is_changed = is_new_record or _settings(before) != _settings(fetch_registration(api, sidecar_id))
+    supervisor.start(unit, restart=is_changed and not shared)  # a shared proxy follows the registration
     await_ready(supervisor, unit, lambda: _sidecar_problem(api, sidecar_id))
     echo(f"Added service {name}. Its sidecar accepts calls on port {sidecar_port}")
     for item in upstreams:
@@ -113,16 +121,19 @@ def remove(args: Args) -> None:
 
     instance = args.positional[0]
     directory, api = _host(args, instance)
-    token_file = token_path(directory, instance_token(instance))
+    shared_file = _shared_file(directory, instance)
     with as_owner(directory):
+        service = shared_file.read_text().strip() if shared_file.exists() else ""
+        token_file = token_path(directory, service_token(service) if service else instance_token(instance))
         if token_file.exists() and not (args.given("token") or args.given("token-file")):
             api = replace(api, token=token_file.read_text().strip())
     if fetch_registration(api, instance) is None:
         raise CliError(f"no instance called {instance} is registered on this host. See: lictor services list")
-    supervisor_of(directory).stop(Unit(_unit_name(instance)))
+    if not service:
+        supervisor_of(directory).stop(Unit(_unit_name(instance)))
     api.put(f"/v1/agent/service/deregister/{quote(instance)}")
     with as_owner(directory):
-        token_file.unlink(missing_ok=True)
+        (shared_file if service else token_file).unlink(missing_ok=True)
     echo(f"Removed service: {instance}")
 
 
@@ -130,7 +141,49 @@ def sidecar_units(directory: Path) -> dict[str, Unit]:
     """Return the sidecars of the instances that were added on this host, by instance."""
     with as_owner(directory):
         instances = sorted(path.name for path in (directory / "tokens").glob("instance/*"))
-    return {instance: _unit(directory, instance) for instance in instances}
+        shared = sorted(path.name for path in (directory / SHARED_DIRECTORY).glob("*"))
+    units = {instance: _unit(directory, instance) for instance in instances}
+    return units | dict.fromkeys(shared, _shared_unit(directory))
+
+
+def _shared_file(directory: Path, instance: str) -> Path:
+    return directory / SHARED_DIRECTORY / instance
+
+
+def _is_shared(args: Args, directory: Path, instance: str) -> bool:
+    """Return whether an instance uses the shared proxy. Raises CliError if the flag would change that."""
+    with as_owner(directory):
+        was_shared = _shared_file(directory, instance).exists()
+        has_own = token_path(directory, instance_token(instance)).exists()
+    shared = args.boolean("shared") if args.given("shared") else was_shared
+    if has_own if shared else was_shared:
+        where = "its own sidecar" if has_own else "the shared proxy"
+        raise CliError(f"{instance} uses {where}. To change that, first run: lictor services remove {instance}")
+    return shared
+
+
+@contextmanager
+def _recorded(directory: Path, file: Path, text: str) -> Iterator[bool]:
+    """Write a private file, and yield whether it has changed. If the block fails, the change is undone."""
+    content = f"{text}\n".encode()
+    with as_owner(directory):
+        before = file.read_bytes() if file.exists() else None
+        (directory / "tokens").mkdir(mode=0o700, exist_ok=True)
+        update_private(file, content)
+    try:
+        yield before != content
+    except CliError:
+        with as_owner(directory):
+            if before is None:
+                file.unlink()
+            else:
+                update_private(file, before)
+        raise
+
+
+def _shared_unit(directory: Path) -> Unit:
+    arguments = ("connect", "-all", "-http-addr", agent_address(directory))
+    return Unit(SHARED_UNIT, arguments, {DATA_DIR_VARIABLE: str(directory)})
 
 
 def _unit(directory: Path, instance: str) -> Unit:

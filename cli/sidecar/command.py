@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from contextlib import redirect_stdout
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -20,6 +20,7 @@ from cli.sidecar.proxyfile import MAX_WORKERS, ProxyService, read_proxy_file, se
 from cli.sidecar.public_address import public_address
 from cli.sidecar.registered import as_proxy_service, fetch_registration, fetch_sidecar, preserved_fields
 from cli.sidecar.serving import SERVING_FLAGS, serving_options
+from cli.sidecar.shared import command as shared
 from cli.sidecar.startup import RetryingApi, fetch_startup
 from cli.sidecar.upstreams import UpstreamSpec, address_for_app, environment, merge, parse_upstreams, shell_exports
 from cli.transparent.settings import FLAGS as NAMESPACE_FLAGS
@@ -28,6 +29,10 @@ from cli.wrapped.relay import survive_app_signals
 from proxy.logs.serving_output import serving_output
 from raftstate.model.address import LOOPBACK, is_ip
 from raftstate.model.catalog import SIDECAR_CHECK
+
+if TYPE_CHECKING:
+    from cli.sidecar.plan import SidecarPlan
+    from proxy.roles.options import SidecarOptions
 
 _DETAILS = """
 -upstreams is a comma-separated list of NAME[=SERVICE][:PORT]. NAME resolves to the service of that name or, if
@@ -45,6 +50,9 @@ Otherwise, run:  eval "$(lictor connect env -service-id ID)"
 
 With -transparent, -container or -netns, the app needs no upstreams: it calls NAME.service.consul at its port. All of
 its network traffic goes through the sidecar, which needs no root (docs/tasks/transparent-proxy.md).
+
+With -all, or -sidecar-for repeated, one process runs several registered sidecars, each with its own identity and
+ACL token (docs/tasks/shared-proxy.md).
 """
 
 commands = Commands()
@@ -192,8 +200,12 @@ def _metrics_address(text: str) -> tuple[str, int] | None:
     Flag("auto-register", "register the sidecar itself (always done)", switch=True),
     Flag("service-id", "the service instance that the sidecar serves", "ID"),
     Flag(
-        "sidecar-for", "like -service-id, but with all settings from the registration (Connect.SidecarService)", "ID"
+        "sidecar-for",
+        "like -service-id, but with all settings from the registration (Connect.SidecarService); may be repeated",
+        "ID",
+        many=True,
     ),
+    *shared.FLAGS,
     Flag("upstreams", "services that the app calls: NAME[=SERVICE][:PORT],…", "LIST"),
     Flag("public-addr", "address of the mTLS listener (default: the instance's registered address)", "ADDRESS"),
     Flag("public-port", "port of the mTLS listener (default: the first free port from 20000)", "PORT", parse=port),
@@ -207,7 +219,11 @@ def _metrics_address(text: str) -> tuple[str, int] | None:
 )
 @serving_output()
 def connect(args: Args) -> int:
-    """Run the sidecar of one service instance."""
+    """Run the sidecar of one service instance, or those of several."""
+    if shared.is_shared(args):
+        return shared.run(args, _serving_options(args), _plan)
+    if args.given("sidecar-for"):
+        args = args.with_values({"sidecar-for": args.texts("sidecar-for")[0]})
     if not args.rest:
         return _connect(args)
     survive_app_signals()
@@ -217,10 +233,23 @@ def connect(args: Args) -> int:
 
 def _connect(args: Args) -> int:
     api = RetryingApi.from_args(Api.of(args), args)
+    plan = replace(_plan(args, api), wait_s=api.retry_for_s)
+
+    from cli.sidecar.process import run_sidecar
+
+    return run_sidecar(plan, Api.of(args), verbose=args.boolean("verbose"))
+
+
+def _serving_options(args: Args) -> SidecarOptions:
+    metrics_address = _metrics_address(args.text("metrics-addr"))
+    return replace(serving_options(args, "lictor connect"), metrics_address=metrics_address)
+
+
+def _plan(args: Args, api: Api) -> SidecarPlan:
+    """Resolve one sidecar's flags against the agent's registrations."""
     namespace = namespace_settings(args)
     flag_upstreams = parse_upstreams(args.text("upstreams"))
-    metrics_address = _metrics_address(args.text("metrics-addr"))
-    serving = replace(serving_options(args, "lictor connect"), metrics_address=metrics_address)
+    serving = _serving_options(args)
     row: dict[str, Any] | None
     if args.given("sidecar-for"):
         row = _registered_sidecar(args, api)
@@ -251,12 +280,11 @@ def _connect(args: Args) -> int:
 
     from cli.sidecar.plan import SidecarPlan
     from cli.sidecar.ports import sidecar_ports
-    from cli.sidecar.process import run_sidecar
 
     app, node_address = _fetch_instance(api, instance)
     host = args.text("public-addr") or entry.public_address or str(app.get("Address") or "")
     public_port = args.number("public-port") or entry.public_port
-    plan = SidecarPlan(
+    return SidecarPlan(
         service=name,
         service_id=instance,
         app_port=app_port,
@@ -271,12 +299,10 @@ def _connect(args: Args) -> int:
         drain_s=args.seconds("drain", 5.0),
         workers=workers,
         command=tuple(args.rest),
-        wait_s=api.retry_for_s,
         deregister_app=registered_here and bool(args.rest),
         has_ttl_check=needs_ttl_check,
         namespace=namespace,
     )
-    return run_sidecar(plan, Api.of(args), verbose=args.boolean("verbose"))
 
 
 @commands.add(

@@ -55,6 +55,8 @@ class SidecarPlan:
     command: tuple[str, ...] = ()
     deregister_app: bool = False
     """Whether the instance was registered for this run of its app, and is deregistered on exit."""
+    shared: bool = False
+    """Whether it runs in a shared proxy. It then stops if it is deregistered or its ACL token is rejected."""
     gateway: str = ""
     """The kind of the gateway's configuration entry; empty for a sidecar."""
     has_ttl_check: bool = False

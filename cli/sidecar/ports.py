@@ -14,6 +14,7 @@ from cli.sidecar.upstreams import UpstreamSpec
 from node.host.service_manager import remove_stored_socket, store_socket
 from proxy.errors import PortUnavailable
 from proxy.listeners.socket_store import SocketStore
+from proxy.logs.sidecar_logs import label
 
 PUBLIC, UPSTREAM = "public", "upstream"
 """Kinds of sockets, as the proxy names them. ``public`` is the inbound mTLS listener, as in Consul."""
@@ -45,8 +46,8 @@ class PortChoice:
         """Print a warning if an upstream did not get its previous port."""
         if kind == UPSTREAM and (previous_port := self.previous.get((kind, name))) and previous_port != port:
             note(
-                f"Upstream {name} moved to port {port}, because its previous port {previous_port} is taken and may "
-                "now reach another service. Restart the app with the new port, or set a fixed LocalBindPort"
+                f"{label()}Upstream {name} moved to port {port}, because its previous port {previous_port} is taken "
+                "and may now reach another service. Restart the app with the new port, or set a fixed LocalBindPort"
             )
 
 
@@ -70,9 +71,18 @@ def registered_ports(row: Mapping[str, Any] | None) -> dict[tuple[str, str], int
 class AutoPortSockets(SocketStore):
     """Listening sockets whose automatic ports follow a :class:`PortChoice`."""
 
-    def __init__(self, inherited_sockets: Mapping[str, socket.socket], choice: PortChoice) -> None:
-        """``inherited_sockets`` holds the sockets inherited from the previous process."""
-        super().__init__(inherited_sockets, store_socket, remove_stored_socket)
+    def __init__(
+        self, inherited_sockets: Mapping[str, socket.socket], choice: PortChoice, *, prefix: str = ""
+    ) -> None:
+        """``inherited_sockets`` holds the sockets inherited from the previous process.
+
+        ``prefix`` distinguishes this sidecar's names in the service manager's store from those of other sidecars.
+        """
+        super().__init__(
+            inherited_sockets,
+            lambda name, sock: store_socket(prefix + name, sock),
+            lambda name: remove_stored_socket(prefix + name),
+        )
         self._choice = choice
 
     def bind(

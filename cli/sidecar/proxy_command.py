@@ -73,7 +73,7 @@ def proxy(connect: Callable[[Args], int], args: Args) -> int:
                 f"lictor connect proxy: -{conflicting[0]} cannot be used with -sidecar-for, which reads it from the "
                 "registration"
             )
-        return connect(Args({**shared, "sidecar-for": instance}, [], []))
+        return connect(Args({**shared, "sidecar-for": [instance]}, [], []))
     if not args.given("service"):
         raise UsageError("lictor connect proxy: give -service NAME or -sidecar-for ID")
     api, entry = Api.of(args), entry_from_flags(args)

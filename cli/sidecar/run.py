@@ -7,6 +7,7 @@ import os
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing, suppress
+from contextvars import copy_context
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -79,6 +80,7 @@ class Runner:
         """Whether another process has taken over as the sidecar."""
         self.fatal_error = ""
         self._status = StatusLines(plan)
+        self._log_context = copy_context()
         self._stream: UpdateStream | None = None
         self._proxy_task: asyncio.Task[None] | None = None
         self._drain_s = plan.drain_s
@@ -115,6 +117,7 @@ class Runner:
             log=log_status,
             on_applied=self._on_applied,
             replaces=self.replaces,
+            shared=self.plan.shared,
             deregistration_delay_s=self.plan.deregistration_delay_s,
             namespace_flags=namespace.settings.flags() if namespace else None,
             app_error=lambda: namespace.error if namespace else "",
@@ -138,6 +141,8 @@ class Runner:
         updates = self.stream.updates()
         if self.replaces:
             updates = self._updates_during_takeover(updates)
+        if self.plan.shared:
+            updates = self._updates_until_deregistered(updates)
         self._proxy_task = asyncio.ensure_future(self.sidecar.run(updates))
         code = await self._wait_for_exit(self._proxy_task, run_app)
         if self.takeover_error:
@@ -196,7 +201,8 @@ class Runner:
             self._namespace.hand_over()
         if self._ttl_refresher is not None:
             self._ttl_refresher.cancel()
-        self.sidecar.start_drain(drain_s, replaced=True)
+        if not self.sidecar.draining:
+            self._log_context.run(self.sidecar.start_drain, drain_s, replaced=True)
 
     async def _stop_with_namespace(self, namespace: AppNamespace) -> None:
         """Stop when the namespace keeper exits, because the app cannot be reached without it."""
@@ -225,6 +231,18 @@ class Runner:
                         yield update
         finally:
             timer.cancel()
+
+    async def _updates_until_deregistered(
+        self, updates: AsyncGenerator[SidecarUpdate, None]
+    ) -> AsyncGenerator[SidecarUpdate, None]:
+        """Yield updates, and stop before the stream can register the sidecar again."""
+        async with aclosing(updates):
+            async for update in updates:
+                yield update
+                if update.registered is False:
+                    break
+        self.stopping.set()
+        await asyncio.Future()  # the proxy would warn about a stream that ends before its drain
 
     def _abort_takeover(self, error: str) -> None:
         if not self.configured.is_set():

@@ -13,6 +13,7 @@ from cli.sidecar.plan import SidecarPlan
 from cli.sidecar.upstreams import UpstreamSpec
 from proxy.config.configuration import Configuration
 from proxy.logs.backlog import printed
+from proxy.logs.sidecar_logs import label
 from proxy.roles.options import BoundPorts
 from raftstate.model.address import LOOPBACK, host_port
 from raftstate.model.catalog import GATEWAYS, KIND_MESH_GATEWAY
@@ -103,7 +104,7 @@ class StatusLines:
 
 def log_status(*lines: str) -> None:
     """Print status lines in one write, so that a reader sees all or none, and keep them for ``lictor logs``."""
-    echo("\n".join(lines))
+    echo("\n".join(label() + line for line in lines))
     for line in lines:
         printed.info("%s", line.strip())
 

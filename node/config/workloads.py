@@ -70,6 +70,8 @@ class ServiceConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the app runs in a private network, as with ``lictor connect -transparent``."""
     pass_ports: tuple[str, ...] = ()
     """As ``lictor connect -pass``."""
+    shared_proxy: bool = False
+    """Whether its sidecars run in one process per node, as with ``lictor connect -all``."""
 
     def instances(self) -> Iterator[tuple[str, int, dict[str, int]]]:
         """Yield the ID, the default port and the named ports of each replica."""
@@ -136,6 +138,8 @@ def _conflicts(workloads: Workloads, nodes: Collection[str]) -> Iterator[str]:
             yield f"services.{service.name}.transparent: it needs a command, which is run in the private network"
         if service.port and service.ports:
             yield f"services.{service.name}.ports: it replaces port: remove one of them"
+        if service.transparent and service.shared_proxy:
+            yield f"services.{service.name}.shared_proxy: a service with transparent = true needs its own sidecar"
         if service.pass_ports and not service.transparent:
             yield f"services.{service.name}.pass_ports: it needs transparent = true"
     for section, node, instances in sections:

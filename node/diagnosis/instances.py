@@ -19,6 +19,7 @@ from raftstate.model.catalog import (
     InstanceHealth,
     ServiceInstance,
 )
+from raftstate.model.local_sidecars import SHARED_NOTE
 from raftstate.model.sidecar import ProbeResult, settings_of
 from raftstate.model.transparent import NAMESPACE_NOTE
 from raftstate.model.wire import Wire
@@ -84,6 +85,8 @@ class InstanceStatus(Wire, frozen=True):
     """With ``lacks_gateway``: the terminating gateways whose entries list its service."""
     differing_ports: tuple[int, ...] = ()
     """The port that its sidecar connects to and its registered port, if they differ."""
+    shared: bool = False
+    """Whether its sidecar last ran in a shared proxy."""
 
     @property
     def display_name(self) -> str:
@@ -136,6 +139,7 @@ def instance_status(
         lacks_gateway=lacks_gateway,
         external=external,
         uses_envoy=uses_envoy(service, sidecars),
+        shared=any(check.notes == SHARED_NOTE for row in sidecars for check in row.checks),
         namespace=tuple(namespace_flags(sidecars)),
         differing_ports=(dialed, service.port) if dialed and service.port not in (0, dialed) else (),
     )

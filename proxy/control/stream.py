@@ -31,6 +31,7 @@ from raftstate.model.sidecar_headers import (
     PID_HEADER,
     REPLACED_HEADER,
     REPLACES_HEADER,
+    SHARED_HEADER,
     STARTING_HEADER,
 )
 from raftstate.model.transparent import DnsMessage
@@ -95,18 +96,20 @@ class UpdateStream:
         log: Callable[[str], None],
         on_applied: Callable[[], None],
         replaces: str = "",
+        shared: bool = False,
         deregistration_delay_s: float = 0.0,
         namespace_flags: str | None = None,
         app_error: Callable[[], str] = str,
     ) -> None:
-        """``replaces`` identifies the process whose stream this process takes over, if any.
+        """``replaces`` identifies the process whose stream this process takes over, if any. ``shared``: this process
+        is a shared proxy.
 
         A deregistration is passed on only after ``deregistration_delay_s``, so that calls in flight can finish. The
         rejection of a token is passed on immediately. If the app has its own network namespace, ``namespace_flags``
         are the flags that selected it, and ``app_error`` returns why the app cannot be reached there.
         """
         self._deregistration_delay_s = deregistration_delay_s
-        self._replaces = replaces
+        self._replaces, self._shared = replaces, shared
         self._namespace_flags, self._app_error = namespace_flags, app_error
         self.no_takeover_pending = asyncio.Event()
         """Cleared while another process is about to take over the stream. Losing the stream is then not reported."""
@@ -405,6 +408,7 @@ class UpdateStream:
             **dict.fromkeys(CAPABILITY_HEADERS.values(), "1"),
             **({} if self._configured else {STARTING_HEADER: "1"}),
             **({} if self._namespace_flags is None else {NAMESPACED_HEADER: _quote(self._namespace_flags)}),
+            **({SHARED_HEADER: "1"} if self._shared else {}),
             **replaces,
             **self._agent.credentials,
         }

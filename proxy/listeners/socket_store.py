@@ -125,6 +125,21 @@ class SocketStore:
             for kind in self._current:
                 self._notify(kind, {})
 
+    @property
+    def has_inherited(self) -> bool:
+        """Whether any inherited socket is unused so far."""
+        return bool(self._inherited)
+
+    def close_inherited(self) -> None:
+        """Close the inherited sockets that are unused, after a failed start."""
+        while self._inherited:
+            self._inherited.popitem()[1].close()
+
+    def forget_all(self) -> None:
+        """Remove all sockets from the service manager's store, where they would keep listening."""
+        for kind in list(self._current):
+            self.keep(kind, {})
+
     def all(self) -> dict[str, socket.socket]:
         """Return the open sockets by the names under which the next process finds them."""
         return {

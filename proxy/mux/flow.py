@@ -50,6 +50,12 @@ class MemoryBudget:
         """Whether the limit is exceeded."""
         return self.used > self.limit
 
+    def resize(self, limit: int) -> None:
+        """Move the limit to ``limit``, but not so close to what is in use that streams would be dropped."""
+        limit = max(limit, min(self.limit, 2 * self.used))
+        self.growth_left += limit // 2 - self.limit // 2  # negative until windows that have grown are closed
+        self.limit = limit
+
     def recount(self, before: int, now: int) -> bool:
         """Change one buffer's usage from ``before`` to ``now`` bytes; return False if its owner must be dropped.
 
@@ -151,7 +157,7 @@ class ReceiveWindow:
         credit, self.unacknowledged = self.unacknowledged, 0
         room = self._budget.window_max - self.size
         if grow and room > 0:
-            extra = min(self.size, room, self._budget.left, self._memory.growth_left)
+            extra = max(0, min(self.size, room, self._budget.left, self._memory.growth_left))
             self._budget.left -= extra
             self._memory.growth_left -= extra
             self.size += extra

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ctypes
 import gc
+from functools import cache
 
 # From <malloc.h>.
 _M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD = -1, -2, -3
@@ -31,8 +32,12 @@ def keep_freed_memory() -> bool:
     return bool(sum(mallopt(name, value) for name, value in settings) == len(settings))
 
 
+@cache
 def tune_collector() -> None:
-    """Make the garbage collector run rarely. Open connections consist of many small objects with few cycles."""
+    """Make the garbage collector run rarely. Open connections consist of many small objects with few cycles.
+
+    Only the first call has an effect, because the objects that exist at that time are never collected.
+    """
     gc.collect()
     gc.freeze()
     gc.set_threshold(20_000, 20, 20)

@@ -147,8 +147,7 @@ class AdminServer:
         return _json({**await self._sidecar.stats(), "tasks": len(asyncio.all_tasks())})
 
     async def _metrics(self, request: web.Request) -> web.Response:
-        text = await self._sidecar.metrics_text()
-        return web.Response(body=text.encode(), headers={"Content-Type": "text/plain; version=0.0.4; charset=utf-8"})
+        return metrics_response(await self._sidecar.metrics_text())
 
     async def _clusters(self, request: web.Request) -> web.Response:
         return _json(await self._sidecar.cluster_list())
@@ -189,6 +188,11 @@ async def _only_loopback_names(
     if name not in _LOOPBACK or "Origin" in request.headers:
         return web.Response(status=403, text="the admin endpoint accepts only loopback hostnames\n")
     return await handler(request)
+
+
+def metrics_response(text: str) -> web.Response:
+    """Return Prometheus text as a response."""
+    return web.Response(body=text.encode(), headers={"Content-Type": "text/plain; version=0.0.4; charset=utf-8"})
 
 
 def _json(value: object) -> web.Response:

@@ -6,7 +6,7 @@ Text format: Prometheus exposition 0.0.4.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 import msgspec
 
@@ -91,17 +91,21 @@ class Snapshot(msgspec.Struct):
             "gauges": [_sample(*sample) for sample in self.gauges],
         }  # fmt: skip
 
+    def samples(self) -> Iterator[tuple[str, Labels, float]]:
+        """Yield the name, labels and value of each sample."""
+        for direction, source, destination, total, active, bytes_in, bytes_out in self.pairs:
+            labels: Labels = (("direction", direction), ("source", source), ("destination", destination))
+            yield "lictor_connections_total", labels, total
+            yield "lictor_app_received_bytes_total", labels, bytes_in
+            yield "lictor_app_sent_bytes_total", labels, bytes_out
+            yield "lictor_connections_active", labels, active
+        yield from (*self.counters, *self.gauges)
+
     def render(self) -> str:
         """Return Prometheus text."""
         lines: list[str] = []
         series: dict[str, list[tuple[Labels, float]]] = defaultdict(list)
-        for direction, source, destination, total, active, bytes_in, bytes_out in self.pairs:
-            labels: Labels = (("direction", direction), ("source", source), ("destination", destination))
-            series["lictor_connections_total"].append((labels, total))
-            series["lictor_app_received_bytes_total"].append((labels, bytes_in))
-            series["lictor_app_sent_bytes_total"].append((labels, bytes_out))
-            series["lictor_connections_active"].append((labels, active))
-        for name, labels, value in (*self.counters, *self.gauges):
+        for name, labels, value in self.samples():
             series[name].append((labels, value))
         family = ""
         for name, samples in sorted(series.items(), key=lambda item: (_family(item[0]), item[0])):
@@ -164,6 +168,17 @@ def merged(snapshots: Iterable[Snapshot]) -> Snapshot:
         pairs=[(*key, *counts) for key, counts in sorted(pairs.items())],
         counters=[(*key, value) for key, value in sorted(counters.items())],
         gauges=[(*key, value) for key, value in gauges.items()],  # preserves the order of buckets
+    )
+
+
+def labeled(label: str, snapshots: Mapping[str, Snapshot]) -> Snapshot:
+    """Combine the metrics of several sidecars for rendering. Each sample gets its snapshot's key as ``label``."""
+    return Snapshot(
+        gauges=[
+            (name, ((label, key), *labels), value)
+            for key, snapshot in sorted(snapshots.items())
+            for name, labels, value in snapshot.samples()
+        ]
     )
 
 

@@ -148,6 +148,32 @@ def test_an_app_or_a_gateway_that_has_exited_is_reported_as_such(project):
         printed("the gateway side is down: side on client-1: its process has exited", "status")
 
 
+def test_services_can_share_one_proxy(project):
+    project.write(
+        replicas=2,
+        cluster='acl_enabled = true\nacl_token_file = "root.token"',
+        more='[services.curl]\nshared_proxy = true\nupstreams = ["api"]\n'
+        '[services.job]\nshared_proxy = true\nupstreams = ["backend=api"]\n'
+        'command = ["sh", "-c", "echo $BACKEND_ADDR >address; exec sleep 600"]',
+    )
+    with (project.directory / "mesh.toml").open("a") as file:
+        file.write("shared_proxy = true\n")
+    project.run("cluster", "up", "-config", "mesh.toml", "-token-file", "root.token")
+    rows = project.status()
+    proxy = rows["proxy@client-1"]["pid"]
+    assert rows["curl-1"]["pid"] == proxy != rows["api-1"]["pid"]
+    assert get(rows["curl-1"]["upstreams"]["api"])
+    assert get((project.directory / "address").read_text().strip())
+    assert "its sidecar runs in proxy@client-1" in project.run("cluster", "kill", "curl", code=1).stderr
+
+    project.run("cluster", "kill", "proxy@client-1")
+    project.run("cluster", "start", "curl")
+    after = project.status()
+    assert after["api-1"]["pid"] == rows["api-1"]["pid"]
+    assert after["job-1"]["upstreams"] == rows["job-1"]["upstreams"]
+    assert wait_until(lambda: project.run("cluster", "status", code=None).returncode == 0, PATIENCE_S)
+
+
 def test_only_an_explicitly_given_file_runs_commands(project):
     marker = project.directory / "ran"
     (project.directory / "lictor-data").mkdir()

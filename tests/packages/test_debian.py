@@ -276,7 +276,7 @@ def test_the_package_has_commands_man_pages_and_completion(machines: Machines) -
 
 def test_systemd_accepts_the_units(base: Path) -> None:
     units = sorted((base / "usr" / "lib" / "systemd" / "system").glob("lictor-*.service"))
-    assert len(units) == 5
+    assert len(units) == 6
     if shutil.which("systemd-analyze") is None:
         pytest.skip("systemd-analyze is missing")
     # Verified where its command exists: the unit, and not this machine, is judged.

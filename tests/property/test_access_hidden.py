@@ -41,6 +41,7 @@ def paths(name: str) -> Iterator[tuple[str, list[str]]]:
     nearby = [f"?near={name}", f"?near={name}&stale"]
     yield "/v1/agent/members", [*expression("Tags.lictor"), "?wan=1"]
     yield "/v1/agent/services", expression("Meta.v")
+    yield "/v1/agent/connect/sidecars", []
     yield "/v1/agent/checks", expression("Output")
     for id in (name, "unknown"):
         yield f"/v1/agent/service/{id}", []

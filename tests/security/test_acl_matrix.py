@@ -202,6 +202,7 @@ EMPTIED: list[tuple[str, str, str]] = [
     # (method and pattern, path, rules under which all there is is shown)
     ("GET /v1/agent/members", "", NODE_R),
     ("GET /v1/agent/services", "", WEB_R),
+    ("GET /v1/agent/connect/sidecars", "", ALL_R),
     ("GET /v1/agent/checks", "", NODE_R + WEB_R),
     ("GET /v1/catalog/nodes", "", NODE_R + RENTED_R),
     ("GET /v1/catalog/services", "", WEB_R),
@@ -257,6 +258,9 @@ async def furnish(node: Node) -> dict[str, str]:
         return json.loads(text) if text else None
 
     await put("/v1/agent/service/register", {"Name": "web", "ID": "web-1", "Port": 80, "Check": {"TTL": "1h"}})
+    sidecar = {"Kind": "connect-proxy", "Name": "web-sidecar-proxy", "ID": "web-1-sidecar-proxy", "Port": 82}
+    proxy = {"DestinationServiceName": "web", "DestinationServiceID": "web-1"}
+    await put("/v1/agent/service/register", {**sidecar, "Proxy": proxy})
     await put("/v1/agent/service/register", {"Name": "nat", "Port": 81, "Connect": {"Native": True}})
     await put("/v1/agent/check/register", {"Name": "node-check", "TTL": "1h"})
     await put("/v1/catalog/register", {"Node": "rented", "Address": "::1", "NodeMeta": {"external-node": "true"}})

@@ -25,6 +25,7 @@ from node.proxycfg.feed import SidecarFeed
 from node.tasks import Tasks
 from raftstate.acl import Authorizer
 from raftstate.model.catalog import ENVOY_NOTE
+from raftstate.model.local_sidecars import SHARED_NOTE
 from raftstate.model.reason_codes import STREAM_IN_USE
 from raftstate.model.sidecar import SidecarAck
 from raftstate.model.sidecar_headers import Capabilities
@@ -84,6 +85,7 @@ class SidecarStreams:
         replaces: str = "",
         resumes: bool = False,
         namespace: str = "",
+        shared: bool = False,
     ) -> AsyncIterator[SidecarFeed]:
         """Register a sidecar and open its configuration stream.
 
@@ -91,7 +93,7 @@ class SidecarStreams:
         the sidecar must acknowledge each update (:meth:`on_ack`), or its check becomes critical. ``replaces`` is the
         PID of the process being replaced, whose stream is closed. The stream of a draining process is closed too.
         ``resumes`` means that an Envoy is reconnecting, so it may still be draining. ``namespace`` has the flags
-        that give the app its own network namespace.
+        that give the app its own network namespace. ``shared``: the process is a shared proxy.
 
         Raises StreamInUse, BadDefinition, UnknownTarget, Refused.
         """
@@ -103,7 +105,7 @@ class SidecarStreams:
         requested, origin = self.definitions.latest(definition)
         origin = replace(origin, namespaced=bool(namespace))
         owner = StreamOwner(pid, time.time())
-        note = ENVOY_NOTE if owner.is_envoy else namespace and NAMESPACE_NOTE + namespace
+        note = ENVOY_NOTE if owner.is_envoy else SHARED_NOTE if shared else namespace and NAMESPACE_NOTE + namespace
         definition = self.definitions.complete(requested, note=note)
         assert definition.proxy is not None, "a complete registration has a Proxy"
         sidecar = self._connected[sidecar_id] = ConnectedSidecar(
@@ -167,6 +169,11 @@ class SidecarStreams:
                 f"instance {instance} already has a sidecar: {other.id} ({other.owner}); stop that process before "
                 f"starting {sidecar_id}"
             )
+
+    def pid_of(self, sidecar_id: str) -> str:
+        """Return the process that holds a sidecar's stream; empty if there is none."""
+        sidecar = self._connected.get(sidecar_id)
+        return (sidecar.owner.pid or "unknown") if sidecar is not None else ""
 
     def require_no_other_owner(self, service_id: str, pid: str) -> None:
         """Raise StreamInUse if a process other than ``pid`` runs this sidecar, or this instance's sidecar."""

@@ -20,6 +20,7 @@ _RESTART = {
     "hung": "resume its process, or kill it and then run on {node}: {restart}",
     # A frozen Envoy disconnects, but keeps its ports and shares them with a new one.
     "envoy": "if its Envoy process is stopped or hung, kill it first (kill -9); then run on {node}: {restart}",
+    "shared": "on {node}: read the log of the shared proxy, and start or restart it if all its sidecars are down",
 }
 _REAUTHORIZE = "on {node}: restart it with a valid ACL token, or restore the permissions of the token that it used"
 
@@ -46,6 +47,7 @@ INSTANCE_AGENT_DOWN = Code(
 TOKEN_REJECTED = Code(
     "sidecar-token-rejected", "sidecar", STOPPED,
     "the sidecar of {instance} no longer receives configuration: {error}", _REAUTHORIZE,
+    {"shared": "on {node}: replace the token that the shared proxy's log names, or restore its permissions"},
 )
 GATEWAY_TOKEN_REJECTED = Code(
     "gateway-token-rejected", "sidecar", STOPPED,

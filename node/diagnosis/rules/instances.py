@@ -39,10 +39,12 @@ def cannot_call(instance: InstanceStatus, service: str, *, is_gateway: bool = Fa
     if instance.lacks_gateway:
         return codes.EXTERNAL_WITHOUT_GATEWAY(**args)
     if instance.acl_token:
-        return codes.TOKEN_REJECTED(error=instance.acl_token, **args)
+        return codes.TOKEN_REJECTED(case="shared" if instance.shared else "", error=instance.acl_token, **args)
     if reason == older.DETACHED:
         case = "netns" if instance.namespace[:1] == ("-netns",) else ""
         return codes.APP_DETACHED(case=case, output=instance.sidecar, **args)
+    if instance.sidecar and instance.shared:
+        return codes.SIDECAR_DOWN(case="shared", output=instance.sidecar, restart=instance.restart, **args)
     is_hung = reason == older.SIDECAR_HUNG
     if instance.sidecar and instance.failing and not (instance.maintenance or is_hung or is_gateway):
         case, command = "nomad" if instance.id.startswith("_nomad-") else "", f": {instance.restart}"

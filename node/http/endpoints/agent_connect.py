@@ -37,6 +37,7 @@ from raftstate.model.sidecar_headers import (
     PID_HEADER,
     REPLACED_HEADER,
     REPLACES_HEADER,
+    SHARED_HEADER,
     STARTING_HEADER,
     Capabilities,
 )
@@ -137,7 +138,14 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
         feed_context = streams.open_draining(sidecar_id, capabilities)
     else:
         flags = unquote(request.headers.get(NAMESPACED_HEADER, ""))[:NAMESPACE_FLAGS_CHARS_MAX]
-        feed_context = streams.open(definition, capabilities, _pid(request), replaces=replaces, namespace=flags)
+        feed_context = streams.open(
+            definition,
+            capabilities,
+            _pid(request),
+            replaces=replaces,
+            namespace=flags,
+            shared=SHARED_HEADER in request.headers,
+        )
     async with feed_context as feed:
         if ctx.access is not None:
             feed.proxy.authorizer = ctx.access.follow(request_token(request), request[PRINCIPAL])

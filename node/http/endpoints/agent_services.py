@@ -26,7 +26,8 @@ from node.http.shapes import agent_health_check_row, agent_service_shape
 from node.http.writing import body_as
 from node.queries.server_names import SERVER_SERVICE
 from raftstate.acl import READ
-from raftstate.model.catalog import CRITICAL, PASSING, WARNING, is_maintenance
+from raftstate.model.catalog import CRITICAL, PASSING, SIDECAR_SUFFIX, WARNING, is_maintenance
+from raftstate.model.local_sidecars import LOCAL_SIDECARS_PATH, LocalSidecar
 from raftstate.model.wire import to_json
 
 routes = Routes("agent services", read=FILTER, write=SERVICE_WRITE)
@@ -82,7 +83,7 @@ async def service(ctx: Context, request: web.Request) -> web.StreamResponse:
         return row is None or row.content_hash != request.query["hash"]
 
     if request.query.get("hash"):
-        await _wait_for_change(ctx, ("service", service_id), wait_of(request.query), has_changed)
+        await _wait_for_change(ctx, lambda item: item == ("service", service_id), wait_of(request.query), has_changed)
     rendered = current_row()
     if rendered is None:
         require_any_read(request, "service")
@@ -96,10 +97,45 @@ async def service(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response(rendered, headers=headers)
 
 
-async def _wait_for_change(ctx: Context, item: Item, timeout_s: float, done: Callable[[], bool]) -> None:
-    """Wait until a change to the item makes ``done`` true, or until the timeout."""
+@routes.add("GET", LOCAL_SIDECARS_PATH, response=list[LocalSidecar])
+async def sidecars(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """The sidecars of this agent's services (Lictor extension). With ``?hash=``, blocks until they change."""
+
+    def rows() -> list[LocalSidecar]:
+        services = ctx.local.services
+        return [
+            LocalSidecar(
+                instance,
+                app.row.service,
+                item.origin.is_declared,
+                item.origin.namespaced,
+                ctx.agent.streams.pid_of(item.row.id),
+            )
+            for instance, app in sorted(services.items())
+            if not app.row.kind
+            and (item := services.get(instance + SIDECAR_SUFFIX)) is not None
+            and item.row.proxy is not None
+            and item.row.proxy.destination_service_id == instance
+        ]
+
+    def content_hash() -> str:
+        return hashlib.sha256(to_json(rows())).hexdigest()[:16]
+
+    def matters(item: Item) -> bool:
+        return item[0] == "service" or item[1].endswith(SIDECAR_SUFFIX)  # a stream's check follows its process
+
+    if known := request.query.get("hash"):
+        await _wait_for_change(ctx, matters, wait_of(request.query), lambda: content_hash() != known)
+    hidden = filtered_by_acls(len(ctx.local.services) < len(ctx.agent.local.services))
+    return json_response(rows(), headers={"X-Consul-ContentHash": content_hash(), **hidden})
+
+
+async def _wait_for_change(
+    ctx: Context, matters: Callable[[Item], bool], timeout_s: float, done: Callable[[], bool]
+) -> None:
+    """Wait until a change to an item that matters makes ``done`` true, or until the timeout."""
     wake = asyncio.Event()
-    stop = ctx.agent.local.listen(lambda changed: wake.set() if changed == item else None)
+    stop = ctx.agent.local.listen(lambda changed: wake.set() if matters(changed) else None)
     try:
         async with asyncio.timeout(timeout_s):
             while not done():

@@ -43,7 +43,7 @@ def test_notifying_without_a_service_manager_does_nothing(tmp_path: Path, monkey
     notify_ready()
 
 
-@pytest.mark.parametrize("name", ["lictor-agent", "lictor-sidecar@"])
+@pytest.mark.parametrize("name", ["lictor-agent", "lictor-sidecar@", "lictor-shared-proxy"])
 def test_units_restart_indefinitely_and_may_write_logs(name: str) -> None:
     """Five quick failures, such as a port that is taken for a moment, must not end a service for good."""
     unit = configparser.ConfigParser(interpolation=None)

@@ -1,0 +1,46 @@
+"""Attributes log lines to sidecars, in a process that runs several.
+
+A sidecar's tasks, timers and poller all inherit the context of the task that started it.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextvars import ContextVar
+
+from proxy.logs.backlog import LogBacklog, printed
+from proxy.logs.serving_output import log_handler
+
+_label: ContextVar[str] = ContextVar("label", default="")
+_backlog: ContextVar[LogBacklog | None] = ContextVar("backlog", default=None)
+
+
+def log_as(instance: str, backlog: LogBacklog) -> None:
+    """Attribute what the current task logs, and everything that it starts, to an instance."""
+    _label.set(f"[{instance}] ")
+    _backlog.set(backlog)
+
+
+def label() -> str:
+    """Return the prefix for the current sidecar's lines; empty if it has the process to itself."""
+    return _label.get()
+
+
+class _CurrentBacklog(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        if (backlog := _backlog.get()) is not None:
+            backlog.handle(record)
+
+
+def _add_label(record: logging.LogRecord) -> bool:
+    record.label = label()
+    return True
+
+
+def label_logs(level: int) -> None:
+    """Set up this process's log: each line is labeled, and goes to the backlog of its sidecar only."""
+    output, backlogs = log_handler(), _CurrentBacklog()
+    output.addFilter(_add_label)
+    output.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(label)s%(message)s", defaults={"label": ""}))
+    logging.basicConfig(level=level, handlers=[output, backlogs])
+    printed.addHandler(backlogs)
