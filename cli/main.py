@@ -81,7 +81,7 @@ TOP_LEVEL_COMMANDS = {
     "acl": ("cli.commands.acl", "Manage ACL tokens, policies and roles"),
     "login": ("cli.commands.login", "Log in with a JWT or through OIDC"),
     "logout": ("cli.commands.login", "Delete a token created by lictor login"),
-    "ca": ("cli.commands.ca", "Show and rotate the mesh CA's root certificates"),
+    "ca": ("cli.commands.ca", "Manage the mesh CA's roots, and an external CA"),
     "tls": ("cli.commands.tls", "Manage the node CA and node certificates"),
     "join-token": ("cli.commands.join_token", "Create, list and revoke the tokens that let hosts join"),
     "expel": ("cli.commands.expel", "Lock a host out: revoke its certificates and ACL tokens"),

@@ -15,12 +15,13 @@ from typing import Any, Protocol
 
 import msgspec
 from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from node.backend import Applied
 from node.ca.key_ring import KeyRing
 from node.ca.policy import LeafRequest, authorize, authorize_api, clamp_ttl_s, parse_csr
 from node.ca.sealing import seal, unseal
-from node.ca.signing import Signer, create_root, cross_sign, new_key, rfc3339, sign_leaf
+from node.ca.signing import Signed, Signer, create_root, cross_sign, new_key, rfc3339, sign_leaf
 from node.errors import NoLeader, Refused
 from node.host.x509 import LONG_SKEW, SKEW, key_pem, new_serial
 from raftstate.chain.ingress import CONSUL_DOMAIN, INGRESS, certificate_hosts, ingress_names
@@ -31,6 +32,7 @@ from raftstate.model.catalog import GATEWAYS, CatalogNode, ServiceInstance
 from raftstate.model.certificates import CAConfig, CARoot, CARoots, Revocation, SigningMaterial
 from raftstate.model.clusters import describe_cluster
 from raftstate.model.durations import format_duration, parse_duration_s
+from raftstate.model.identity import SpiffeId
 from raftstate.state.certificate_authority import active_root
 from raftstate.state.commands import AddCARoot, Command, RetireCARoot, SetCAConfig
 from raftstate.state.linked_trust import fingerprint
@@ -108,7 +110,8 @@ class MeshCa:
                 raise Refused("the CA configuration was changed concurrently: try again")
             log.info("ca: new service certificates are valid for %s", format_duration(ttl_s))
 
-    def _active_signer(self) -> Signer:
+    def active_signer(self) -> Signer:
+        """Return the active root with its key. Raises NoLeader, SealError."""
         active = next((root for root in self._roots().roots if root.active), None)
         if active is None:
             raise NoLeader("the certificate authority has no root yet: try again in a moment")
@@ -148,25 +151,39 @@ class MeshCa:
             root = await self._add_root(None)
             log.info("ca: created root %s for trust domain %s", root.id, self._roots().trust_domain)
 
-    async def rotate(self, *, request_id: str | None = None) -> CARoot:
+    def unused_root(self, key: ec.EllipticCurvePrivateKey, name: x509.Name | None = None) -> Signer:
+        """Return a root for a key, without storing it."""
+        return Signer.load(create_root(self._roots().trust_domain, key, utc_now(), name=name), key_pem(key))
+
+    def trial_identity(self) -> SpiffeId:
+        """Return an identity like those in this CA's leaves."""
+        return SpiffeId(trust_domain=self._roots().trust_domain, service="trial", datacenter=self._datacenter)
+
+    async def rotate(self, *, request_id: str | None = None, signed: Signed | None = None) -> CARoot:
         """Create, activate and return a new root, cross-signed by the old one.
 
         The old root stays trusted until the last leaf that it signed has expired. The call is idempotent for the same
         `request_id`. Raises Refused if another rotation came first, or if this server's clock is wrong.
+        ``signed``: the `unused_root` to activate instead.
         """
         await self._require_agreed_clock()
         async with self._roots_lock:
-            root = await self._add_root(self._active_signer(), request_id)
+            root = await self._add_root(self.active_signer(), request_id, signed)
             log.warning(
                 "ca: rotated to root %s; the old root stays trusted until its leaf certificates have expired", root.id
             )
             return root
 
-    async def _add_root(self, old: Signer | None, request_id: str | None = None) -> CARoot:
+    async def _add_root(
+        self, old: Signer | None, request_id: str | None = None, signed: Signed | None = None
+    ) -> CARoot:
         trust_domain = self._roots().trust_domain
-        now, key = utc_now(), new_key()
+        now, key = utc_now(), signed.signer.key if signed else new_key()
         # The start of a later root is also the time of the rotation, from which the old roots are retired.
-        root = create_root(trust_domain, key, now, LONG_SKEW if old is None else SKEW)
+        if signed is not None:
+            root = msgspec.structs.replace(signed.signer.root, external_chain=signed.chain)
+        else:
+            root = create_root(trust_domain, key, now, LONG_SKEW if old is None else SKEW)
         if old is not None:
             cross_signed = cross_sign(root, old, trust_domain, now)
             root = msgspec.structs.replace(root, intermediate_certs=(cross_signed,))
@@ -227,7 +244,7 @@ class MeshCa:
 
         Raises LeafRejected, NoLeader (no root yet).
         """
-        signer = self._active_signer()
+        signer = self.active_signer()
         roots = self._roots()
         revocations: tuple[Revocation, ...] = tuple(self._run_query("connect.revocations", {}).value)
         instance_row = self._instance_of(node, instance) if instance else None
@@ -250,7 +267,7 @@ class MeshCa:
 
     def sign_api(self, csr_pem: str, names: tuple[str, ...], node: str, host_id: str) -> str:
         """Like `sign`, for the HTTPS and xDS listeners of an agent with ``auto_encrypt``."""
-        signer, plan = self._active_signer(), authorize_api(parse_csr(csr_pem), names, self._datacenter)
+        signer, plan = self.active_signer(), authorize_api(parse_csr(csr_pem), names, self._datacenter)
         leaf = sign_leaf(plan, signer, now=utc_now(), ttl_s=self.leaf_ttl_s(), serial=new_serial(host_id))
         log.info("ca: signed a certificate for the API of %s, as %s", node, ", ".join(plan.hosts))
         return leaf + self._intermediates(self._roots().roots)

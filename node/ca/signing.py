@@ -53,9 +53,24 @@ class Signer:
         return cls(root, certificate, key)
 
 
+@dataclass(frozen=True)
+class Signed:
+    """A root, and the verified chain in PEM that an external CA has issued for it."""
+
+    signer: Signer
+    chain: str
+
+
 def new_key() -> ec.EllipticCurvePrivateKey:
     """Generate a P-256 key."""
     return ec.generate_private_key(ec.SECP256R1())
+
+
+def load_key(pem: bytes) -> ec.EllipticCurvePrivateKey:
+    """Load a key that `new_key` generated."""
+    key = load_pem_private_key(pem, None)
+    assert isinstance(key, ec.EllipticCurvePrivateKey)
+    return key
 
 
 def _ca_builder(
@@ -75,13 +90,17 @@ def _ca_builder(
 
 
 def create_root(
-    trust_domain: str, key: ec.EllipticCurvePrivateKey, now: datetime.datetime, backdated: datetime.timedelta = SKEW
+    trust_domain: str,
+    key: ec.EllipticCurvePrivateKey,
+    now: datetime.datetime,
+    backdated: datetime.timedelta = SKEW,
+    name: x509.Name | None = None,
 ) -> CARoot:
     """Create a self-signed root that is not active yet."""
     public_key = key.public_key()
     key_id = x509.SubjectKeyIdentifier.from_public_key(public_key).digest
     # The key's id makes the names of successive roots differ, so that verifiers find chains by name.
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"Lictor CA {key_id[:6].hex()}")])
+    name = name or x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"Lictor CA {key_id[:6].hex()}")])
     validity = now - backdated, now + datetime.timedelta(days=ROOT_DAYS)
     certificate = _ca_builder(name, name, public_key, validity, trust_domain).sign(key, hashes.SHA256())
     return CARoot(

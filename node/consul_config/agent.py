@@ -84,6 +84,8 @@ class ConsulAgent:
     """The initial configuration entries of a new cluster."""
     autopilot: Mapping[str, Any] = field(default_factory=dict)
     """The initial autopilot settings of a new cluster, as the fields of `AutopilotConfig`."""
+    vault: Mapping[str, Any] = field(default_factory=dict, repr=False)
+    """The initial settings of the Vault that signs the mesh's root, as `VaultSettings`; empty for none."""
     own_https_certificate: bool = False
     """Whether the node CA issues the certificate of the HTTPS API."""
     node_id: str = ""

@@ -70,7 +70,7 @@ _READ = """
     tls.internal_rpc.ca_path:str tls.internal_rpc.cert_file:str tls.internal_rpc.key_file:str
     tls.internal_rpc.verify_incoming:bool tls.internal_rpc.verify_server_hostname:bool
     auto_encrypt.tls:bool auto_encrypt.allow_tls:bool auto_encrypt.dns_san:list auto_encrypt.ip_san:list
-    connect.ca_config.cluster_id:str
+    connect.ca_config.cluster_id:str connect.ca_provider:str connect.ca_config.intermediate_cert_ttl:duration
     retry_join_wan:list start_join_wan:list retry_interval_wan:duration retry_max_wan:int ports.serf_wan:int
     advertise_addr_wan:str advertise_addr_wan_ipv4:str advertise_addr_wan_ipv6:str federation.dialable:bool
 """
@@ -125,14 +125,14 @@ RULES: dict[Handling, dict[str, str]] = {
         """,
         "xDS over TLS is served only on ports.grpc_tls": "tls.grpc.use_auto_cert:bool",
         "the service mesh and its CA are always enabled": "connect.enabled:bool=true",
-        "the mesh uses the built-in CA, with a root certificate of its own": """
-            connect.ca_provider:str="","consul" connect.ca_config.private_key:str connect.ca_config.root_cert:str
+        "the mesh has a root of its own. To have your CA sign it, run `lictor ca csr`": """
+            connect.ca_config.private_key:str connect.ca_config.root_cert:str
         """,
         "the CA always uses EC P-256 keys": """
             connect.ca_config.private_key_type:str="","ec" connect.ca_config.private_key_bits:int=0,256
         """,
         "the CA chooses the lifetime of its own certificates. To replace them, run `lictor ca rotate`": """
-            connect.ca_config.root_cert_ttl:duration connect.ca_config.intermediate_cert_ttl:duration
+            connect.ca_config.root_cert_ttl:duration
         """,
         "the agent starts no proxies. Run each with `lictor connect`": "connect.proxy:any connect.proxy_defaults:any",
         "use a function URL as the Destination for AWS Lambda": "connect.enable_serverless_plugin:bool",
@@ -284,7 +284,7 @@ RULES: dict[Handling, dict[str, str]] = {
     },
 }
 """For each handling, the keys by their reason or alternative."""
-OPEN_TABLES = {"connect.ca_config": "it belongs to another CA provider than the built-in one"}
+OPEN_TABLES = {"connect.ca_config": 'it is used only with `ca_provider = "vault"`'}
 """Tables in which Consul accepts any key, and why the unknown ones have no effect."""
 
 OLD_NAMES = {

@@ -19,6 +19,8 @@ class ParsedConfig:
     """The values of the supported keys: those that are copied to ``cluster.toml`` as they are, or translated."""
     notes: dict[str, list[str]] = field(default_factory=dict)
     """The keys that Lictor does not need, grouped by reason."""
+    other_keys: dict[str, dict[str, Any]] = field(default_factory=dict, repr=False)
+    """For each of `OPEN_TABLES`: the values of the keys that are not declared."""
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
 
@@ -97,7 +99,7 @@ def _flatten(table: Mapping[str, Any], prefix: str, parsed: ParsedConfig) -> Ite
         if path in KEYS or path in OLD_NAMES:
             yield path, value
         elif prefix[:-1] in OPEN_TABLES:
-            parsed.notes.setdefault(OPEN_TABLES[prefix[:-1]], []).append(path)
+            parsed.other_keys.setdefault(prefix[:-1], {})[name] = value
         elif path not in TABLES:
             siblings = [key[len(prefix) :].partition(".")[0] for key in (*KEYS, *OLD_NAMES) if key.startswith(prefix)]
             closest = most_similar(name, siblings)

@@ -13,6 +13,7 @@ from node.config.settings import ANY_ADDRESS, COMMAND_BYTES_MAX, SERVER, is_loop
 from node.config.trusted_network import ADVICE
 from node.consul_config.addresses import BadAddress, default_advertise_address, resolve
 from node.consul_config.agent import ConsulAgent
+from node.consul_config.certificate_authority import read_vault
 from node.consul_config.definitions import read_checks, read_services, replacement_warnings
 from node.consul_config.federation import read_federation
 from node.consul_config.host import Host
@@ -128,6 +129,7 @@ class _Translation:
             local_scripts=parsed.boolean("enable_local_script_checks"),
             entries=self._bootstrap_entries(),
             autopilot=self._autopilot(),
+            vault=read_vault(parsed),
             own_https_certificate=issued_by_node_ca,
             node_id=self._node_id(),
             pid_file=self._path("pid_file"),

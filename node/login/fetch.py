@@ -1,4 +1,4 @@
-"""Fetches JSON documents from an identity provider, with size and time limits."""
+"""Fetches JSON documents from an identity provider or Vault, with size and time limits."""
 
 from __future__ import annotations
 
@@ -38,10 +38,10 @@ _HEADERS = {"Accept": "application/json", "Accept-Encoding": "identity"}
 class BadStatus(Refused):
     """A response with a status that indicates failure."""
 
-    def __init__(self, display_url: str, status: int) -> None:
+    def __init__(self, display_url: str, status: int, body: bytes = b"") -> None:
         advice = ": redirects are not followed, so use the final URL" if status in _REDIRECTS else ""
         super().__init__(f"{display_url} responded with status {status}{advice}", http_status=502)
-        self.status = status
+        self.status, self.body = status, body
 
 
 def checked_url(text: str, what: str) -> URL:
@@ -78,6 +78,7 @@ async def fetch_json(
     bytes_max: int = BYTES_MAX,
     timeout_s: float = TIMEOUT_S,
     connect_timeout_s: float = 0.0,
+    server_name: str = "",
 ) -> dict[str, Any]:
     """GET a URL, or POST a form or JSON to it; return the JSON object. Raises Refused, BadStatus.
 
@@ -104,6 +105,7 @@ async def fetch_json(
                 data=form,
                 json=json,
                 ssl=tls,
+                server_hostname=server_name if server_name and url.scheme == "https" else None,
                 allow_redirects=False,
             ) as response,
         ):
@@ -117,7 +119,7 @@ async def fetch_json(
     except (aiohttp.ClientError, OSError, ValueError) as error:
         raise Refused(f"cannot fetch {display_url}: {reason_of(error.__cause__ or error)}", http_status=502) from None
     if status != 200 and (status != 201 or json is None):
-        raise BadStatus(display_url, status)
+        raise BadStatus(display_url, status, bytes(data))
     try:
         return msgspec.json.decode(bytes(data).removeprefix(codecs.BOM_UTF8), type=dict[str, Any])
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):

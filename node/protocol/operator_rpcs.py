@@ -477,6 +477,19 @@ class LoginCallback(OperatorRpc[NewToken], frozen=True):
     client_nonce: str = ""
 
 
+class OidcMethod(TypedDict):
+    """An auth method as the web UI offers it to somebody who has no token yet."""
+
+    Name: str
+    DisplayName: str
+
+
+class ListOidcMethods(OperatorRpc[list[OidcMethod]], frozen=True):
+    """Return the auth methods that allow a redirect to the web UI."""
+
+    spec = Spec("acl.oidc_methods", Callers.DATACENTERS, None, Retry.SAFE, reveals=Reveals.NOTHING)
+
+
 class GetReviewerExpiries(OperatorRpc[dict[str, float]], frozen=True):
     """Return when the ``ServiceAccountJWT`` of each auth method expires, if it does, in seconds since the epoch."""
 

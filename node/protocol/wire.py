@@ -244,7 +244,7 @@ SERVERS_ONLY = frozenset({
     "SetLinkedTrust", "DeleteLinkedTrust",
     "SetAcmeAccount", "SetLink", "DeleteLink", "SetReplicationState", "ReplicateObjects", *ACL_COMMANDS,
     "SetPeering", "DeletePeering", "ForgetPeering", "DeleteGlobalLoginTokens",
-    "SetKeyState", "Reseal",
+    "SetKeyState", "Reseal", "SetExternalCa",
     "AddJoinToken", "DeleteJoinToken", "AdmitHost", "RecordHost", "ExpelHost",
 })  # fmt: skip
 """Commands that a client agent may not write. Otherwise one compromised host could add a root certificate and assume

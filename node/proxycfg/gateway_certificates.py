@@ -123,7 +123,7 @@ class GatewayCertificates:
         leaf = self._leaf.leaf
         if leaf is None or not self._leaf.covers_hosts:
             return None
-        return (ListenerCertificate(leaf.cert_pem, leaf.private_key_pem, mesh_issued=True),)
+        return (ListenerCertificate(self._leaf.for_outside(leaf).cert_pem, leaf.private_key_pem, mesh_issued=True),)
 
     def _stored(self, ref: CertificateRef) -> tuple[ListenerCertificate, ...] | None:
         """Return an entry's certificate, or an empty tuple if it has no certificate.

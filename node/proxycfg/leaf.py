@@ -85,6 +85,8 @@ class LeafEntry(Observable):
         """Additional SANs that the leaf needs, for clients outside the mesh."""
         self.leaf_hosts: frozenset[str] = frozenset()
         """The additional SANs of the current leaf."""
+        self.external_chain = ""
+        """That of the root which signed the current leaf."""
         self.refcount = 0
         self.used_at = 0.0
         """Loop time of its last use."""
@@ -95,6 +97,16 @@ class LeafEntry(Observable):
     def covers_hosts(self) -> bool:
         """Whether there is a leaf that covers all of ``hosts``."""
         return self.leaf is not None and self.hosts <= self.leaf_hosts
+
+    def for_outside(self, leaf: Leaf) -> Leaf:
+        """Return a leaf with the external CA's chain, for consumers other than mesh proxies.
+
+        It comes before the cross-signed root, because OpenSSL tries only the first certificate of an issuer.
+        """
+        if not self.external_chain:
+            return leaf
+        own, end, cross_signed = leaf.cert_pem.partition("-----END CERTIFICATE-----\n")
+        return msgspec.structs.replace(leaf, cert_pem=own + end + self.external_chain + cross_signed)
 
     async def wait(self, min_index: int, timeout_s: float) -> Leaf:
         """Return the leaf once its index exceeds ``min_index``, or the current leaf after the timeout.
@@ -209,7 +221,21 @@ class LeafManager:
     def _roots_changed(self) -> None:
         self.root_changes.notify()
         for entry in self._entries.values():
+            self._update_chain(entry)
             entry.due.set()
+
+    def _chain_of(self, leaf: Leaf) -> str:
+        roots = [root for root in bundle.roots if root.external_chain] if (bundle := self.roots()) else []
+        return next(
+            (root.external_chain for root in roots if _leaf_keys().signed_by(leaf.cert_pem, root.root_cert)), ""
+        )
+
+    def _update_chain(self, entry: LeafEntry) -> None:
+        """Publish a change of the external chain under a new index, which ends blocking queries for the leaf."""
+        if entry.leaf is not None and (chain := self._chain_of(entry.leaf)) != entry.external_chain:
+            index = max(entry.leaf.modify_index + 1, self._roots.index)
+            entry.leaf, entry.external_chain = msgspec.structs.replace(entry.leaf, modify_index=index), chain
+            entry.notify()
 
     def _is_idle(self, entry: LeafEntry) -> bool:
         if entry.refcount:
@@ -300,6 +326,7 @@ class LeafManager:
             saved = await asyncio.to_thread(self._load, (entry.service, entry.instance))
             if saved is not None and self._is_current(saved):
                 entry.leaf, entry.leaf_hosts = saved, _leaf_keys().hosts_of(saved.cert_pem)
+                self._update_chain(entry)
                 entry.notify()
         leaf = entry.leaf
         if leaf is None or not (entry.covers_hosts and self._is_current(leaf) and self._renew_in_s(leaf) > 0):
@@ -345,6 +372,7 @@ class LeafManager:
             # The file is needed only after a restart: a full disk must not prevent a renewal.
             log.warning("cannot save the leaf certificate of %s %s: %s", entry.service, entry.instance, error)
         entry.leaf, entry.leaf_hosts, entry.error = leaf, keys.hosts_of(chain), None
+        entry.external_chain = self._chain_of(leaf)
         entry.notify()
         return leaf
 

@@ -18,7 +18,7 @@ from node.federation.server import Federation
 from node.join_port.secret import PUBLIC_JOIN_KEY
 from node.links.local_cluster import LocalCluster
 from node.peering.server import PeeringService
-from node.protocol import key_rpcs
+from node.protocol import ca_rpcs, key_rpcs
 from node.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.protocol.host_rpcs import ListJoinTokens, RevokeJoinToken, StoreJoinToken
 from node.protocol.operator_rpcs import (
@@ -27,6 +27,7 @@ from node.protocol.operator_rpcs import (
     GetReviewerExpiries,
     GetRotationStatus,
     JoinWan,
+    ListOidcMethods,
     Login,
     LoginCallback,
     LoginUrl,
@@ -34,6 +35,7 @@ from node.protocol.operator_rpcs import (
     OpenSecrets,
     RemoveDatacenter,
     RotateNodeCa,
+    RotateRoot,
     WriteAcl,
 )
 from node.protocol.peering_rpcs import Establish, GenerateToken, GetPeerLinks, RemovePeering
@@ -60,6 +62,7 @@ from node.server.agent_reports import AgentReports, TokenRequirement
 from node.server.backend import ServerBackend
 from node.server.backups import Backups
 from node.server.cluster_keys import ClusterKeys
+from node.server.external_ca import ExternalCa
 from node.server.external_checks import ExternalChecks
 from node.server.gateway_keys import GatewayKeys
 from node.server.host_admission import HostAdmission
@@ -151,6 +154,7 @@ def make_access(
     core.handlers.add(OpenSecrets, writes.secrets)
     core.handlers.add(Login, logins.login)
     core.handlers.add(Logout, logins.logout)
+    core.handlers.add(ListOidcMethods, logins.oidc_methods)
     core.handlers.add(LoginUrl, logins.url)
     core.handlers.add(LoginCallback, logins.callback)
     core.handlers.add(GetReviewerExpiries, logins.reviewer_expiries)
@@ -210,9 +214,7 @@ def make_keys(
 ) -> Securing:
     """Add the RPCs for the key ring and for backups. Return the service behind ``lictor secure``."""
     securing = Securing(keys, core.replica, certificates, core.backend.authority, reports)
-    backups = Backups(
-        lambda: core.nodes.store, core.backend.apply, uses_encrypt=shared_key not in (b"", PUBLIC_JOIN_KEY)
-    )
+    backups = Backups(lambda: core.nodes.store, core.backend.apply, uses_encrypt=_is_encrypt(shared_key))
     core.handlers.add(key_rpcs.ChangeServerKeys, keys.change_own)
     core.handlers.add(key_rpcs.RotateKey, keys.rotate)
     core.handlers.add(key_rpcs.RetireKeys, keys.retire)
@@ -224,6 +226,31 @@ def make_keys(
     core.handlers.add(key_rpcs.RecordBackup, backups.record)
     core.handlers.add(key_rpcs.GetProtection, backups.status)
     return securing
+
+
+def _is_encrypt(shared_key: bytes) -> bool:
+    return shared_key not in (b"", PUBLIC_JOIN_KEY)
+
+
+def make_external_ca(core: ServerCore, keys: ClusterKeys, secrets: TokenSecrets, shared_key: bytes) -> ExternalCa:
+    """Return the service that rotates the mesh's root, and has it signed by an external CA."""
+    backend = core.backend
+    ca = ExternalCa(
+        lambda: core.nodes.store,
+        backend.apply,
+        backend.authority,
+        keys,
+        secrets,
+        uses_encrypt=_is_encrypt(shared_key),
+    )
+    core.handlers.add(RotateRoot, ca.rotate)
+    core.handlers.add(ca_rpcs.GetExternalCa, ca.status)
+    core.handlers.add(ca_rpcs.CreateCaCsr, ca.csr)
+    core.handlers.add(ca_rpcs.InstallCaChain, ca.install)
+    core.handlers.add(ca_rpcs.SetVault, ca.set_vault)
+    core.handlers.add(ca_rpcs.RemoveExternalCa, ca.remove)
+    core.handlers.add(ca_rpcs.OfferVault, ca.offer_vault)
+    return ca
 
 
 def make_peering(core: ServerCore, local: LocalCluster, certificates: NodeCertificates) -> PeeringService:

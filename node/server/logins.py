@@ -1,4 +1,4 @@
-"""The RPCs ``acl.login``, ``acl.logout``, ``acl.oidc_url`` and ``acl.oidc_callback``, and validation of auth methods
+"""The RPCs ``acl.login``, ``acl.logout`` and ``acl.oidc_…``, and validation of auth methods
 and binding rules before they are written.
 
 Any server can run them. The data needed between the two steps of a browser login is carried in its ``state``
@@ -28,7 +28,16 @@ from node.login.checks import check_method
 from node.login.claims import Identity, identity_of
 from node.login.kubernetes import ApiServer, expiry_of
 from node.login.provider import Provider
-from node.protocol.operator_rpcs import GetReviewerExpiries, Login, LoginCallback, LoginUrl, Logout, NewToken
+from node.protocol.operator_rpcs import (
+    GetReviewerExpiries,
+    ListOidcMethods,
+    Login,
+    LoginCallback,
+    LoginUrl,
+    Logout,
+    NewToken,
+    OidcMethod,
+)
 from node.server.token_secrets import TokenSecrets
 from raftstate.clock import utc_now
 from raftstate.model.acl import Policy, Role, Token
@@ -42,6 +51,7 @@ log = logging.getLogger("lictor.acl")
 STATE_TTL_S = 600.0
 """How long the user has to log in at the provider."""
 META_PAIRS_MAX = 64
+UI_CALLBACK = "/ui/oidc/callback"
 _STATE = "oidc-state"
 
 
@@ -103,6 +113,15 @@ class Logins:
         else:
             identity = identity_of(await self._provider(method).claims(request.bearer_token), method.config)
         return await self._create_token(method, identity, "token created via login", request.meta)
+
+    async def oidc_methods(self, request: ListOidcMethods) -> list[OidcMethod]:
+        """Return the methods for the web UI. Anyone may ask, so the names of the others stay hidden."""
+        methods = (await self._backend.query("acl.auth_methods", mode="stale")).decode(list[AuthMethod])
+        return [
+            {"Name": method.name, "DisplayName": method.display_name}
+            for method in methods
+            if method.type == OIDC and any(uri.endswith(UI_CALLBACK) for uri in method.config.allowed_redirect_uris)
+        ]
 
     async def url(self, request: LoginUrl) -> str:
         """Return the provider's URL for a browser login."""

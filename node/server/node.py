@@ -358,6 +358,7 @@ class ServerNode:
         )
         self.keys = ClusterKeys(ring, self._files, self.replica, self.peers, self.level, self.backend.apply)
         securing = components.make_keys(core, self.keys, self.certificates, self.reports, self._admission.policy.key)
+        external_ca = components.make_external_ca(core, self.keys, secrets, self._admission.policy.key)
         clock = HostClock(node.name)
         self.node_warnings = NodeWarnings(self.renewal, clock)
         self.rpc = ServerRpc(
@@ -387,6 +388,7 @@ class ServerNode:
             partial(orders.run, self.replica.watches),
             partial(self.keys.run, self._has_caught_up),
             partial(securing.run, lambda: self.duties.leading),
+            partial(external_ca.run, lambda: self.duties.leading),
             self.expulsion.close_banned,
             partial(repair.run, self.replica.watches, self._has_caught_up),
         ]

@@ -63,7 +63,6 @@ class OperatorHandlers:
         self.add(rpcs.TransferLeader, self._transfer_leader)
         self.add(rpcs.GetAutopilotHealth, self._autopilot_health)
         self.add(rpcs.GetAutopilotSettings, self._autopilot_settings)
-        self.add(rpcs.RotateRoot, self._rotate_root)
         self.add(rpcs.GetRaftStatus, self._raft_status)
         self.add(rpcs.LeaderAddress, self._leader_address)
         self.add(rpcs.PeerAddresses, self._peer_addresses)
@@ -165,9 +164,6 @@ class OperatorHandlers:
     async def _autopilot_settings(self, request: rpcs.GetAutopilotSettings) -> rpcs.AutopilotSettings:
         await self._replica.reads.barrier("default")
         return self._autopilot()
-
-    async def _rotate_root(self, request: rpcs.RotateRoot) -> Any:
-        return await self._authority.rotate(request_id=request.request_id)
 
     # -- local RPCs ------------------------------------------------------------------------------------------------
 

@@ -27,6 +27,8 @@ from node.host.files import read_json_file, update_private
 from node.http.certificate_keys import with_sealed_keys
 from node.http.endpoints.config import checked_entry
 from node.http.errors import HttpError
+from node.protocol.ca_rpcs import OfferVault
+from node.protocol.declarations import call_operator
 from node.protocol.levels import wait_for_level
 from node.replication.roles import effective_state
 from node.tasks import Tasks
@@ -212,6 +214,9 @@ class ConfiguredAgent:
     async def initialize_cluster(self, configuration: ConsulAgent) -> None:
         """Write the initial entries and settings of a new cluster, without overwriting existing ones."""
         with using_token(configuration.initial_token or configuration.tokens.get("default", "")):
+            if configuration.vault:
+                offer = OfferVault(dict(configuration.vault))
+                await self._run_or_log("connect.ca_config", call_operator(self._backend, offer))
             if configuration.entries:
                 await self._run_or_log("config_entries.bootstrap", self._write_entries(configuration))
             if configuration.autopilot:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, ClassVar
 
 from raftstate.model.wire import Row, Wire
 
@@ -10,6 +11,7 @@ from raftstate.model.wire import Row, Wire
 class CARoot(Row, frozen=True):
     """A root certificate in the trust bundle. Exactly one root is active (signs new leaves)."""
 
+    field_levels: ClassVar[Mapping[str, int]] = {"external_chain": 3}
     id: str
     """Lower-case hex SHA-1 of the certificate, with ``:`` between bytes, as in Consul."""
     name: str
@@ -22,6 +24,8 @@ class CARoot(Row, frozen=True):
     active: bool = False
     not_before: str = ""
     not_after: str = ""
+    external_chain: str = ""
+    """In PEM format: an external CA's certificate for this subject and key, then its issuers. Proxies trust none."""
 
 
 class CARoots(Wire, frozen=True):
@@ -68,6 +72,21 @@ class CAConfig(Row, frozen=True):
     force_without_cross_signing: bool = False
     trust_domain: str = ""
     """Generated with the first configuration and never changed."""
+
+
+class ExternalCaState(Row, frozen=True):
+    """Who signs the active root besides itself. A cluster has this row once it has used an external CA."""
+
+    provider: str = ""
+    """``vault``, ``manual``, or empty for nobody."""
+    vault: dict[str, Any] = {}
+    """Vault's settings as the API shows them, without secrets."""
+    sealed_vault: bytes = b""
+    """The settings that are used."""
+    sealed_next_key: bytes = b""
+    """The key of a root that waits for its certificate. The root is created on activation, and ages from then."""
+    error: str = ""
+    """Why the last request to Vault failed."""
 
 
 class SigningMaterial(Wire, frozen=True):

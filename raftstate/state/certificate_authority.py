@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import msgspec
 
-from raftstate.model.certificates import CAConfig, CARoot, CARoots, Revocation, SigningMaterial
-from raftstate.state.commands import AddCARoot, RetireCARoot, Revoke, SetCAConfig, Unrevoke
+from raftstate.model.certificates import CAConfig, CARoot, CARoots, ExternalCaState, Revocation, SigningMaterial
+from raftstate.state.commands import AddCARoot, RetireCARoot, Revoke, SetCAConfig, SetExternalCa, Unrevoke
 from raftstate.state.names import require_name, require_text
 from raftstate.state.refusal import CONFLICT, INVALID, Refused
 from raftstate.state.result import ReadResult
+from raftstate.state.setting_tables import ExternalCas
 from raftstate.state.step import Step, cas_matches
 from raftstate.state.store import Store
 from raftstate.state.table import in_order
@@ -16,6 +17,7 @@ from raftstate.state.table import in_order
 REVOCATION_KINDS = ("instance", "service", "serial")
 REASON_MAX = 512
 ROOTS_MAX = 16
+NO_EXTERNAL_CA = ExternalCaState()
 
 
 def set_ca_config(step: Step, command: SetCAConfig) -> bool:
@@ -27,9 +29,10 @@ def set_ca_config(step: Step, command: SetCAConfig) -> bool:
     require_text(trust_domain, "trust domain")
     if old is not None and old.trust_domain:
         trust_domain = old.trust_domain
-    config = CAConfig(
-        command.provider, command.config, command.state, command.force_without_cross_signing, trust_domain
-    )
+    vault = external_ca(step.store).vault  # `ca_config` shows these keys, so writers send them back
+    values = {key: value for key, value in command.config.items() if key not in vault}
+    values |= {key: value for key, value in (old.config if old else {}).items() if key in vault}
+    config = CAConfig(command.provider, values, command.state, command.force_without_cross_signing, trust_domain)
     step.put(step.store.ca_config, config, ("ca-config",))
     if trust_domain != (old.trust_domain if old else ""):
         step.touch("ca-roots")
@@ -82,6 +85,24 @@ def retire_ca_root(step: Step, command: RetireCARoot) -> bool:
     return True
 
 
+def set_external_ca(step: Step, command: SetExternalCa) -> bool:
+    """Write the row, and the chain of a root."""
+    table = step.store.of(ExternalCas)
+    if not cas_matches(command.cas_index, table.rows.get("")):
+        return False
+    if command.state.vault != external_ca(step.store).vault:
+        step.touch("ca-config")
+    step.put(table, command.state)
+    if (root := step.store.ca_roots.rows.get(command.root_id)) is not None:
+        step.put(step.store.ca_roots, msgspec.structs.replace(root, external_chain=command.chain), ("ca-roots",))
+    return True
+
+
+def external_ca(store: Store) -> ExternalCaState:
+    """Return the row, or `NO_EXTERNAL_CA`."""
+    return store.of(ExternalCas).rows.get("", NO_EXTERNAL_CA)
+
+
 def revoke(step: Step, command: Revoke) -> bool:
     """Revoke an identity. Revoking it again updates the reason."""
     if command.kind not in REVOCATION_KINDS:
@@ -119,8 +140,11 @@ def roots(store: Store) -> ReadResult:
 
 
 def ca_config(store: Store) -> ReadResult:
-    """The CA configuration, or None if none has been set."""
-    return store.result(store.ca_config.rows.get(""), ("ca-config",))
+    """The CA configuration including Vault's, or None if none has been set."""
+    config, external = store.ca_config.rows.get(""), external_ca(store)
+    if config is not None and external.vault:
+        config = msgspec.structs.replace(config, provider=external.provider, config=config.config | external.vault)
+    return store.result(config, ("ca-config",))
 
 
 def signing_material(store: Store) -> ReadResult:

@@ -16,7 +16,7 @@ from raftstate.model.acme import AcmeAccount, AcmeCertificate
 from raftstate.model.auth_method import AuthMethod, BindingRule
 from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.catalog import Check, Node, ServiceInstance
-from raftstate.model.certificates import CARoot
+from raftstate.model.certificates import CARoot, ExternalCaState
 from raftstate.model.cluster_keys import KeyState
 from raftstate.model.hosts import StoredJoinToken
 from raftstate.model.intention import Intention
@@ -173,6 +173,16 @@ class RetireCARoot(Command, frozen=True):
     """Drop a root that is not active, with its key. Result: whether it existed."""
 
     root_id: str
+
+
+class SetExternalCa(Command, frozen=True):
+    """Set the state of the external CA, and a root's chain. Result: False if ``cas_index`` did not match."""
+
+    since_level: ClassVar[int] = 3
+    state: ExternalCaState
+    cas_index: CasIndex = None
+    root_id: str = ""
+    chain: str = ""
 
 
 class Revoke(Command, frozen=True):

@@ -51,6 +51,7 @@ from raftstate.state import (
 from raftstate.state import certificate_authority as ca
 from raftstate.state import commands as c
 from raftstate.state.result import ReadResult
+from raftstate.state.setting_tables import ExternalCas
 from raftstate.state.step import Step
 from raftstate.state.store import Store
 from raftstate.state.table import Table
@@ -116,9 +117,10 @@ FAMILIES: dict[str, Family] = {
         },
     ),
     "certificate authority": Family(
+        tables=(ExternalCas,),
         commands={
             c.SetCAConfig: ca.set_ca_config, c.AddCARoot: ca.add_ca_root, c.RetireCARoot: ca.retire_ca_root,
-            c.Revoke: ca.revoke, c.Unrevoke: ca.unrevoke,
+            c.Revoke: ca.revoke, c.Unrevoke: ca.unrevoke, c.SetExternalCa: ca.set_external_ca,
         },
         queries={
             "connect.roots": ca.roots, "connect.ca_config": ca.ca_config, "connect.revocations": ca.revocations,

@@ -27,7 +27,7 @@ from raftstate.state.commands import Reseal
 from raftstate.state.hosts import JOIN_TOKENS, JoinTokens
 from raftstate.state.kv_tables import Entries
 from raftstate.state.prepared_queries import QUERIES, PreparedQueries
-from raftstate.state.setting_tables import ConfigEntries, SealedKeys
+from raftstate.state.setting_tables import ConfigEntries, ExternalCas, SealedKeys
 from raftstate.state.step import Step
 from raftstate.state.store import Store
 from raftstate.state.table import Table
@@ -100,6 +100,8 @@ SEALED_FIELDS = (
     SealedField(
         "node CA key", Entries, "value", lambda _: (), lambda _: names.NODE_CA_NAME, True, only=names.NODE_CA_KEY
     ),
+    SealedField("Vault credentials", ExternalCas, "sealed_vault", lambda _: (), lambda _: names.VAULT_NAME),
+    SealedField("next mesh CA key", ExternalCas, "sealed_next_key", lambda _: (), lambda _: names.NEXT_ROOT_NAME),
     SealedField("ACL token", Tokens, "sealed_secret", _token_watch),
     SealedField("prepared query", PreparedQueries, "sealed_token", lambda _: [QUERIES], names.query_secret_name),
     SealedField("auth method", AuthMethods, "sealed_secret", lambda _: [METHODS], names.auth_method_secret_name),

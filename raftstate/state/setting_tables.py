@@ -10,7 +10,7 @@ from raftstate.chain.key_material import sanitized
 from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
 from raftstate.chain.listener_plan import ListenerCompiler
 from raftstate.model.autopilot import AutopilotConfig
-from raftstate.model.certificates import CAConfig, CARoot, Revocation
+from raftstate.model.certificates import CAConfig, CARoot, ExternalCaState, Revocation
 from raftstate.model.levels import without_unused_fields
 from raftstate.model.wire import Row
 from raftstate.state.table import Group, Table, UndoLog, ValueTable
@@ -29,6 +29,15 @@ class CARoots(Table[str, CARoot]):
     """Root certificates by id."""
 
     name, row_type = "ca-roots", CARoot
+
+    def digest_input(self, key: str, row: CARoot) -> Any:
+        return without_unused_fields(row)
+
+
+class ExternalCas(Table[str, ExternalCaState]):
+    """The state of the external CA: one row or none."""
+
+    name, row_type, keyed_by, since_level = "external-ca", ExternalCaState, "", 3
 
 
 class SealedKeys(ValueTable[str, bytes]):

@@ -30,7 +30,8 @@ from node.tls.join_tokens import parse_token
 from raftstate.model.acl import Token
 from raftstate.model.acme import AcmeAccount, AcmeCertificate, certificate_key_name
 from raftstate.model.auth_method import AuthMethod
-from raftstate.model.cluster_keys import NODE_CA_KEY, auth_method_secret_name
+from raftstate.model.certificates import ExternalCaState
+from raftstate.model.cluster_keys import NEXT_ROOT_NAME, NODE_CA_KEY, VAULT_NAME, auth_method_secret_name
 from raftstate.state import commands as c
 from raftstate.state.sealed import SEALED_FIELDS, sealed_values
 from tests.support.federation import Datacenter, federation
@@ -71,8 +72,14 @@ async def store_secrets(dc: Datacenter) -> dict[str, str]:
         "/v1/config", entry | {"Directory": f"https://127.0.0.1:{free_ports(1)[0]}/directory", "TermsAgreed": True}
     )
     seal = TokenSecrets(leader.keys.ring).seal
+    vault = json.dumps(
+        {"Address": f"http://127.0.0.1:{free_ports(1)[0]}", "RootPKIPath": "pki", "IntermediateCertTTL": "1h"}
+    )
     for command in (
         c.UpsertAuthMethod(AuthMethod("sso", "oidc", sealed_secret=seal(auth_method_secret_name("sso"), "s"))),
+        c.SetExternalCa(
+            ExternalCaState(sealed_vault=seal(VAULT_NAME, vault), sealed_next_key=seal(NEXT_ROOT_NAME, "s"))
+        ),
         c.SetAcmeAccount(AcmeAccount("account", seal("account", "s"))),
         c.SetAcmeCertificate(AcmeCertificate("shop", sealed_key=seal(certificate_key_name("shop"), "s"))),
     ):

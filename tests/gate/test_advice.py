@@ -18,6 +18,12 @@ IN_OTHER_FILES = {
     Advice("cluster.KEYS_FROM_ENCRYPT", "secure"): "tests/e2e/test_secure.py",
     Advice("cluster.SECURE_UNFINISHED", "secure"): "tests/e2e/test_secure.py",
     Advice("cluster.ROOT_EXPIRES", "ca rotate"): "tests/e2e/test_expiry_warnings.py",
+    Advice("cluster.EXTERNAL_CA_FAILING", "ca set-config"): "tests/e2e/test_external_ca.py",
+    **{
+        Advice(f"cluster.EXTERNAL_CA_{code}", command): "tests/e2e/test_external_ca.py"
+        for code in ("EXPIRES", "UNSIGNED")
+        for command in ("ca csr", "ca install")
+    },
     Advice("cluster.TOKEN_EXPIRES", "acl set-agent-token"): "tests/e2e/test_expiry_warnings.py",
     Advice("certificate_status.remedy_for", "acme renew"): "tests/hosts/test_acme.py",
     Advice("instances.APP_EXITED", "cluster start"): "tests/e2e/test_cluster_from_file.py",

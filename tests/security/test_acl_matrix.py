@@ -91,6 +91,10 @@ REFUSED: list[tuple[str, str, Any, str]] = [
     ("DELETE /v1/connect/intentions/{id}", "/v1/connect/intentions/{intention}", None, INTENT_W),
     ("GET /v1/connect/ca/configuration", "", None, OP_R),
     ("PUT /v1/connect/ca/configuration", "", {"Config": {"LeafCertTTL": "72h"}}, OP_W),
+    ("GET /v1/connect/ca/external", "", None, OP_R),
+    ("PUT /v1/connect/ca/external", "", {"Chain": "pem"}, OP_W),
+    ("DELETE /v1/connect/ca/external", "", None, OP_W),
+    ("PUT /v1/connect/ca/external/csr", "", {}, OP_W),
     ("PUT /v1/connect/ca/rotate", "", None, OP_W),
     ("GET /v1/connect/revocations", "", None, OP_R),
     ("PUT /v1/connect/revocations", "", REVOKED, OP_W),
@@ -299,6 +303,7 @@ def test_unauthenticated_endpoints_are_listed() -> None:
         "GET /", "GET /ui", "GET /ui/assets/{name}", "GET /ui/{view}",  # the web page's files
         "PUT /v1/acl/bootstrap", "GET /v1/acl/token/self", "GET /v1/acl/replication",
         # They ask for another system's token, or for one of a login.
+        "GET /v1/acl/oidc/methods",
         *(f"POST /v1/acl/{name}" for name in ("login", "logout", "oidc/auth-url", "oidc/callback")),
         *(f"{method} /v1/acl/{{path}}" for method in ("GET", "PUT", "POST", "DELETE")),
         *(f"{method} /v1/{{family}}{{rest}}" for method in ("GET", "PUT", "POST", "DELETE")),

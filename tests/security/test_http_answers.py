@@ -94,6 +94,8 @@ WRITES: list[tuple[str, str, Any]] = [
     ("PUT", "/v1/connect/ca/configuration", {"Provider": "consul", "Config": {"LeafCertTTL": "72h"}}),
     ("PUT", "/v1/operator/autopilot/configuration", {"CleanupDeadServers": True, "MaxTrailingLogs": 0}),
     ("PUT", "/v1/connect/ca/rotate", None),
+    ("PUT", "/v1/connect/ca/external/csr", {"Next": True}),
+    ("DELETE", "/v1/connect/ca/external", None),
     ("POST", "/v1/agent/connect/authorize", {"Target": "api", "ClientCertURI": LEAF, "ClientCertSerial": "01"}),
     ("POST", "/v1/operator/raft/transfer-leader?id=server-1", None),
     ("PUT", "/v1/snapshot/status", {"IntervalSeconds": 3600, "Encrypted": False}),
@@ -131,7 +133,7 @@ READS = [
     "/v1/operator/federation", "/v1/operator/federation/discarded", "/v1/operator/keys", "/v1/snapshot/status",
     "/v1/operator/autopilot/state", "/v1/operator/autopilot/configuration", "/v1/operator/usage",
     "/v1/status/leader", "/v1/status/peers", "/v1/openapi.json", "/v1/mesh/traffic", "/v1/mesh/seen", "/v1/query",
-    "/v1/mesh/tokens",
+    "/v1/mesh/tokens", "/v1/connect/ca/external",
     "/v1/mesh/status", "/v1/mesh/history/web", "/v1/mesh/gateways", "/v1/mesh/gateways/edge",
     "/v1/internal/ui/service-kinds", "/v1/peerings", "/v1/peering/eu", "/v1/exported-services",
     "/v1/mesh/why?source=web&destination=nobody",
@@ -277,6 +279,7 @@ WRITES_ELSEWHERE = {
     ("DELETE", "/v1/operator/join-token/{name}"),  # tests/security/test_hosts.py
     ("PUT", "/v1/operator/expel/{node}"),
     ("PUT", "/v1/operator/keys/retire"),  # after a finished rotation: tests/e2e/test_cluster_keys.py
+    ("PUT", "/v1/connect/ca/external"),  # needs a CA: tests/e2e/test_external_ca.py
     ("PUT", "/v1/operator/keys/secure"),  # tests/e2e/test_secure.py
     ("PUT", "/v1/operator/acme/renew/{name}"),  # needs a CA: tests/hosts/test_acme.py
     ("PUT", "/v1/operator/federation/promote"),  # of several datacenters: tests/e2e/test_replication.py
@@ -360,5 +363,5 @@ def test_acl_responses_match_the_schema(tmp_path: Path) -> None:
             ask("DELETE", f"/v1/acl/{path}")
     known = {(method.upper(), path) for path, of in described.document["paths"].items() for method in of}
     left = {(method, path) for method, path in known if path.startswith("/v1/acl/")} - described.seen
-    by_browser = {"/v1/acl/oidc/auth-url", "/v1/acl/oidc/callback"}  # they need a provider: test_login.py
+    by_browser = {f"/v1/acl/oidc/{name}" for name in ("methods", "auth-url", "callback")}  # see test_login.py
     assert {path for _, path in left} == {"/v1/acl/{path}"} | by_browser, f"judged by nothing: {sorted(left)}"

@@ -191,6 +191,7 @@ class LocalBackend:
         logins = {
             rpcs.Login: self.logins.login,
             rpcs.Logout: self.logins.logout,
+            rpcs.ListOidcMethods: self.logins.oidc_methods,
             rpcs.LoginUrl: self.logins.url,
             rpcs.LoginCallback: self.logins.callback,
         }

@@ -17,7 +17,7 @@ from raftstate.model.catalog import (
     ServiceInstance,
     ServiceProxy,
 )
-from raftstate.model.certificates import CARoot
+from raftstate.model.certificates import CARoot, ExternalCaState
 from raftstate.model.intention import Intention
 from raftstate.model.kv import ServiceCheck, Session
 from raftstate.model.levels import LEVEL
@@ -206,6 +206,13 @@ BY_HAND: dict[type[c.Command], st.SearchStrategy[Any]] = {
         st.sampled_from((b"", b"sealed-1", b"sealed-2")),
         st.booleans(),
         st.sampled_from((None, "", "r1")),
+    ),
+    c.SetExternalCa: st.builds(
+        c.SetExternalCa,
+        st.builds(ExternalCaState, error=st.just("down")),
+        _cas,
+        _root_id,
+        st.sampled_from(("", "pem")),
     ),
     c.RetireCARoot: st.builds(c.RetireCARoot, _root_id),
     c.Revoke: st.builds(

@@ -142,6 +142,24 @@ REVIEWER_EXPIRES = Code(
 ROOT_EXPIRES = Code(
     "root-expires", "certificate", WARNING, "the mesh CA's root certificate {expires} on {date}", "lictor ca rotate"
 )
+EXTERNAL_CA = Code("external-ca", "certificate", NOTE, "{issuer} signs the mesh CA's root, with {left} left")
+EXTERNAL_CA_FAILING = Code(
+    "external-ca-failing", "certificate", WARNING,
+    "Vault cannot sign the mesh CA's root: {error}. Mesh calls are not affected; {effect}",
+    "restore the access to Vault, or store new credentials with: lictor ca set-config -config-file FILE",
+)
+EXTERNAL_CA_UNUSED = Code("external-ca-unused", "certificate", WARNING, "the configured Vault is not used: {error}")
+EXTERNAL_CA_EXPIRES = Code(
+    "external-ca-expires", "certificate", WARNING,
+    "the external CA's chain for the mesh CA's root {expires} on {date}. Clients that trust only that CA need it",
+    "have your CA sign the output of: lictor ca csr -next; then run: lictor ca install FILE",
+    {"vault": "renew the CA certificates in Vault's PKI secrets engine"},
+)
+EXTERNAL_CA_UNSIGNED = Code(
+    "external-ca-unsigned", "certificate", WARNING,
+    "the external CA has not signed the active root, so clients that trust only that CA reject the mesh",
+    "have your CA sign the output of: lictor ca csr -next; then run: lictor ca install FILE",
+)
 
 LINK_DOWN = Code(
     "link-down", "link-down", STOPPED, _LINK_DOWN,

@@ -20,9 +20,10 @@ from node.diagnosis.rules.cluster import LAST_CONTACT_MAX_S
 from node.diagnosis.rules.streaks import server_errors
 from node.errors import NodeError, NoLeader, NoPath, Refused, Unsupported
 from node.federation.api import UP
-from node.protocol.declarations import call_operator
+from node.protocol.ca_rpcs import GetExternalCa
+from node.protocol.declarations import A, OperatorRpc, call_operator
 from node.protocol.external_rpcs import NO_AGENT, ExternalNode, ListExternal
-from node.protocol.key_rpcs import GetProtection, ProtectionStatus
+from node.protocol.key_rpcs import GetProtection
 from node.protocol.operator_rpcs import GetAutopilotHealth, GetFederation, GetReviewerExpiries
 from node.protocol.peering_rpcs import peer_links
 from node.protocol.replication_rpcs import ReplicationStatus, replication_status
@@ -170,12 +171,13 @@ async def _from_leader(
             await collector.newer_rows(collector.unfiltered, "config.exposed_keys", ExposedKey) if may_read else None
         )
 
-    servers, external, (entries, modified), keys, protection = await asyncio.gather(
+    servers, external, (entries, modified), keys, protection, external_ca = await asyncio.gather(
         _with_raft_peers(collector, evidence.servers, checks),
         _external_nodes(collector),
         entries_with_indexes(collector.backend),
         exposed_keys(),
-        _protection(collector),
+        _for_operators(collector, GetProtection()),
+        _for_operators(collector, GetExternalCa()),
     )
     orders = await certificate_statuses_of(collector.unfiltered, entries) if keys is not None else ()
     entries = without_local_datacenter(entries, collector.datacenter)
@@ -187,6 +189,7 @@ async def _from_leader(
         exposed_keys=keys,
         orders=orders,
         protection=protection,
+        external_ca=external_ca,
     ), external
 
 
@@ -206,12 +209,12 @@ async def _with_raft_peers(collector: Collector, servers: Servers, checks: Itera
     return Servers(names, "", silent_s, frozenset(row["Name"] for row in rows if not row["Voter"]), former)
 
 
-async def _protection(collector: Collector) -> ProtectionStatus | None:
+async def _for_operators(collector: Collector, rpc: OperatorRpc[A]) -> A | None:
     if not collector.may_read("operator"):
         return None
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            return await call_operator(collector.unfiltered, GetProtection())
+            return await call_operator(collector.unfiltered, rpc)
     except (NodeError, TimeoutError):
         return None
 

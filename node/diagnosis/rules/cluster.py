@@ -26,6 +26,8 @@ LAST_CONTACT_MAX_S = 3.0
 """A server counts as down when the leader has not heard from it for this long."""
 RESTART_S = 60.0
 """A server that has been down for less may just be restarting."""
+EXTERNAL_CA_WARNING_S = 30 * 86400.0
+"""Having a root signed by hand can take weeks."""
 LAG_MS_MAX = 30_000
 """Replication counts as far behind above this lag."""
 
@@ -113,6 +115,35 @@ def expiring_credentials(evidence: Evidence) -> Iterator[Finding]:
         if expires is not None and expires < now + EXPIRY_WARNING_S:
             severity, verb = (WARNING, "expires") if now < expires else (STOPPED, "expired")
             yield code(severity, name=name, expires=verb, date=expiry_date(expires))
+
+
+@rule
+def external_ca(evidence: Evidence) -> Iterator[Finding]:
+    """The external CA's chain for the root, and the access to Vault."""
+    if (ca := evidence.external_ca) is None:
+        return
+    left_s, error = ca["Expires"] - evidence.now, one_line(ca["Error"])
+    left = f"{left_s // 86400:.0f} days" if left_s >= 2 * 86400 else duration(left_s)
+    if not ca["Provider"]:
+        if error:
+            yield codes.EXTERNAL_CA_UNUSED(error=error)
+    elif error:
+        effect = (
+            f"its last certificate has {left} left"
+            if left_s > 0
+            else "clients that trust only its CA reject the mesh"
+        )
+        severity = DEGRADED if ca["Expires"] and left_s <= 0 else WARNING
+        yield codes.EXTERNAL_CA_FAILING(severity, error=error, effect=effect)
+    elif not ca["Expires"]:
+        if ca["Provider"] != "vault":  # which is about to sign it
+            yield codes.EXTERNAL_CA_UNSIGNED()
+    elif left_s < min(EXTERNAL_CA_WARNING_S, (ca["Expires"] - ca["Issued"]) / 3):
+        severity, verb = (WARNING, "expires") if left_s > 0 else (DEGRADED, "expired")
+        case = "vault" if ca["Provider"] == "vault" else ""
+        yield codes.EXTERNAL_CA_EXPIRES(severity, case=case, expires=verb, date=expiry_date(ca["Expires"]))
+    else:
+        yield codes.EXTERNAL_CA(issuer=one_line(ca["Issuer"]), left=left)
 
 
 @rule

@@ -68,7 +68,7 @@ async def leaf(ctx: Context, request: web.Request) -> web.StreamResponse:
         if options.min_index:
             certificate = await entry.wait(options.min_index, options.wait_s)
     headers = query_headers(certificate.modify_index, True, 0, "leader") | {"X-Cache": "HIT" if hit else "MISS"}
-    return json_response(certificate, headers=headers)
+    return json_response(entry.for_outside(certificate), headers=headers)
 
 
 class Authorize(Wire, frozen=True):

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
+from node.ca.vault_settings import BUILT_IN, VAULT, fold, parse_vault
 from node.config.settings import LEAF_TTL_S_MAX, LEAF_TTL_S_MIN
 from node.errors import NodeError
 from node.http.body import IndexedBody
@@ -17,6 +18,7 @@ from node.http.respond import json_response
 from node.http.responses.connect import CAConfigRow, RootRow, Roots
 from node.http.writing import body_as, request_id, write
 from node.input.consul_json import is_neutral
+from node.protocol import ca_rpcs
 from node.protocol.declarations import call_operator
 from node.protocol.operator_rpcs import RotateRoot
 from raftstate.model.certificates import CAConfig, CARoot, CARoots, Revocation
@@ -28,6 +30,7 @@ from raftstate.state import commands
 routes = Routes("connect", read=OPERATOR_READ, write=OPERATOR_WRITE)
 UNREGISTERED_HEADER = "X-Lictor-Unregistered"
 """Set when a revoked name is not in the catalog, which suggests a typo."""
+_BUILT_IN_KEYS = ("RootCertTTL", "PrivateKeyType", "PrivateKeyBits")
 REVOCATION_KINDS = ("instance", "service", "serial")
 
 
@@ -71,7 +74,8 @@ async def configuration(ctx: Context, request: web.Request) -> web.StreamRespons
 class ConfigurationBody(IndexedBody, frozen=True):
     """``PUT /v1/connect/ca/configuration``."""
 
-    provider: str = "consul"
+    provider: str = ""
+    """Empty keeps the current one."""
     config: dict[str, Any] = {}
     state: dict[str, str] = {}
     force_without_cross_signing: bool = False
@@ -81,32 +85,40 @@ class ConfigurationBody(IndexedBody, frozen=True):
 async def set_configuration(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Set the certificate authority's configuration."""
     body = await body_as(ctx, request, ConfigurationBody)
-    if body.provider != "consul":
-        raise BadRequest(f"CA provider {body.provider!r} is not supported; use the built-in provider, 'consul'")
+    if body.provider not in ("", BUILT_IN, VAULT):
+        raise BadRequest(
+            f"CA provider {body.provider!r} is not supported; use 'consul' or 'vault', or `lictor ca csr` for any CA"
+        )
     if body.force_without_cross_signing:
         raise BadRequest("ForceWithoutCrossSigning: a new root is always cross-signed")
-    existing = (await ctx.backend.query("connect.ca_config", {})).raw
-    stored = msgspec.convert(existing, CAConfig, from_attributes=False) if existing is not None else CAConfig()
+    stored = await _stored_config(ctx)
     if body.state and body.state != stored.state:
         raise BadRequest("State is managed by the CA and cannot be set")
-    config = _changed_config(stored.config, body.config)
-    await write(ctx, request, commands.SetCAConfig(provider=body.provider, config=config, state=stored.state))
+    leaf_ttl, others = {}, {}
+    for name, value in body.config.items():
+        if fold(name) == "leafcertttl":
+            _require_ttl(value)
+            leaf_ttl["LeafCertTTL"] = value
+        else:
+            others[name] = value
+    # Clients read the configuration, change one field, and send all of it back.
+    changed = [name for name, value in others.items() if value != stored.config.get(name) and not is_neutral(value)]
+    if body.provider == VAULT:
+        settings = {name: value for name, value in others.items() if name in changed or name not in _BUILT_IN_KEYS}
+        await call_operator(ctx.backend, ca_rpcs.SetVault(msgspec.to_builtins(parse_vault(settings))))
+        stored = await _stored_config(ctx)
+    elif changed:
+        raise BadRequest(f"Config.{changed[0][:80]}: only LeafCertTTL can be set, unless Provider is 'vault'")
+    config = {key: value for key, value in stored.config.items() if key != "LeafCertTTL"} | leaf_ttl
+    await write(ctx, request, commands.SetCAConfig(config=config, state=stored.state))
+    if (body.provider, stored.provider) == (BUILT_IN, VAULT):
+        await call_operator(ctx.backend, ca_rpcs.RemoveExternalCa())
     return json_response(True)
 
 
-def _changed_config(stored: dict[str, Any], provided: dict[str, Any]) -> dict[str, Any]:
-    """Return the configuration with the given ``LeafCertTTL``. Raises BadRequest if another field differs.
-
-    Clients read the configuration, change one field, and send all of it back.
-    """
-    config = {key: value for key, value in stored.items() if key != "LeafCertTTL"}
-    for name, value in provided.items():
-        if name.replace("_", "").lower() == "leafcertttl":
-            _require_ttl(value)
-            config["LeafCertTTL"] = value
-        elif value != stored.get(name) and not is_neutral(value):
-            raise BadRequest(f"Config.{name[:80]}: only LeafCertTTL can be set")
-    return config
+async def _stored_config(ctx: Context) -> CAConfig:
+    existing = (await ctx.backend.query("connect.ca_config", {})).raw
+    return msgspec.convert(existing, CAConfig, from_attributes=False) if existing is not None else CAConfig()
 
 
 def _require_ttl(text: Any) -> None:
@@ -122,6 +134,45 @@ def _require_ttl(text: Any) -> None:
 async def rotate(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Rotate the root certificate. The new root is cross-signed by the old one (Lictor extension)."""
     return json_response(await call_operator(ctx.backend, RotateRoot(request_id(request) or "")))
+
+
+@routes.add("GET", "/v1/connect/ca/external", response=ca_rpcs.ExternalCaStatus)
+async def external(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """The external CA that signs the root (Lictor extension)."""
+    return json_response(await call_operator(ctx.backend, ca_rpcs.GetExternalCa()))
+
+
+class CsrBody(Wire, frozen=True):
+    """``PUT /v1/connect/ca/external/csr``. ``Next`` asks for a new root, which its installation activates."""
+
+    next: bool = False
+
+
+@routes.add("PUT", "/v1/connect/ca/external/csr", body=CsrBody, response=str)
+async def csr(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """A request in PEM for an external CA to sign the root (Lictor extension)."""
+    body = await body_as(ctx, request, CsrBody)
+    return json_response(await call_operator(ctx.backend, ca_rpcs.CreateCaCsr(body.next)))
+
+
+class ChainBody(Wire, frozen=True):
+    """``PUT /v1/connect/ca/external``: the signed certificate and its issuers, in PEM."""
+
+    chain: str = ""
+
+
+@routes.add("PUT", "/v1/connect/ca/external", body=ChainBody, response=ca_rpcs.ExternalCaStatus)
+async def install(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Install an external CA's certificate for the root (Lictor extension)."""
+    body = await body_as(ctx, request, ChainBody)
+    return json_response(await call_operator(ctx.backend, ca_rpcs.InstallCaChain(body.chain)))
+
+
+@routes.add("DELETE", "/v1/connect/ca/external", response=bool)
+async def uninstall(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Stop using an external CA (Lictor extension)."""
+    await call_operator(ctx.backend, ca_rpcs.RemoveExternalCa())
+    return json_response(True)
 
 
 def _revocations(result: ReadResult) -> list[Revocation]:

@@ -19,6 +19,7 @@ from node.http.endpoints.agent import try_operator
 from node.http.endpoints.exposition import Sample, as_json, prometheus
 from node.http.respond import json_response
 from node.http.responses.agent import AgentMetrics
+from node.protocol.ca_rpcs import ExternalCaStatus, GetExternalCa
 from node.protocol.key_rpcs import GetProtection
 from node.protocol.operator_rpcs import (
     AutopilotHealth,
@@ -75,6 +76,8 @@ HELP_TEXTS = {
     "lictor.replication.healthy": "Whether this secondary datacenter is replicating: 1 or 0 (leader only).",
     "lictor.replication.lag_seconds": "Time since this secondary's copy was last known to be current (leader only).",
     "lictor.backup.age_seconds": "Time since `lictor snapshot agent` last succeeded (servers only).",
+    "lictor.ca.external_expires_seconds": "Time until the external CA's chain for the root expires (servers only).",
+    "lictor.ca.external_healthy": "Whether that chain is valid, and Vault accessible if used: 1 or 0 (servers only).",
     "lictor.state.rows": "Rows of the replicated state, by table (servers only).",
     "consul.peering.healthy": "Whether the link of a peering is up, by peer_name and peer_id: 1 or 0.",
     "consul.peering.exported_services": "Services that are exported, by peer_name and peer_id.",
@@ -112,6 +115,7 @@ async def gauges(ctx: Context) -> list[Sample]:
         samples += await _peering_gauges(ctx)
         if (protection := await try_operator(ctx, GetProtection())) and (backup := protection["LastBackup"]):
             samples.append(Sample("lictor.backup.age_seconds", max(0.0, time.time() - backup["Time"])))
+        samples += _external_ca_gauges(await try_operator(ctx, GetExternalCa()))
         if status and status["state"] == "leader":
             samples += _autopilot_gauges(await try_operator(ctx, GetAutopilotHealth()))
             samples += _replication_gauges(await try_operator(ctx, GetReplicationStatus()))
@@ -220,6 +224,14 @@ def _replication_gauges(status: ReplicationStatus | None) -> Iterator[Sample]:
         yield Sample("lictor.replication.healthy", float(status["State"] == REPLICATING))
         if status["LagMs"] is not None:
             yield Sample("lictor.replication.lag_seconds", status["LagMs"] / 1000)
+
+
+def _external_ca_gauges(ca: ExternalCaStatus | None) -> Iterator[Sample]:
+    if ca is not None and (ca["Provider"] or ca["Error"]):
+        left_s = ca["Expires"] - time.time()
+        yield Sample("lictor.ca.external_healthy", float(left_s > 0 and not ca["Error"]))
+        if ca["Expires"]:
+            yield Sample("lictor.ca.external_expires_seconds", left_s)
 
 
 def _acme_gauges(certificates: Iterable[AcmeCertificate]) -> Iterator[Sample]:

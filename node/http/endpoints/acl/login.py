@@ -13,10 +13,10 @@ from node.http.respond import json_response
 from node.http.responses.acl import AuthUrlRow, TokenRow
 from node.http.writing import body_as
 from node.protocol.declarations import OperatorRpc, call_operator
-from node.protocol.operator_rpcs import Login, LoginCallback, LoginUrl, Logout, NewToken
+from node.protocol.operator_rpcs import ListOidcMethods, Login, LoginCallback, LoginUrl, Logout, NewToken, OidcMethod
 from raftstate.model.wire import Wire
 
-routes = Routes("login", when_enabled, write=OPEN_UNFILTERED)
+routes = Routes("login", when_enabled, read=OPEN_UNFILTERED, write=OPEN_UNFILTERED)
 
 
 class LoginBody(Wire, frozen=True):
@@ -62,6 +62,12 @@ async def login(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def logout(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Delete the request's own token, if it was created by a login."""
     return json_response(await call_operator(ctx.backend, Logout(request_token(request))))
+
+
+@routes.add("GET", "/v1/acl/oidc/methods", response=list[OidcMethod])
+async def methods(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """List the auth methods with which a user can log in to the web UI (Lictor extension)."""
+    return json_response(await call_operator(ctx.backend, ListOidcMethods()))
 
 
 @routes.add("POST", "/v1/acl/oidc/auth-url", body=AuthUrlBody, response=AuthUrlRow)

@@ -8,6 +8,7 @@
 import { inDatacenter, selected } from "./datacenters/selected.js";
 
 const TOKEN = "lictor-token";
+const LOGIN = "lictor-login";
 const WAIT_S = 25;
 const RESPONSE_TIMEOUT_S = 15;
 const DELAY_MS = 250;
@@ -46,7 +47,11 @@ export const offerToken = () => promptForToken();
 /** The token is stored for this tab only, until the tab is closed. */
 export const token = {
   get: () => sessionStorage.getItem(TOKEN) ?? "",
-  set(secret) {
+  /** The login that created the token, as JSON; null if it was pasted. */
+  login: () => sessionStorage.getItem(LOGIN),
+  set(secret, login = null) {
+    if (login) sessionStorage.setItem(LOGIN, login);
+    else sessionStorage.removeItem(LOGIN);
     if (secret) sessionStorage.setItem(TOKEN, secret);
     else sessionStorage.removeItem(TOKEN);
     access.cut = false;
@@ -59,12 +64,11 @@ export function path(texts, ...values) {
   return texts.reduce((result, text, n) => result + encodeURIComponent(values[n - 1]).replaceAll("%2F", "/") + text);
 }
 
-/** Return the decoded response to a GET. Throws ApiError. `quiet`: do not prompt for a token on a 403. */
-export const get = async (url, { signal, quiet } = {}) => read(await request("GET", url, { signal, quiet }));
+/** Return the decoded response to a GET. Throws ApiError. `quiet`: do not prompt for a token on a 403. `anonymous`: send none. */
+export const get = async (url, options = {}) => read(await request("GET", url, options));
 
-/** Send a PUT, POST or DELETE and return the decoded response. Throws ApiError. */
-export const send = async (method, url, body, { signal } = {}) =>
-  read(await request(method, url, { signal, body }));
+/** Send a PUT, POST or DELETE and return the decoded response. Throws ApiError. The options are those of `get`. */
+export const send = async (method, url, body, options = {}) => read(await request(method, url, { ...options, body }));
 
 /** Like `send`, but return `{ data, isFiltered }`: the response, and whether ACLs may have removed results from it. */
 export async function sendFiltered(method, url, body) {
@@ -122,10 +126,10 @@ async function request(method, url, options) {
   }
 }
 
-async function fetchWithToken(method, url, { signal, body, quiet, missing }) {
+async function fetchWithToken(method, url, { signal, body, quiet, missing, anonymous }) {
   for (;;) {
     const secret = token.get();
-    const headers = secret ? { "X-Consul-Token": secret } : {};
+    const headers = secret && !anonymous ? { "X-Consul-Token": secret } : {};
     const isRawBody = body === undefined || typeof body === "string" || body instanceof Blob;
     let response;
     try {

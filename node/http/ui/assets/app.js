@@ -20,6 +20,7 @@ import { access, events, follow, get, setQuorumLost, onTokenNeeded, quorum, toke
 import { inDatacenter, selected } from "./datacenters/selected.js";
 import { remoteBanner, selector } from "./datacenters/selector.js";
 import { fill, h } from "./dom.js";
+import { currentLogin, loginButtons, logOut } from "./login.js";
 import { confirm, dialog } from "./parts/dialog.js";
 import { field, form } from "./parts/form.js";
 import { icon } from "./parts/icon.js";
@@ -42,6 +43,7 @@ const VIEWS = [
   ["sessions", "sessions", "Sessions", "sessions"],
   ["access", "access", "Access", "access"],
   ["cluster", "cluster", "Cluster", "cluster"],
+  ["oidc/callback", "login"],
 ];
 
 const main = document.getElementById("main");
@@ -228,7 +230,7 @@ function showQuorum() {
 events.addEventListener("access", showAccess);
 function showAccess() {
   login.hidden = !access.on && !token.get();
-  fill(login.lastChild, token.get() ? "Token in use" : "Use a token");
+  fill(login.lastChild, currentLogin() ? "Logged in" : token.get() ? "Token in use" : "Use a token");
   filteredBanner.hidden = !access.cut;
   fill(filteredBanner, icon("access"), "Some results are hidden because your token lacks permission to read them. ", h("button", { class: "link", type: "button", onclick: () => askForToken() }, "Use another token"));
 }
@@ -238,6 +240,8 @@ showAccess();
 async function askForToken(reason = "", writing = false) {
   const changed = await dialog("Access token", (close) => [
     reason && h("p", { class: "hint" }, reason),
+    currentLogin() && h("p", {}, `You are logged in with ${currentLogin().label}.`),
+    loginButtons(),
     form({
       fields: [
         field("secret", "Secret ID", {
@@ -247,13 +251,14 @@ async function askForToken(reason = "", writing = false) {
       ],
       action: token.get() ? "Change" : "Use token",
       submit: async ({ secret }) => {
-        const before = token.get();
+        if (!secret) await logOut();
+        const before = [token.get(), token.login()];
         token.set(secret.trim());
         try {
           if (secret) await get("/v1/acl/token/self", { quiet: true });
         } catch (error) {
           if (error.status !== 404) { // 404: the secret of this node's acl_token_file, which is not a cluster token
-            token.set(before);
+            token.set(...before);
             throw error.status === 403 ? new Error(`This token is not valid in ${selected ? `datacenter ${selected}` : "this cluster"}.`) : error;
           }
         }
@@ -261,7 +266,7 @@ async function askForToken(reason = "", writing = false) {
       },
       cancel: close,
     }),
-    token.get() && h("button", { class: "link", type: "button", onclick: () => (token.set(""), close(true)) }, "Forget the token"),
+    token.get() && h("button", { class: "link", type: "button", onclick: () => logOut().then(() => close(true)) }, currentLogin() ? "Log out" : "Forget the token"),
   ]);
   if (changed) events.dispatchEvent(new Event("token"));
   if (changed && !writing && !unsaved() && !document.querySelector("dialog[open]")) open(); // otherwise only live data reloads

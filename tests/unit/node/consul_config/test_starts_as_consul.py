@@ -34,7 +34,8 @@ def service(text: str) -> str:
     [
         ('log_level = "info" log_level = "off"', "log_level is given twice; the last value is used"),
         ("snapshot_agent { interval = 1 }", "lictor snapshot agent"),
-        ('connect { ca_provider = "vault" }', "connect.ca_provider has no effect"),
+        ('server = true connect { ca_provider = "vault" }', "connect.ca_provider has no effect: invalid Vault"),
+        ('connect { ca_provider = "aws-pca" }', "connect.ca_provider has no effect"),
         ('connect { ca_config { RootPKIPath = "pki" } }', "connect.ca_config.RootPKIPath"),
         ('telemetry { statsd_address = "a:1" }', "metrics are not pushed"),
         ('telemetry { "disable_compat_1.9" = true }', "telemetry.disable_compat_1.9"),

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from node.errors import NodeError, Refused, TimedOut, UnknownOutcome, Unreachable
+from node.protocol.operator_rpcs import RotateRoot
 from node.protocol.wire import OperatorRequest
 from node.server.leader_route import LeaderRoute
 from node.server.operator_handlers import OperatorHandlers
@@ -64,8 +65,8 @@ class Rotations:
     def __init__(self) -> None:
         self.ids: list[str] = []
 
-    async def rotate(self, *, request_id: str) -> None:
-        self.ids.append(request_id)
+    async def rotate(self, request: RotateRoot) -> None:
+        self.ids.append(request.request_id)
 
 
 def handlers(then: str, error: NodeError) -> tuple[OperatorHandlers, Replica, Leader, Rotations]:
@@ -73,8 +74,9 @@ def handlers(then: str, error: NodeError) -> tuple[OperatorHandlers, Replica, Le
     peers.leader = Leader(replica, then, error)
     route = LeaderRoute(cast(Any, replica), cast(Any, peers))
     made = OperatorHandlers(
-        cast(Any, replica), route, cast(Any, authority), cast(Any, None), cast(Any, None), health=dict, autopilot=dict
+        cast(Any, replica), route, cast(Any, None), cast(Any, None), cast(Any, None), health=dict, autopilot=dict
     )
+    made.add(RotateRoot, authority.rotate)
     return made, replica, peers.leader, authority
 
 

@@ -1,0 +1,286 @@
+"""The leader has the mesh's root signed by an external CA: by hand, or by Vault.
+
+Nothing in the mesh waits for this. If Vault fails, only the chain for verifiers outside the mesh ages.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from node.ca import issuers
+from node.ca.authority import Apply, MeshCa
+from node.ca.key_ring import SealError
+from node.ca.signing import Signed, Signer, load_key, new_key
+from node.ca.vault_settings import VAULT, VaultSettings, from_api, parse_vault
+from node.errors import NodeError, Refused
+from node.host.x509 import key_pem
+from node.protocol import ca_rpcs
+from node.protocol.operator_rpcs import RotateRoot
+from node.server.cluster_keys import ClusterKeys
+from node.server.token_secrets import TokenSecrets
+from node.server.vault_client import VaultSession, vault_session
+from raftstate.clock import utc_now
+from raftstate.errors import RaftError
+from raftstate.metrics import counter
+from raftstate.model.certificates import CARoot, ExternalCaState
+from raftstate.model.cluster_keys import DONE, NEXT_ROOT_NAME, VAULT_NAME
+from raftstate.state.certificate_authority import NO_EXTERNAL_CA, active_root, external_ca
+from raftstate.state.commands import SetExternalCa
+from raftstate.state.store import Store
+
+log = logging.getLogger("lictor.ca")
+
+_FAILURES = counter("lictor_ca_vault_failures_total", "Failed renewals and access checks at Vault, as leader.")
+
+TICK_S = 1.0
+RETRY_S = 60.0
+"""The pause after a failure, and between renewals, which Vault may cut short."""
+CHECK_INTERVAL_S = 86400.0
+FEATURE = "an external CA"
+NOT_SECURED = (
+    "the cluster's keys derive from `encrypt`, so every host could sign with an externally trusted key: "
+    "first run `lictor secure`"
+)
+
+
+class ExternalCa:
+    """Handles the RPCs of `node.protocol.ca_rpcs` and root rotations, and renews Vault's certificate."""
+
+    def __init__(
+        self,
+        store: Callable[[], Store],
+        apply: Apply,
+        authority: MeshCa,
+        keys: ClusterKeys,
+        secrets: TokenSecrets,
+        *,
+        uses_encrypt: bool,
+    ) -> None:
+        self._store, self._apply, self._authority = store, apply, authority
+        self._keys, self._secrets, self._uses_encrypt = keys, secrets, uses_encrypt
+        self._configured: VaultSettings | None = None
+        """From this server's configuration file."""
+        self._lock = asyncio.Lock()
+        self._check_at = self._paused_until = 0.0
+        """When to test the access to Vault, and until when to leave it alone, on the monotonic clock."""
+
+    # -- state -----------------------------------------------------------------------------------------------------
+
+    @property
+    def _state(self) -> ExternalCaState:
+        return external_ca(self._store())
+
+    @property
+    def _chain(self) -> issuers.Chain:
+        root = active_root(self._store())
+        return issuers.parse_chain(root.external_chain) if root is not None and root.external_chain else []
+
+    @property
+    def _is_secured(self) -> bool:
+        step = self._keys.state.secure_step
+        return step == DONE or not (step or self._uses_encrypt)
+
+    @property
+    def _offered(self) -> VaultSettings | None:
+        return self._configured if self._state is NO_EXTERNAL_CA else None
+
+    def _open(self, name: str, sealed: bytes) -> str:
+        try:
+            return self._secrets.decrypt(name, sealed)
+        except ValueError as error:
+            raise SealError(f"the stored {name} cannot be decrypted: {error}") from None
+
+    def _settings(self) -> VaultSettings | None:
+        sealed = self._state.sealed_vault
+        return msgspec.json.decode(self._open(VAULT_NAME, sealed), type=VaultSettings) if sealed else None
+
+    def _next_root(self) -> Signer | None:
+        if not (sealed := self._state.sealed_next_key):
+            return None
+        key = load_key(self._open(NEXT_ROOT_NAME, sealed).encode())
+        # A leader may have failed between the activation and the removal of the key.
+        is_active = key.public_key() == self._authority.active_signer().key.public_key()
+        return None if is_active else self._authority.unused_root(key)
+
+    async def _write(self, signed: Signed | None = None, **changes: Any) -> None:
+        """Change the row. With ``signed``, also store a root's chain, and activate that root if it is new."""
+        if signed is not None and not signed.signer.root.active:
+            await self._authority.rotate(signed=signed)
+        state, (root_id, chain) = self._state, (signed.signer.root.id, signed.chain) if signed else ("", "")
+        command = SetExternalCa(replace(state, **changes), state.modify_index, root_id, chain)
+        if not (await self._apply(command)).unwrap():
+            raise Refused("the external CA was changed concurrently: try again", http_status=409)
+
+    async def _write_vault(self, settings: VaultSettings, signed: Signed | None = None) -> None:
+        sealed = self._secrets.seal(VAULT_NAME, msgspec.json.encode(settings).decode())
+        changes = {"vault": settings.public(), "sealed_vault": sealed, "sealed_next_key": b"", "error": ""}
+        await self._write(signed, provider=VAULT, **changes)
+        self._check_at = self._paused_until = 0.0
+        log.warning("ca: Vault at %s signs the root from now on", settings.address)
+
+    async def _require_ready(self, *, by_hand: bool = False) -> None:
+        await self._keys.current_state(FEATURE)
+        if not self._is_secured:
+            raise Refused(NOT_SECURED, http_status=409)
+        if by_hand and self._state.provider == VAULT:
+            raise Refused("Vault signs the root: first run `lictor ca uninstall`", http_status=409)
+
+    # -- signing ---------------------------------------------------------------------------------------------------
+
+    def _verified(self, signer: Signer, certificates: issuers.Chain) -> Signed:
+        """Return a root and its verified chain. A root that is not in use yet takes the issuer's subject."""
+        if not (path := issuers.path_from(signer, certificates)):
+            raise Refused("the chain has no certificate for the active or the next root: run `lictor ca csr` again")
+        if not signer.root.active:
+            signer = self._authority.unused_root(signer.key, issuers.adoptable_subject(signer, path))
+        return Signed(signer, issuers.verified_chain(signer, path, self._authority.trial_identity(), utc_now()))
+
+    async def _signed(self, vault: VaultSession, *, rekey: bool = False) -> Signed:
+        """Have Vault sign a new root, or the active one again while the last rotation is in progress.
+
+        Old roots are retired only once the active one is old enough, so frequent rotations would pile them up.
+        """
+
+        async def sign(signer: Signer) -> Signed:
+            return self._verified(signer, issuers.parse_chain(await vault.sign(issuers.create_csr(signer))))
+
+        if not rekey and self._chain and len(self._store().ca_roots.rows) > 1:
+            with suppress(issuers.SubjectChanged):
+                return await sign(self._authority.active_signer())
+        return await sign(self._authority.unused_root(new_key()))
+
+    # -- RPCs ------------------------------------------------------------------------------------------------------
+
+    async def status(self, request: ca_rpcs.GetExternalCa) -> ca_rpcs.ExternalCaStatus:
+        """Read this server's state."""
+        state, chain, is_blocked = self._state, self._chain, self._offered is not None and not self._is_secured
+        return {
+            "Provider": state.provider,
+            "Issuer": chain[0].issuer.rfc4514_string() if chain else "",
+            "Issued": chain[0].not_valid_before_utc.timestamp() if chain else 0.0,
+            "Expires": min((item.not_valid_after_utc.timestamp() for item in chain), default=0.0),
+            "NextPending": bool(state.sealed_next_key),
+            "Error": NOT_SECURED if is_blocked else state.error,
+        }
+
+    async def csr(self, request: ca_rpcs.CreateCaCsr) -> str:
+        """The next root is only a stored key until it is installed, so no proxy trusts it, and nothing retires it."""
+        async with self._lock:
+            await self._require_ready(by_hand=True)
+            signer = self._next_root() if request.next else self._authority.active_signer()
+            if signer is None:
+                signer = self._authority.unused_root(new_key())
+                await self._write(sealed_next_key=self._secrets.seal(NEXT_ROOT_NAME, key_pem(signer.key).decode()))
+            return issuers.create_csr(signer)
+
+    async def install(self, request: ca_rpcs.InstallCaChain) -> ca_rpcs.ExternalCaStatus:
+        async with self._lock:
+            await self._require_ready(by_hand=True)
+            certificates, pending = issuers.parse_chain(request.chain), self._next_root()
+            signer, remaining = self._authority.active_signer(), self._state.sealed_next_key if pending else b""
+            if pending is not None and issuers.path_from(pending, certificates):
+                signer, remaining = pending, b""
+            await self._write(self._verified(signer, certificates), provider="manual", sealed_next_key=remaining)
+            return await self.status(ca_rpcs.GetExternalCa())
+
+    async def set_vault(self, request: ca_rpcs.SetVault) -> None:
+        async with self._lock:
+            await self._require_ready()
+            stored = None
+            with suppress(SealError):  # new settings replace unreadable ones
+                stored = self._settings()
+            settings = from_api(parse_vault(request.config), stored, self._configured)
+            if settings == stored:
+                self._check_at = self._paused_until = 0.0
+                return
+            async with vault_session(settings) as vault:
+                signed = await self._signed(vault)
+            await self._write_vault(settings, signed)
+
+    async def remove(self, request: ca_rpcs.RemoveExternalCa) -> None:
+        async with self._lock:
+            await self._keys.current_state(FEATURE)
+            unsigned = Signed(self._authority.active_signer(), "")
+            await self._write(unsigned, provider="", vault={}, sealed_vault=b"", sealed_next_key=b"", error="")
+            log.warning("ca: no external CA signs the root from now on")
+
+    async def offer_vault(self, request: ca_rpcs.OfferVault) -> None:
+        self._configured = parse_vault(request.config)
+        if self._state is not NO_EXTERNAL_CA and self._state.vault != self._configured.public():
+            log.warning(
+                "ca: the cluster has stored another CA configuration, so connect.ca_config has no effect. To change "
+                "the stored one, run: lictor ca set-config"
+            )
+
+    async def rotate(self, request: RotateRoot) -> CARoot:
+        """Rotate the root, even while Vault is down: its key may have leaked. So may that of the next root."""
+        async with self._lock:
+            signed = None
+            try:
+                if (settings := self._settings()) is not None:
+                    async with vault_session(settings) as vault:
+                        signed = await self._signed(vault, rekey=True)
+            except (Refused, SealError) as error:
+                log.warning("ca: the new root is not signed by Vault yet: %s", error)
+            if self._state.sealed_next_key:
+                await self._write(sealed_next_key=b"")
+            return await self._authority.rotate(request_id=request.request_id, signed=signed)
+
+    # -- renewal ---------------------------------------------------------------------------------------------------
+
+    async def run(self, is_leading: Callable[[], bool]) -> None:
+        """Keep Vault's certificate and token fresh while this server leads. Runs forever."""
+        while True:
+            await asyncio.sleep(TICK_S)
+            if not is_leading():
+                self._check_at = self._paused_until = 0.0  # the previous leader's schedule is not known
+            elif time.monotonic() >= self._paused_until and self._is_secured:
+                try:
+                    async with self._lock:
+                        await self._maintain()
+                except (NodeError, RaftError) as error:
+                    self._paused_until = time.monotonic() + RETRY_S
+                    log.warning("ca: cannot store the state of the external CA: %s", error)
+
+    async def _maintain(self) -> None:
+        if self._offered is not None:
+            await self._keys.current_state(FEATURE)
+            if (offered := self._offered) is not None:
+                await self._write_vault(offered)
+        if self._state.provider != VAULT:
+            return
+        is_due = not (chain := self._chain) or utc_now() >= issuers.half_life(chain)
+        if not is_due and time.monotonic() < self._check_at:
+            return
+        problem = ""
+        try:
+            await self._contact_vault(renew=is_due)
+        except (Refused, SealError) as error:
+            problem, self._check_at, self._paused_until = str(error), 0.0, time.monotonic() + RETRY_S
+            _FAILURES.labels().add()
+        if problem != self._state.error:
+            log.warning("ca: %s", f"Vault cannot sign the root: {problem}" if problem else "Vault works again")
+            await self._write(error=problem)
+
+    async def _contact_vault(self, *, renew: bool) -> None:
+        settings = self._settings()
+        assert settings is not None
+        async with vault_session(settings) as vault:
+            lease_s = await vault.renew_token()
+            interval_s = min(CHECK_INTERVAL_S, lease_s / 2) if lease_s else CHECK_INTERVAL_S
+            self._check_at = time.monotonic() + interval_s
+            if not renew:
+                await vault.check_access()
+                return
+            signed = await self._signed(vault)
+        await self._write(signed)
+        log.info("ca: Vault has signed root %s", signed.signer.root.id)
+        self._paused_until = time.monotonic() + min(RETRY_S, interval_s)

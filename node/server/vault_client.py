@@ -1,0 +1,154 @@
+"""The leader's requests to Vault. Files are read for each request, so that replacing them needs no restart."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from node.ca.vault_settings import VaultSettings
+from node.errors import Refused
+from node.login.fetch import BadStatus, checked_url, fetch_json
+from proxy.net.tls_client import context_without_cas, tls_client_context
+from raftstate.model.durations import parse_duration_s
+
+TIMEOUT_S = 8.0
+"""Of each request. A login, a signature and a logout must fit in an operator RPC."""
+FILE_BYTES_MAX = 64 * 1024
+
+
+class _Certificate(msgspec.Struct):
+    certificate: str
+    issuing_ca: str = ""
+    ca_chain: list[str] | None = None
+
+
+class _Auth(msgspec.Struct):
+    client_token: str = ""
+    lease_duration: int = 0
+
+
+class _Response(msgspec.Struct):
+    data: _Certificate | None = None
+    auth: _Auth | None = None
+
+
+class VaultError(Refused):
+    """Vault has rejected a request."""
+
+    def __init__(self, url: str, error: BadStatus) -> None:
+        details = ""
+        with suppress(msgspec.MsgspecError, KeyError, TypeError, ValueError):
+            details = " ".join(" ".join(msgspec.json.decode(error.body)["errors"]).split())[:300]
+        super().__init__(
+            f"{url} responded with {error.status}: {details}" if details else str(error), http_status=502
+        )
+        self.status = error.status
+
+
+class VaultSession:
+    """Requests with one token. All methods raise Refused."""
+
+    def __init__(self, settings: VaultSettings, tls: ssl.SSLContext, token: str) -> None:
+        self._settings, self._tls, self.token = settings, tls, token
+
+    async def post(self, path: str, body: Mapping[str, Any], namespace: str = "") -> _Response:
+        settings = self._settings
+        headers = {"X-Vault-Request": "true", "X-Vault-Token": self.token}
+        headers["X-Vault-Namespace"] = namespace or settings.namespace
+        url = checked_url(f"{settings.address}/v1/{path}", "Address")
+        try:
+            response = await fetch_json(
+                url,
+                self._tls,
+                json=body,
+                headers={name: value for name, value in headers.items() if value},
+                timeout_s=TIMEOUT_S,
+                server_name=settings.tls_server_name,
+            )
+            return msgspec.convert(response, _Response)
+        except BadStatus as error:
+            raise VaultError(str(url), error) from None
+        except msgspec.ValidationError as error:
+            raise Refused(f"{url} did not respond as Vault does: {error}", http_status=502) from None
+
+    async def sign(self, csr: str) -> str:
+        """Return the certificate for a CSR and its issuers, in PEM."""
+        settings = self._settings
+        ttl = f"{parse_duration_s(settings.ttl):.0f}s"
+        body = {"csr": csr, "ttl": ttl, "use_csr_values": True, "exclude_cn_from_sans": True}
+        path = f"{settings.root_pki_path}/root/sign-intermediate"
+        if (data := (await self.post(path, body, settings.root_pki_namespace)).data) is None:
+            raise Refused(f"{settings.address} returned no certificate", http_status=502)
+        return "\n".join((data.certificate, data.issuing_ca, *(data.ca_chain or ())))
+
+    async def check_access(self) -> None:
+        """Check that the token may sign, without having anything issued: Vault authorizes before it validates."""
+        try:
+            await self.sign("")
+        except VaultError as error:
+            if error.status != 400:
+                raise
+
+    async def renew_token(self) -> float | None:
+        """Extend a configured token, and return its remaining seconds; None if it cannot be extended."""
+        if self._settings.auth_method is None or self._settings.auth_method.type == "token":
+            with suppress(VaultError):
+                auth = (await self.post("auth/token/renew-self", {})).auth
+                return (auth and auth.lease_duration) or None
+        return None
+
+
+@asynccontextmanager
+async def vault_session(settings: VaultSettings) -> AsyncIterator[VaultSession]:
+    """Log in if there is an auth method, and revoke that token afterwards. Raises Refused."""
+    method, tls = settings.auth_method, await asyncio.to_thread(_tls_context, settings)
+    if method is None or method.type == "token":
+        token = str(method.params.get("token", "")) if method else settings.token
+        yield VaultSession(settings, tls, await _read(settings.token_file) if settings.token_file else token)
+        return
+    session = VaultSession(settings, tls, "")
+    body = method.literal_fields | {field: await _read(path) for field, path in method.files.items()}
+    if (auth := (await session.post(method.login_path, body)).auth) is None:
+        raise Refused(f"the login at {settings.address} returned no token", http_status=502)
+    session.token = auth.client_token
+    try:
+        yield session
+    finally:
+        with suppress(Refused):  # it expires anyway
+            await session.post("auth/token/revoke-self", {})
+
+
+async def _read(path: str) -> str:
+    def read() -> str:
+        with Path(path).open("rb") as file:
+            return file.read(FILE_BYTES_MAX).decode(errors="replace").strip()
+
+    try:
+        return await asyncio.to_thread(read)
+    except (OSError, ValueError) as error:
+        raise Refused(f"the leader cannot read {path}: {getattr(error, 'strerror', error)}") from None
+
+
+def _tls_context(settings: VaultSettings) -> ssl.SSLContext:
+    has_cas = settings.ca_file or settings.ca_path
+    context = context_without_cas() if has_cas or settings.address.startswith("http:") else tls_client_context()
+    name = "CAFile" if settings.ca_file else "CAPath"
+    try:
+        if has_cas:
+            for file in [Path(settings.ca_file)] if settings.ca_file else Path(settings.ca_path).iterdir():
+                if settings.ca_file or file.is_file():
+                    context.load_verify_locations(file)
+        if settings.cert_file:
+            name = "CertFile and KeyFile"
+            context.load_cert_chain(settings.cert_file, settings.key_file, password="")
+    except (OSError, ValueError) as error:
+        raise Refused(f"the leader cannot load Vault's {name}: {getattr(error, 'strerror', error)}") from None
+    if settings.tls_skip_verify:
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
