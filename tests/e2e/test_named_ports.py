@@ -259,7 +259,16 @@ async def test_envoy_serves_and_calls_only_default_ports(tmp_path: Path) -> None
         await allow(eu, "web", "api", Ports=["http", "db"])
         await start_api(stack, eu, "one")
         upstreams: Any = {name: {"DestinationName": "api", "DestinationPort": name} for name in ("http", "db")}
-        at = (await EnvoyWorkload(stack, eu, "web").run(**upstreams)).ports
+        envoy = await EnvoyWorkload(stack, eu, "web").run(**upstreams)
+        at = envoy.ports
         await wait_until(partial(texts, at["http"]), {"one http"})
         assert await texts(at["db"]) == set()
         assert await ask(at["db"]) == ""
+
+        ports = [{"Name": "main", "Port": envoy.app.port, "Default": True}, {"Name": "other", "Port": 1}]
+        await eu.put("/v1/agent/service/register", {"Name": "web", "ID": "web-1", "Ports": ports})
+        await allow(eu, "client", "web")
+        client = await Workload(stack, eu, "client").start("web:main,web:other")
+        await client.until_reply("web-main", f"web@{eu.name}")
+        assert any(item.endpoints or item.targets for item in client.config.upstreams if item.name == "web-other")
+        assert await client.call("web-other") == ""

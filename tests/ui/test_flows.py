@@ -187,6 +187,21 @@ async def test_an_intention_is_created_after_previewing_its_effect(shop: Node, p
     assert made["Action"] == "deny"
 
 
+async def test_an_intention_is_limited_to_named_ports(shop: Node, page: Page) -> None:
+    await page.goto("/ui/intentions")
+    await page.get_by_role("button", name="New intention").click()
+    panel = page.get_by_role("dialog", name="New intention")
+    await panel.get_by_label("From").fill("scraper")
+    await panel.get_by_label("To", exact=True).fill("ledger")
+    await panel.get_by_label("Ports").fill("metrics, admin")
+    await panel.get_by_role("button", name="Create").click()
+    await expect(panel).to_have_count(0)
+    made = await shop.get("/v1/connect/intentions/exact?source=scraper&destination=ledger")
+    assert (made["Action"], made["Ports"]) == ("allow", ["metrics", "admin"])
+    await page.goto("/ui/services/ledger")
+    await expect(page.get_by_text("scraper on metrics, admin")).to_be_visible()
+
+
 async def test_markup_in_names_is_escaped(empty: Node, page: Page) -> None:
     markup = "<img src=x onerror=alert(1)>"
     rows = [

@@ -31,6 +31,13 @@ def test_replicas_get_consecutive_ports_and_are_spread_over_the_agents():
     ]
 
 
+def test_named_ports_are_passed_to_the_app():
+    table = 'command = "serve {port} {port.peer-url}"\nports = { client = 2379, peer-url = 2390 }\nreplicas = 2'
+    _, second = workloads_of(parse(f"[services.etcd]\n{table}"))
+    assert (second.command, second.ports) == (("serve", "2380", "2391"), {"client": 2380, "peer-url": 2391})
+    assert second.env == {"PORT": "2380", "PORT_CLIENT": "2380", "PORT_PEER_URL": "2391"}
+
+
 def test_transparent_services_use_no_port_of_the_host():
     table = 'command = "serve"\nport = 80\ntransparent = true\n'
     a, b = workloads_of(parse(f'[services.a]\n{table}[services.b]\n{table}pass_ports = ["5432", "8125/udp"]'))
@@ -46,6 +53,9 @@ def test_transparent_services_use_no_port_of_the_host():
         ('[services.a]\ncommand = "serve | tee log"', "without a shell"),
         ('[services.a]\ncommand = "serve $PORT"', "without a shell"),
         ("[services.a]\nport = 80\nreplicas = 2\n[services.b]\nport = 81", "b-1 would use port 81, as a-2 does"),
+        ("[services.a]\nports = { a = 80, b = 81 }\nreplicas = 2", "a-2 would use port 81, as a-1 does"),
+        ("[services.a]\nports = { a = 80 }\nport = 80", "it replaces port"),
+        ('[services.a]\nports = { a = "80" }', "each port must be a number"),
         ("[services.a]\ntransparent = true", "it needs a command"),
         ('[services.a]\npass_ports = ["80"]', "it needs transparent = true"),
         ("[services.client]", "client-1 is already used by nodes.client-1"),

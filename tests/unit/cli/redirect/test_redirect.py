@@ -67,6 +67,11 @@ def test_excluding_port_53_leaves_dns_alone() -> None:
     assert ":5353" not in render(Redirection(1, dns=Dns(5353), exclude_outbound_ports=((53, 53),)))
 
 
+def test_all_named_ports_are_protected() -> None:
+    proxy = {"LocalServicePort": 81, "LocalServicePorts": [{"Port": 81}, {"Port": 9090}]}
+    assert ports_of({"Port": 21000, "Proxy": proxy}, app_ports=[80, 9091]).app == (80, 81, 9090, 9091)
+
+
 def test_the_registration_overrides_the_entries() -> None:
     row = {"Port": 21000, "Proxy": {"LocalServicePort": 81, "Config": {"bind_port": "21001"}, "TransparentProxy": {}}}
     defaults = {"TransparentProxy": {"OutboundListenerPort": 15002}, "Expose": {"Paths": [{"ListenerPort": 9000}]}}

@@ -13,6 +13,7 @@ from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance, Servi
 from raftstate.model.dns_name import DnsName, parse_name
 from raftstate.model.exported_instance import exported_instance, is_valid_instance
 from raftstate.model.ports import ServicePort
+from raftstate.model.transparent import alias_address
 from raftstate.state.commands import CatalogRegister
 from raftstate.state.levels import required_level
 from tests.support.http_api import serving
@@ -56,6 +57,23 @@ async def test_an_upstream_takes_a_port_name_or_a_number(tmp_path: Path) -> None
             (None, 5432),
             (None, None),
         ]
+
+
+async def test_a_sidecar_serves_its_own_ports_or_follows_the_apps(tmp_path: Path) -> None:
+    async with serving(tmp_path) as node:
+
+        async def served(ports: list[Any], proxy: dict[str, Any] | None = None) -> tuple[int, Any]:
+            connect = {} if proxy is None else {"Connect": {"SidecarService": {"Proxy": proxy}}}
+            await node.put("/v1/agent/service/register", {"Name": "api", "Ports": ports, **connect})
+            row = (await node.get("/v1/agent/service/api-sidecar-proxy"))["Proxy"]
+            return row["LocalServicePort"], row.get("LocalServicePorts")
+
+        assert await served([HTTP], {}) == (8080, [HTTP])
+        swapped = [HTTP | {"Default": False}, GRPC | {"Default": True}]
+        assert await served(swapped) == (9090, swapped)
+        moved = HTTP | {"Port": 81, "VirtualPort": 8080}
+        assert await served([HTTP, GRPC], {"LocalServicePort": 81}) == (81, [moved, GRPC])
+        assert await served([HTTP, GRPC], {"LocalServicePorts": [HTTP | {"Port": 81}]}) == (81, [moved])
 
 
 @pytest.mark.parametrize(
@@ -122,6 +140,11 @@ async def test_srv_records_of_a_port(tmp_path: Path) -> None:
             assert values(await ask(dns, name, "SRV")) == ["1 1 9090 n1.node.dc1.consul."]
         assert values(await ask(dns, "api.service.grpc.port.consul")) == ["127.0.0.1"]
         assert (await ask(dns, "api.service.admin.port.consul", "SRV")).header.rcode == RCODE.NXDOMAIN
+
+        body = {"Name": "api", "ID": "new", "Ports": [HTTP, GRPC], "Connect": {"SidecarService": {}}}
+        await node.put("/v1/agent/service/register", body)
+        assert values(await settle(node, dns, "grpc.api.virtual.consul", 1)) == [alias_address("api.virtual:grpc")]
+        assert (await ask(dns, "admin.api.virtual.consul")).header.rcode == RCODE.NXDOMAIN
 
 
 @pytest.mark.parametrize(
