@@ -297,6 +297,8 @@ async def _run(config: ClusterConfig, node: NodeConfig, data_dir_locked_at: floa
 
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, end, f"{number.name} received")
+    importlib.import_module("node.server.node" if node.is_server else "node.client.node")
+    gc.freeze()  # modules hold next to no garbage, so the collection after the start need not visit them
     process = NodeProcess(config, node, on_stop=end, data_dir_locked_at=data_dir_locked_at, consul=consul)
     tasks = Tasks("reload")
     loop.add_signal_handler(signal.SIGHUP, lambda: tasks.spawn(process.reload_or_log()))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 import os
 import signal
@@ -224,5 +225,6 @@ def run_sidecar(plan: SidecarPlan, api: Api, *, verbose: bool = False) -> int:
         )
         return await process.run()
 
+    gc.freeze()  # modules hold next to no garbage, so the collection after the start need not visit them
     with asyncio.Runner(loop_factory=SidecarLoop) as runner:
         return runner.run(main())
