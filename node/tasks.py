@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import logging
+import math
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -39,6 +40,14 @@ async def wait_for_event(event: asyncio.Event, timeout_s: float | None) -> bool:
             return await event.wait()
     except TimeoutError:
         return False
+
+
+def next_tick(after: float, interval_s: float) -> float:
+    """Return the next multiple of an interval, so that many timers with that interval share one wake-up.
+
+    A multiple that is very close is skipped, because the timer for it may just have fired early.
+    """
+    return math.floor(after / interval_s + 1.1) * interval_s
 
 
 P = ParamSpec("P")

@@ -27,7 +27,7 @@ from node.proxycfg.mesh_gateway import MeshGatewayBuilder
 from node.proxycfg.older_proxies import describe_unsupported
 from node.proxycfg.sidecar import SidecarBuilder
 from node.proxycfg.terminating_gateway import TerminatingGatewayBuilder
-from node.tasks import wait_for_event
+from node.tasks import next_tick, wait_for_event
 from raftstate.model.catalog import GATEWAYS, KIND_MESH_GATEWAY, KIND_TERMINATING_GATEWAY, ServiceInstance
 from raftstate.model.expose import Expose
 from raftstate.model.external import ExternalService
@@ -257,7 +257,7 @@ class SidecarFeed:
                     probes, self._probe_requests = tuple(self._probe_requests), []
                     yield self._update({"probes": probes})
                     continue
-                delay_s = self._options.heartbeat_s
+                delay_s = next_tick(self._updated_at, self._options.heartbeat_s) - self._updated_at
                 if self.watch is not None:
                     delay_s = min(delay_s, self.watch.every_s)  # reports arrive with the acknowledgements
                     if any(limit.shared for limit in self.sent.limits):
