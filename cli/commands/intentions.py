@@ -17,7 +17,7 @@ from cli.errors import EXIT_USAGE, CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, called_as_consul, echo, note, print_table
 from raftstate.model import reason_codes as reasons
-from raftstate.model.ports import describe_ports
+from raftstate.model.wording import describe_ports
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 INTENTIONS = "/v1/connect/intentions"

@@ -23,7 +23,7 @@ from proxy.message.local_reply import LocalReply
 from raftstate.model.identity import Identity
 from raftstate.model.intention import ALLOW, ALLOW_JWT, DENY, WILDCARD, Intention, Permission, for_port, precedence
 from raftstate.model.jwt import JwtRequirement
-from raftstate.model.ports import describe_ports
+from raftstate.model.wording import describe_ports
 
 SideKey = str | tuple[str, str]
 """``*``, a service's name, or (service, instance id)."""

@@ -107,8 +107,3 @@ def split_port_reference(reference: str) -> tuple[str, str]:
     """Return the service and the port in the result of `port_reference`."""
     service, _, port = reference.partition("/")
     return (service, port) if service and port else (reference, "")
-
-
-def describe_ports(names: Sequence[str]) -> str:
-    """Return ``port a`` or ``ports a, b``."""
-    return f"port{'s' if len(names) > 1 else ''} {', '.join(names)}"

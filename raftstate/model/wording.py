@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 LISTED_NAMES_MAX = 3
 HUNG = "its process is stopped or hung"
@@ -17,3 +17,8 @@ def join_names(names: Iterable[str]) -> str:
     if len(rows) > LISTED_NAMES_MAX:
         return f"{', '.join(rows[:LISTED_NAMES_MAX])} and {len(rows) - LISTED_NAMES_MAX} more"
     return " and ".join(filter(None, (", ".join(rows[:-1]), rows[-1])))
+
+
+def describe_ports(names: Sequence[str]) -> str:
+    """Return ``port a`` or ``ports a, b``."""
+    return f"port{'s' if len(names) > 1 else ''} {', '.join(names)}"
