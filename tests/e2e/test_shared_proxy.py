@@ -94,6 +94,15 @@ class Mesh:
     def deregister(self, service_id: str) -> None:
         self.host.api(self.root.token).put(f"/v1/agent/service/deregister/{service_id}")
 
+    def pids(self) -> dict[str, str]:
+        """Return the process of each sidecar, according to the host's agent."""
+        rows = self.host.api(self.root.token).get("/v1/agent/connect/sidecars").json()
+        return {row["Instance"]: row["Pid"] for row in rows}
+
+    def start_agent(self) -> None:
+        self.host.shell(f"lictor setup join {self.host.flags}")
+        assert wait_until(lambda: all(map(self.pids().get, RING)), PATIENCE_S)
+
     def upstream(self, name: str) -> int:
         return self.ports[name][1]
 
@@ -165,9 +174,8 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
 
 
 async def test_one_process_serves_each_service_under_its_own_identity(mesh: Mesh) -> None:
-    rows = mesh.host.api(mesh.host.token("dns")).get("/v1/agent/connect/sidecars").json()
     pid = str(mesh.proxy.mains[-1])
-    assert {row["Instance"]: row["Pid"] for row in rows} == {**dict.fromkeys(RING, pid), "excluded": ""}
+    assert mesh.pids() == {**dict.fromkeys(RING, pid), "excluded": ""}
     for name in RING:
         _, allowed, denied = mesh.ports[name]
         assert await works(allowed)
@@ -261,10 +269,7 @@ async def test_a_reload_that_would_lose_a_service_is_aborted(mesh: Mesh) -> None
         finally:
             file.write_text(secret)
         assert re.search(r"reload was aborted.*: s11: .*Permission denied", mesh.log())
-        api = mesh.host.api(mesh.host.token("dns"))
-        await until(
-            lambda: {row["Pid"] for row in api.get("/v1/agent/connect/sidecars").json()} == {str(mains[-1]), ""}
-        )
+        await until(lambda: set(mesh.pids().values()) == {str(mains[-1]), ""})
     assert mesh.proxy.mains == mains
 
 
@@ -315,6 +320,14 @@ async def test_after_a_restart_every_service_has_its_sockets_again(mesh: Mesh) -
         await until_works(mesh.upstream(name))
 
 
+async def test_a_restart_of_the_agent_stops_no_sidecar(mesh: Mesh) -> None:
+    starts = mesh.log().count("Sidecar of")
+    async with mesh.undisturbed():
+        await asyncio.to_thread(Background(mesh.host.directory).stop, Unit(AGENT_UNIT))
+        await asyncio.to_thread(mesh.start_agent)
+    assert mesh.log().count("Sidecar of") == starts
+
+
 async def test_it_starts_from_the_agents_cache_while_no_server_is_reachable(mesh: Mesh) -> None:
     host, agent = mesh.host, Unit(AGENT_UNIT)
     Background(mesh.server.directory).stop(agent)
@@ -327,9 +340,7 @@ async def test_it_starts_from_the_agents_cache_while_no_server_is_reachable(mesh
                 await until_works(mesh.upstream(name))
     finally:
         mesh.server.set_up_server()
-        host.shell(f"lictor setup join {host.flags}")
-    api = host.api(mesh.root.token)
-    await until(lambda: sum(bool(row["Pid"]) for row in api.get("/v1/agent/connect/sidecars").json()) == len(RING))
+        mesh.start_agent()
 
 
 def test_services_add_uses_the_shared_proxy_and_never_the_management_token(mesh: Mesh) -> None:
