@@ -7,6 +7,7 @@ CPU time. On a busy machine, use short rounds and rely on CPU time: ``--seconds 
 2000``.
 
 With ``--access-control``, a second Lictor cluster replaces etcd, and each write to the first carries an ACL token.
+With ``--audit-log``, Lictor is compared with a Lictor cluster that writes an audit log.
 """
 
 from __future__ import annotations
@@ -201,6 +202,33 @@ class Lictor:
 
     def stop(self) -> None:
         self._run("cluster", "down")
+
+
+class WithAuditLog(Lictor):
+    """Three Lictor servers that record every write."""
+
+    name = "with the audit log"
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory, 2500)
+        self.stop()
+        with (directory / "cluster.toml").open("a") as config:
+            config.write("\n[audit_log]\nenabled = true\n")
+        self._run("cluster", "start", *self.nodes)
+        wait_leader(self)
+        self._require_complete()
+
+    def _require_complete(self) -> None:
+        """Raise RuntimeError unless all servers are writing their logs, because dropping records would be cheaper."""
+        host, port = self.address(0)
+        with urllib.request.urlopen(f"http://{host}:{port}/v1/operator/audit-log?limit=1", timeout=60) as answer:
+            servers = json.load(answer)["Servers"]
+        if any(row["Error"] or row["LastGap"] or not (row["Enabled"] or row["Unreachable"]) for row in servers):
+            raise RuntimeError(f"the audit log is incomplete: {servers}")
+
+    def put(self, member: int) -> Callable[[int], bytes]:
+        self._require_complete()
+        return super().put(member)
 
 
 class Guarded(Lictor):
@@ -406,8 +434,10 @@ def main() -> None:
     parser.add_argument("--kills", type=int, default=8)
     parser.add_argument("--registrations", type=int, default=10_000, help="in each round")
     parser.add_argument("--access-control", action="store_true", help="compare Lictor with and without it")
+    parser.add_argument("--audit-log", action="store_true", help="compare Lictor with and without it")
     options = parser.parse_args()
-    with running(*((Lictor, Guarded) if options.access_control else (Etcd, Lictor))) as systems:
+    variant = WithAuditLog if options.audit_log else Guarded if options.access_control else None
+    with running(*((Lictor, variant) if variant else (Etcd, Lictor))) as systems:
         asyncio.run(measure(systems, options))
 
 

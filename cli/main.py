@@ -87,6 +87,7 @@ TOP_LEVEL_COMMANDS = {
     "expel": ("cli.commands.expel", "Lock a host out: revoke its certificates and ACL tokens"),
     "keygen": ("cli.commands.keygen", "Generate the cluster's shared secret"),
     "secure": ("cli.commands.secure", "Replace every key that derives from the encrypt key"),
+    "audit-log": ("cli.commands.audit_log", "Show who changed what, and verify that record"),
     "operator": ("cli.commands.operator", "Manage the servers: Raft peers, leadership, autopilot, federation, keys"),
     "upgrade": ("cli.upgrade.command", "Run a rolling upgrade, with a health check after each node"),
     "snapshot": ("cli.commands.snapshot", "Save, restore and inspect the replicated state"),
@@ -125,7 +126,7 @@ GROUPS = {
     ),
     "FILES": ("apply", "export", "import", "validate"),
     "KEYS, LOCKS, EVENTS": ("kv", "session", "lock", "watch", "event"),
-    "ACCESS": ("acl", "login", "logout", "join-token", "expel", "keygen", "secure", "ca", "tls"),
+    "ACCESS": ("acl", "login", "logout", "audit-log", "join-token", "expel", "keygen", "secure", "ca", "tls"),
     "SERVERS AND AGENTS": (
         *("setup", "agent", "info", "reload", "maint", "monitor", "debug", "join", "leave", "force-leave", "rtt"),
         *("operator", "upgrade", "snapshot"),

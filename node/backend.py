@@ -243,9 +243,9 @@ def backend_of(backend: Backend, cluster: str) -> Backend:
 class Submitting(Protocol):
     """A backend with a fast path for writes. Only a server has one."""
 
-    def submit(self, command: Command, on_applied: OnApplied) -> bool:
+    def submit(self, command: Command, on_applied: OnApplied, address: str = "", token: str = "") -> bool:
         """Start a write without an asyncio task. Returns False if this fast path is not available: use `apply`.
 
         `on_applied` is called once, in a later event loop iteration, with what `apply` would return or raise. It must
-        not raise.
+        not raise. ``address`` and ``token`` are those of the HTTP client, for the audit log.
         """

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 import textwrap
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from cli.client import API_FLAGS, Api, quote
@@ -65,12 +65,18 @@ def _explain(args: Args) -> int:
         echo(f"{step['Name'] + ':':<13}{one_line(step['Text'])}")
     healthy = result["Cause"] == NOTHING
     echo(Styled(one_line(result["Text"]), "green" if healthy else "red"))
+    _print_changes(result.get("Changes", ()))
     if result["Remedy"]:
         echo(f"To fix it: {one_line(result['Remedy'])}")
     others = [text for text in result["Troubles"] if text.partition(": ")[2] not in result["Text"]]
     for text in others:
         echo(f"Also: {one_line(text)}")
     return int(result["Status"])
+
+
+def _print_changes(changes: Iterable[str]) -> None:
+    for text in dict.fromkeys(changes):
+        echo(f"Recent change: {one_line(text)}")
 
 
 def _explain_ingress(args: Args, service: str) -> int:
@@ -128,6 +134,7 @@ def _explain_ingress(args: Args, service: str) -> int:
         echo(Styled(one_line(text), "red"))
         if remedy:
             echo(f"To fix it: {one_line(remedy)}")
+    _print_changes(text for route in routes for text in route.get("Changes", ()))
     if all(route["Cause"] != "certificate" for route in routes):
         _explain_certificate(api, service, only_failed=True)
     return status

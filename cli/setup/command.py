@@ -66,7 +66,7 @@ commands = Commands()
     example="-bind 10.0.0.1",
 )
 def server(args: Args) -> None:
-    """Start a new cluster on this host, with random keys, ACLs that deny by default, DNS and backups.
+    """Start a new cluster on this host, with random keys, ACLs that deny by default, DNS, backups and an audit log.
 
     Run it on the first server only: further servers use `lictor setup join`. It changes nothing when repeated, but
     starts what is not running.
@@ -228,7 +228,7 @@ def _write_first_config(args: Args, file: Path) -> None:
         "acl_token_file": str(token_path(Path(), MANAGEMENT)),
     }
     node = {"role": SERVER, "bind_address": args.text("bind") or only_address(interfaces()), **_ports(args)}
-    text = f"{HEADER}\n{toml_of({'cluster': cluster, 'nodes': {name: node}})}"
+    text = f"{HEADER}\n{toml_of({'cluster': cluster, 'audit_log': {'enabled': True}, 'nodes': {name: node}})}"
     parse_config(text, file)
     write_public(file, text.encode())
 

@@ -132,6 +132,8 @@ class RpcAuthorizer:
         existing = await stored_node(self._run_query, node) if need.unless_registered else None
         if not (existing and any(row["Service"] == need.name for row in existing["Services"].values())):
             await self._require(node, token, [Permission(need.resource, need.access, need.name)])
+        if need.also is not None:
+            await self.operate(node, token, need.also)
 
     async def snapshot(self, node: str, token: str | None) -> None:
         """Authorize saving or restoring a snapshot. Raises Refused (403)."""

@@ -25,6 +25,7 @@ from node.agent.local import NODE_ITEM, Item, LocalState
 from node.agent.renaming import NodeRenamer
 from node.backend import Applied, Backend
 from node.errors import BadRequest, NodeError, Refused
+from node.protocol.callers import AGENT, ActingFor, Caller, current_caller
 from node.protocol.levels import wait_for_level
 from node.reads.live_views import View, Views, ViewSet
 from node.tasks import Tasks
@@ -77,6 +78,8 @@ class AntiEntropy:
         self._interval_s = interval_s
         self.default_token: Callable[[], str] = lambda: ""
         """Returns the secret that is sent for services that were registered without a token."""
+        self._callers: dict[Item, Caller] = {}
+        """The request that last changed each item that has not been pushed yet."""
         self._dirty: dict[Item, None] = {}
         self._in_flight: dict[Item, asyncio.Task[None]] = {}
         self._waiters: dict[Item, list[asyncio.Future[NodeError | None]]] = {}
@@ -160,6 +163,8 @@ class AntiEntropy:
         if item[0] == "check":
             item = self._owning_item(item)
         self._rejections.pop(item, None)
+        if (caller := current_caller()) is not None:
+            self._callers[item] = caller
         self._dirty[item] = None
         self._start_pushes()
 
@@ -236,6 +241,7 @@ class AntiEntropy:
         finally:
             self._in_flight.pop(item, None)
         if item not in self._dirty:
+            self._callers.pop(item, None)
             for waiter in self._waiters.pop(item, ()):
                 if not waiter.done():
                     waiter.set_result(rejection)
@@ -296,7 +302,7 @@ class AntiEntropy:
             command = commands.DeregisterCheck(node=node, check_id=name)
         if node != self._local.node and isinstance(command, commands.CatalogRegister):
             command = with_node_name(command, node)
-        with using_token(self._token_for(item)):
+        with using_token(self._token_for(item)), ActingFor(self._callers.get(item) or Caller(AGENT, node)):
             return await self._backend.apply(command, timeout_s=PUSH_TIMEOUT_S)
 
     def _token_for(self, item: Item) -> str:

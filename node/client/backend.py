@@ -42,6 +42,7 @@ from node.errors import (
     Unsupported,
 )
 from node.protocol import wire
+from node.protocol.callers import current_caller
 from node.protocol.declarations import Retry, call_operator, decode_rpc, spec_of, with_request_id
 from node.protocol.levels import check_leader, level_error, needed_by_encoded
 from node.protocol.operator_rpcs import Block, GetKnownServers, RaiseFeatureLevel
@@ -187,7 +188,7 @@ class RpcBackend:
             raw = msgspec.Raw(to_msgpack(command))
         except (TypeError, OverflowError) as error:
             raise BadRequest(f"the command cannot be encoded: {error}") from None
-        body = encode(ApplyRequest(request_id or uuid.uuid4().hex, raw, token=self._token()))
+        body = encode(ApplyRequest(request_id or uuid.uuid4().hex, raw, token=self._token(), caller=current_caller()))
         response = await self._retry(
             lambda connection, remaining_s: connection.call(wire.APPLY, body, remaining_s), timeout_s, write=True
         )
@@ -365,7 +366,7 @@ class RpcBackend:
         spec = spec_of(rpc_name, params)
         if spec.carries_command:
             await self._require_level(needed_by_encoded(params["command"]))
-        body = encode(OperatorRequest(rpc_name, params, token=self._token()))
+        body = encode(OperatorRequest(rpc_name, params, token=self._token(), caller=current_caller()))
         response = await self._retry(
             lambda connection, remaining_s: connection.call(wire.OPERATOR, body, remaining_s),
             spec.timeout_s,
@@ -379,7 +380,7 @@ class RpcBackend:
 
     async def snapshot_save(self) -> AsyncIterator[bytes]:
         """See Backend.snapshot_save."""
-        request = encode(SaveRequest(self._token()))
+        request = encode(SaveRequest(self._token(), current_caller()))
         async with (
             self.link.bulk_connection() as connection,
             aclosing(transfer.download(connection, wire.SNAPSHOT_SAVE, request)) as chunks,
@@ -389,7 +390,7 @@ class RpcBackend:
 
     async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> None:
         """See Backend.snapshot_restore."""
-        request = encode(RestoreRequest(foreign, self._token()))
+        request = encode(RestoreRequest(foreign, self._token(), current_caller()))
         async with self.link.bulk_connection() as connection:
             await transfer.upload(connection, wire.SNAPSHOT_RESTORE, request, chunks)
 

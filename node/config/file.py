@@ -18,6 +18,7 @@ from node.config.settings import (
     ANY_ADDRESS,
     CLIENT,
     SERVER,
+    AuditLogSettings,
     ClusterConfig,
     ConsulFallbackSettings,
     DnsSettings,
@@ -71,6 +72,7 @@ def read_tables(document: Mapping[str, Any], path: Path, renamed: Mapping[str, s
     nodes: dict[str, NodeConfig] = {}
     preset = {"path": path.absolute(), **parts, "dns": _dns(top), "nodes": nodes, "renamed": dict(renamed)}
     preset |= {"workloads": Workloads(), "federation": top.table("federation").read(FederationSettings)}
+    preset["audit_log"] = top.table("audit_log").read(AuditLogSettings)
     preset["consul_fallback"] = _consul_fallback(top)
     config = top.table("cluster").read(
         ClusterConfig, preset, {"tls_dir": lambda cluster: cluster["data_dir"] / "tls"}

@@ -151,6 +151,19 @@ class ConsulFallbackSettings(msgspec.Struct, frozen=True):
     """The name to expect in its certificate; if empty, the address's host."""
 
 
+class AuditLogSettings(msgspec.Struct, frozen=True):
+    """``[audit_log]``: the servers' record of changes, logins and denied requests."""
+
+    enabled: bool = False
+    path: str = "audit-log/audit.json"
+    """The file of writes, relative to the server's data directory. The file of events is beside it."""
+    rotate_bytes: Annotated[int, Setting(0, 2**62)] = 32 * 1024 * 1024
+    rotate_after_s: Annotated[float, Setting(0, 100 * YEAR_S)] = 0.0
+    """The size and the age at which a file is rotated; 0 for no limit."""
+    files_max: Annotated[int, Setting(-1, 2**31)] = 15
+    """How many rotated files are kept; 0 keeps all of them, and -1 none."""
+
+
 class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     """``[nodes.NAME]``: one node of the cluster. A port set to 0 is disabled."""
 
@@ -294,6 +307,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Maps a section name to the name that this host's node was started with, if they differ."""
     workloads: Workloads = Workloads()
     federation: FederationSettings = FederationSettings()
+    audit_log: AuditLogSettings = AuditLogSettings()
     consul_fallback: ConsulFallbackSettings = ConsulFallbackSettings()
 
     def xds_addresses(self, node: NodeConfig, *, tls: bool) -> tuple[str, ...]:

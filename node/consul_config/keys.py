@@ -44,6 +44,7 @@ Handling = Literal["copied", "read", "read in part", "not needed", "ignored", "u
 """
 
 _READ = """
+    audit.enabled:bool audit.sink:any
     node_name:str node_id:str server:bool bootstrap:bool bootstrap_expect:int data_dir:str domain:str
     bind_addr:str client_addr:str advertise_addr:str advertise_addr_ipv4:str advertise_addr_ipv6:str
     addresses.dns:str addresses.http:str addresses.https:str addresses.grpc:str addresses.grpc_tls:str
@@ -99,9 +100,6 @@ RULES: dict[Handling, dict[str, str]] = {
         """,
     },
     "ignored": {
-        "no audit log is written. The agent logs failed API requests, and all requests at log level debug": """
-            audit.enabled:bool audit.sink:any
-        """,
         "joins are not restricted by address. Use a firewall": """
             serf_lan_allowed_cidrs:list serf_wan_allowed_cidrs:list
         """,

@@ -13,6 +13,7 @@ from node.config.settings import ANY_ADDRESS, COMMAND_BYTES_MAX, SERVER, is_loop
 from node.config.trusted_network import ADVICE
 from node.consul_config.addresses import BadAddress, default_advertise_address, resolve
 from node.consul_config.agent import ConsulAgent
+from node.consul_config.audit_log import read_audit_log
 from node.consul_config.certificate_authority import read_vault
 from node.consul_config.definitions import read_checks, read_services, replacement_warnings
 from node.consul_config.federation import read_federation
@@ -104,6 +105,8 @@ class _Translation:
         self._acls()
         self._size_limits()
         self._federation()
+        for key, value in read_audit_log(parsed, self._host).items():
+            self._set(f"audit_log.{key}", "audit", value)
         if not parsed.is_set("data_dir") and not self._dev:
             parsed.add_error("data_dir", "is missing: set it to the directory for this agent's data")
         joining = read_joining(parsed, self._host, dev=self._dev, is_final=self._complete, local=self._is_local())

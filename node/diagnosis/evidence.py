@@ -13,6 +13,7 @@ from node.diagnosis.clusters import Datacenters, Peerings
 from node.diagnosis.declared import Declared, Key
 from node.diagnosis.instances import InstanceStatus, instance_status
 from node.diagnosis.routing import Routing
+from node.protocol.audit_log_rpcs import ServerStatus
 from node.protocol.ca_rpcs import ExternalCaStatus
 from node.protocol.key_rpcs import ProtectionStatus
 from node.protocol.reports import RouteTraffic
@@ -110,6 +111,8 @@ class Evidence:
     """The last backup, and whether keys derive from ``encrypt``. None if the token may not read that."""
     external_ca: ExternalCaStatus | None = None
     """None if the token may not read that."""
+    audit_log: Sequence[ServerStatus] = ()
+    """Empty if the cluster has none, or the token may not read its status."""
     root_expires: float | None = None
     """When the mesh CA's active root certificate expires."""
     reviewer_expiries: Mapping[str, float] = field(default_factory=dict)

@@ -291,6 +291,8 @@ class Reason(Wire, frozen=True):
     remedy: str = ""
     code: str = ""
     """The code of the root cause; empty if nothing blocks the call."""
+    objects: tuple[str, ...] = ()
+    """The IDs of the objects that it blames, as the audit log names them. They need not exist."""
 
 
 class Step(Wire, frozen=True):

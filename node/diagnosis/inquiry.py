@@ -87,7 +87,8 @@ class IngressInquiry:
         """Describe a finding, or why an object does not work."""
         if isinstance(finding, Finding):
             return reason_for(self.diagnosis, finding)
-        return Reason(finding.cause if finding.cause in CAUSES else "unclear", finding.text, finding.remedy)
+        cause = finding.cause if finding.cause in CAUSES else "unclear"
+        return Reason(cause, finding.text, finding.remedy, objects=(finding.because or finding.id,))
 
     async def explain_routes(
         self, routes: Sequence[IngressPath], entries: Entries

@@ -76,6 +76,7 @@ def reason_for(diagnosis: Diagnosis, finding: Finding, path: Path | None = None)
     text, remedy = root.text, diagnosis.remedy(root, PATH_REMEDY if root.code.next_step else "")
     if root is not finding and root.text != finding.text:
         text = f"{text.rstrip('.')}. As a result, {finding.text}"
+    entries: Sequence[tuple[str, str]] = ()
     if path is not None and path.callers and path.has_upstream and cause != "limited" and not is_upstream:
         routing = diagnosis.evidence.routing
         service = finding.subject.service if finding.subject.source == path.source else path.service
@@ -84,7 +85,23 @@ def reason_for(diagnosis: Diagnosis, finding: Finding, path: Path | None = None)
         text, remedy = routing.annotate(
             entries, service, Reason(cause, text, remedy), streaks, path.request, path.sent_target
         )
-    return Reason(cause, text, remedy, root.code.id)
+    blamed = [*_blamed(root, path), *_blamed(finding, path), *("/".join(key) for key in entries)]
+    return Reason(cause, text, remedy, root.code.id, tuple(dict.fromkeys(filter(None, blamed))))
+
+
+def _blamed(finding: Finding, path: Path | None) -> Iterator[str]:
+    """Yield the objects whose creation, change or deletion may have caused a finding."""
+    subject = finding.subject
+    kind, _, name = subject.object.partition("/")
+    yield f"api-gateway/{name.partition('/')[0]}" if kind == LISTENER else subject.object
+    if finding.cause == "not-registered":
+        yield f"service/{subject.service}"
+    elif finding.cause in ("denied", "token"):
+        source, service = subject.source, subject.service
+        if path is not None and not source:
+            source, service = path.source, path.verdict.service or path.destination
+        yield from (f"intention/{caller}/{callee}" for caller in (source, "*") for callee in (service, "*"))
+        yield f"service-intentions/{service}"
 
 
 def _on_path(diagnosis: Diagnosis, path: Path) -> Iterator[Finding]:

@@ -78,14 +78,14 @@ class RemoteCalls:
         match request.method:
             case wire.APPLY:
                 write = decode(request.body, ApplyRequest)
-                return ApplyRequest(write.request_id, write.command, token=write.token or "")
+                return ApplyRequest(write.request_id, write.command, token=write.token or "", caller=request.caller)
             case wire.OPERATOR:
                 rpc = decode(request.body, OperatorRequest)
                 await self._access.operate(rpc.token or "", spec_of(rpc.rpc_name, rpc.params))
-                return OperatorRequest(rpc.rpc_name, rpc.params, token=rpc.token or "")
+                return OperatorRequest(rpc.rpc_name, rpc.params, token=rpc.token or "", caller=request.caller)
             case wire.SNAPSHOT_RESTORE:
                 restore = decode(request.body, RestoreRequest)
-                return replace(restore, token=restore.token or "")
+                return replace(restore, token=restore.token or "", caller=request.caller)
         raise _unknown_method(request)
 
     async def stream(self, call: Call) -> AsyncGenerator[bytes, None]:
@@ -94,7 +94,7 @@ class RemoteCalls:
         if request.method == WATCH:
             items = self._watch(decode(request.body, QueryRequest))
         elif request.method == wire.SNAPSHOT_SAVE:
-            body = SaveRequest(decode(request.body, SaveRequest).token or "")
+            body = SaveRequest(decode(request.body, SaveRequest).token or "", request.caller)
             items = self._local.methods.streaming[request.method](_without_identity(call, body))
         else:
             raise _unknown_method(request)

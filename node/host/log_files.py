@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 import socket
 import time
 from contextlib import suppress
@@ -46,34 +47,62 @@ class LogFile:
 class RotatedFile(LineFile):
     """A log file. When it is too large or too old, it is renamed with a timestamp."""
 
-    def __init__(self, settings: LogFile) -> None:
+    def __init__(self, settings: LogFile, mode: int = 0o644) -> None:
         """Open the file. Raises OSError."""
         path = Path(settings.path)
         if settings.path.endswith("/") or path.is_dir():
             path /= FILE_NAME
-        super().__init__(str(path), create_directory=True)
+        super().__init__(str(path), mode, create_directory=True)
         self._path, self._settings = path, settings
         self._started_at, self._retry_at = time.time(), 0.0
 
     def write(self, lines: memoryview) -> int:
         """Like :meth:`LineFile.write`. A file that cannot be renamed keeps growing."""
-        self.reopen_if_rotated()
-        if self._is_due():
-            self._retry_at = time.time() + ROTATION_RETRY_S
-            try:
-                self._rotate()
-            except OSError as error:
-                log.warning("%s cannot be rotated and will keep growing: %s", self._path, error.strerror or error)
+        self.rotate_if_due()
         return super().write(lines)
 
-    def _is_due(self) -> bool:
+    def rotate_if_due(self) -> bool:
+        """Rotate the file if it is too large or too old, and return whether it was due. Raises OSError."""
+        self.reopen_if_rotated()
+        if not self.is_due():
+            return False
+        self._retry_at = time.time() + ROTATION_RETRY_S
+        try:
+            self.rotate()
+        except OSError as error:
+            log.warning("%s cannot be rotated and will keep growing: %s", self._path, error.strerror or error)
+        return True
+
+    def write_all(self, lines: bytes) -> None:
+        """Append all of the data or none of it, without rotating. Raises OSError."""
+        size, remaining = self.size(), memoryview(lines)
+        try:
+            while remaining:
+                remaining = remaining[os.write(self._descriptor, remaining) :]
+        except OSError:
+            with suppress(OSError):
+                self.truncate(size)
+            raise
+
+    def truncate(self, size: int) -> None:
+        """Cut the file to a size. Raises OSError."""
+        if size < self.size():
+            os.ftruncate(self._descriptor, size)
+
+    def sync(self) -> None:
+        """Make the file's content durable. Raises OSError."""
+        os.fsync(self._descriptor)
+
+    def is_due(self) -> bool:
+        """Whether the file is too large or too old."""
         now, settings = time.time(), self._settings
         if not self.is_regular() or now < self._retry_at:
             return False
         is_old = settings.rotate_after_s and now - self._started_at > settings.rotate_after_s
         return bool(is_old or (settings.rotate_bytes and self.size() >= settings.rotate_bytes))
 
-    def _rotate(self) -> None:
+    def rotate(self) -> None:
+        """Rename the file, and delete the oldest ones. Raises OSError."""
         timestamp = utc_now().strftime("%Y%m%dT%H%M%S.%f")
         self._path.rename(self._path.with_name(f"{self._path.stem}-{timestamp}{self._path.suffix}"))
         self._started_at, self._retry_at = time.time(), 0.0

@@ -13,6 +13,7 @@ from node.access.reading import Reader
 from node.access.tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.agent.local import LocalCheck, LocalService
+from node.audit_log.refusals import RefusalReports
 from node.backend import Backend, Reads
 from node.config.reload import Changes
 from node.consul_fallback import FORWARDED_HEADER
@@ -53,6 +54,8 @@ class HttpOptions:
     """Ends the process, when an operator asks the node to leave."""
     on_reload: Callable[[], Awaitable[Changes]] | None = None
     """Reloads the configuration file."""
+    refusals: RefusalReports | None = None
+    """Takes denied requests to the audit log."""
 
 
 class RenderCache:

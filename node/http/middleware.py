@@ -16,6 +16,7 @@ import msgspec
 from aiohttp import web
 from multidict import CIMultiDict
 
+from node.access.tokens import bearer_token
 from node.agent.definitions import BadDefinition
 from node.errors import Busy, NodeError, NoLeader, TimedOut, UnknownOutcome
 from node.host.logs import escape_unprintable
@@ -25,11 +26,12 @@ from node.http.errors import UNKNOWN_PATH, HttpError, OtherDatacenter
 from node.http.options import check_scope
 from node.http.peer_reads import check_peer_request
 from node.http.redaction import without_private_keys
-from node.http.request_log import Exchange, logs_every_request
+from node.http.request_log import Exchange, loggable_path, logs_every_request, sanitized
 from node.http.request_metrics import count_response, path_of
 from node.http.respond import empty
 from node.http.response_formats import apply_format
 from node.http.writing import REQUEST_ID_HEADER
+from node.protocol.callers import API, ActingFor, Caller
 from raftstate.model.filter import load_parser
 from raftstate.model.input_warnings import WARNING_HEADER, WarningsTo
 from raftstate.model.reason_codes import INTERNAL, OUTCOME_HEADER, REASON_HEADER, code_for_status
@@ -60,15 +62,24 @@ async def guard(request: web.Request, handler: Next) -> web.StreamResponse:
     """Reject requests that a web page may have forged, turn exceptions into responses, and count and log them."""
     started_at = time.monotonic()
     warnings: list[str] = []
-    with WarningsTo(partial(_collect, warnings)):
+    caller = _caller_of(request)
+    with WarningsTo(partial(_collect, warnings)), ActingFor(caller):
         response = await _handle(request, handler)
     count_response(request, response, started_at)
     if warnings and not response.prepared:
         for warning in warnings:
             response.headers.add(WARNING_HEADER, _header_value(warning))
     if warnings or response.status >= 400 or logs_every_request():
-        _log(request, response, warnings)
+        _log(request, response, warnings, caller)
     return response
+
+
+def _caller_of(request: web.Request) -> Caller:
+    ctx, token = request.app[CONTEXT], ""
+    if ctx.access is not None:
+        token = ctx.access.secret_for(bearer_token(request.headers, request.query.get("token", "")))
+        token = token if token.isascii() else token.encode(errors="replace").decode()  # a header may be any bytes
+    return Caller(API, ctx.agent.options.node, request.remote or "local", token)
 
 
 def _collect(warnings: list[str], warning: str) -> None:
@@ -80,12 +91,14 @@ def _header_value(text: str) -> str:
     return escape_unprintable(text).encode("ascii", "backslashreplace").decode()[:WARNING_CHARS_MAX]
 
 
-def _log(request: web.Request, response: web.StreamResponse, warnings: list[str]) -> None:
+def _log(request: web.Request, response: web.StreamResponse, warnings: list[str], caller: Caller) -> None:
     route, peer, body = path_of(request.match_info), request.remote or "local", request.get(REQUEST_BODY, b"")
     exchange = Exchange(request.method, request.path, route, peer, response.status, body)
     is_text = exchange.failed and isinstance(response, web.Response) and response.content_type == "text/plain"
     reason = cast(web.Response, response).text if is_text else request.get(FAILURE_REASON)
     request.app[CONTEXT].request_log.record(exchange, reason or "", warnings)
+    if response.status == 403 and (refusals := request.app[CONTEXT].options.refusals) is not None:
+        refusals.add(caller, f"{request.method} {loggable_path(exchange)}", sanitized(request.path, reason or ""))
 
 
 async def _handle(request: web.Request, handler: Next) -> web.StreamResponse:

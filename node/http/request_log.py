@@ -79,16 +79,16 @@ class RequestLog:
         """Log a request. ``reason`` is the text of an error response."""
         request = _describe(exchange)
         for warning in warnings:
-            self._warn(exchange.route, f"{request}: {_sanitize(exchange.path, warning)}")
+            self._warn(exchange.route, f"{request}: {sanitized(exchange.path, warning)}")
         if exchange.failed:
             outcome = f"{request} failed with status {exchange.status}"
-            self._warn(exchange.route, f"{outcome}: {_sanitize(exchange.path, reason)}" if reason else outcome)
+            self._warn(exchange.route, f"{outcome}: {sanitized(exchange.path, reason)}" if reason else outcome)
         else:
             log.debug("%s: status %d", request, exchange.status)
 
     def record_rejected_connection(self, peer: str, status: int, reason: str) -> None:
         """Log a connection that was closed with an error before a whole request was read."""
-        self._warn("", f"connection from {peer} rejected with status {status}: {_sanitize('', reason)}")
+        self._warn("", f"connection from {peer} rejected with status {status}: {sanitized('', reason)}")
 
     def _warn(self, route: str, line: str) -> None:
         window = self._window(route)
@@ -116,16 +116,21 @@ def _route_label(route: str) -> str:
     return route or "connections"
 
 
-def _describe(exchange: Exchange) -> str:
+def loggable_path(exchange: Exchange) -> str:
+    """Return a request's path, shortened, and without the parts that may be secret."""
     path = without_private_keys(exchange.path)
     if path.startswith(_TOKEN_PATHS):
         path = exchange.route if exchange.route.startswith("/") else "/".join([*path.split("/")[:3], HIDDEN])
+    return escape_unprintable(path[:TEXT_CHARS_MAX])
+
+
+def _describe(exchange: Exchange) -> str:
     name = _registered_name(exchange.body) if exchange.route in _REGISTRATIONS else ""
     subject = f" ({without_private_keys(name)[:80]!r})" if name else ""
-    return escape_unprintable(f"{exchange.method[:20]} {path[:TEXT_CHARS_MAX]}{subject} from {exchange.peer}")
+    return escape_unprintable(f"{exchange.method[:20]} {loggable_path(exchange)}{subject} from {exchange.peer}")
 
 
-def _sanitize(path: str, text: str) -> str:
+def sanitized(path: str, text: str) -> str:
     """Return a message on one line, shortened, and without the parts that may be secret."""
     text = _URL_CREDENTIALS.sub(HIDDEN, without_private_keys(text.strip()[: 4 * TEXT_CHARS_MAX]))
     if path.startswith(_TOKEN_PATHS):

@@ -44,6 +44,7 @@ from node.errors import (
 from node.links.messages import RemoteRequest, RemoteResult, hops
 from node.links.watches import RemoteConnection, Watches
 from node.protocol import wire
+from node.protocol.callers import current_caller, without_token
 from node.protocol.declarations import SLOW_S, Retry, spec_of, with_request_id
 from node.protocol.wire import (
     ApplyReply,
@@ -149,7 +150,8 @@ class RemoteBackend:
         return await self._route.connection(self.datacenter, timeout_s)
 
     def _wrap(self, method: str, request: msgspec.Struct, timeout_s: float = 0.0) -> bytes:
-        return encode(RemoteRequest(self.datacenter, method, encode(request), hops.get(), timeout_s))
+        caller = None if method == wire.QUERY else without_token(current_caller())
+        return encode(RemoteRequest(self.datacenter, method, encode(request), hops.get(), timeout_s, caller))
 
     async def _call(
         self, method: str, request: msgspec.Struct, timeout_s: float, *, write: bool = False, once: bool = False

@@ -7,6 +7,7 @@ from typing import Annotated
 
 import msgspec
 
+from node.protocol.callers import Caller
 from node.protocol.wire import QueryReply
 
 WATCH = "watch"
@@ -28,6 +29,7 @@ class RemoteRequest(msgspec.Struct, frozen=True, array_like=True):
     hops: int = 0
     timeout_s: Annotated[float, msgspec.Meta(ge=0)] = 0.0
     """If set, a relaying server waits this long for the response, not counting the time for the transfer."""
+    caller: Caller | None = None
 
 
 class RemoteResult(msgspec.Struct, frozen=True, array_like=True):

@@ -5,15 +5,24 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
+from msgspec.structs import replace
+
 from node.errors import NoPath, Unreachable
 from node.links.backend import RemoteBackends, Route
 from node.links.messages import WATCH, RemoteRequest
 from node.protocol import wire
+from node.protocol.callers import AGENT, Caller
 from node.protocol.wire import QueryRequest, decode, encode
 from node.rpc import transfer
 from node.rpc.server import Call
 
 CALL_TIMEOUT_S_MAX = 600.0
+
+
+def _from_agent(request: RemoteRequest, call: Call) -> bytes:
+    """Return a request whose caller names the node in the agent's certificate."""
+    caller = replace(request.caller or Caller(AGENT), node=call.peer.node, datacenter="")
+    return encode(replace(request, caller=caller))
 
 
 class Relay:
@@ -28,17 +37,17 @@ class Relay:
         if request.method == wire.QUERY:
             return encode(await self._backends.of(request.datacenter).fetch(decode(request.body, QueryRequest)))
         if call.chunks is not None:
-            return await self._upload(request.datacenter, call)
+            return await self._upload(request.datacenter, _from_agent(request, call), call)
         timeout_s = min(request.timeout_s or call.remaining_s(), CALL_TIMEOUT_S_MAX)
         remote = await self._route.connection(request.datacenter, timeout_s)
-        return await remote.call(wire.REMOTE, call.body, timeout_s)
+        return await remote.call(wire.REMOTE, _from_agent(request, call), timeout_s)
 
-    async def _upload(self, datacenter: str, call: Call) -> bytes:
+    async def _upload(self, datacenter: str, body: bytes, call: Call) -> bytes:
         """Relay a restore. Raises NoPath only if it was certainly not applied, which the agent cannot tell."""
         chunks = transfer.Outgoing(call.upload())
         async with self._route.bulk_connection(datacenter) as connection:
             try:
-                return await transfer.upload(connection, wire.REMOTE, call.body, chunks)
+                return await transfer.upload(connection, wire.REMOTE, body, chunks)
             except Unreachable as error:
                 if chunks.has_ended:
                     raise
@@ -57,7 +66,7 @@ class Relay:
                     yield encode(watch.latest())
         async with (
             self._route.bulk_connection(request.datacenter) as connection,
-            aclosing(transfer.download(connection, wire.REMOTE_STREAM, call.body)) as chunks,
+            aclosing(transfer.download(connection, wire.REMOTE_STREAM, _from_agent(request, call))) as chunks,
         ):
             async for chunk in chunks:
                 yield chunk

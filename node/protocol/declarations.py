@@ -74,6 +74,8 @@ class Need:
     """Whether a node needs no token if the service ``name`` is registered on it."""
     without_acls: str = ""
     """If set, only servers may call where no token is checked, and others get this error."""
+    also: Need | None = None
+    """A further permission that is needed."""
 
 
 OPERATOR_READ, OPERATOR_WRITE = Need("operator", READ), Need("operator", WRITE)

@@ -8,6 +8,7 @@ import msgspec
 
 from node.backend import READ_MODES, ReadMode
 from node.errors import BadRequest
+from node.protocol.callers import Caller
 
 APPLY = "apply"
 QUERY = "query"
@@ -44,6 +45,7 @@ class ApplyRequest(_Body, frozen=True):
     token: str | None = None
     """The secret of the caller's token, or "". Agents of older releases check tokens only locally, and omit this
     field in all requests."""
+    caller: Caller | None = None
 
 
 class ApplyReply(_Body, frozen=True):
@@ -109,12 +111,14 @@ class OperatorRequest(_Body, frozen=True):
     params: dict[str, Any] = {}
     forwarded: bool = False
     token: str | None = None
+    caller: Caller | None = None
 
 
 class SaveRequest(_Body, frozen=True):
     """A request for a snapshot."""
 
     token: str | None = None
+    caller: Caller | None = None
 
 
 class RestoreRequest(_Body, frozen=True):
@@ -122,6 +126,7 @@ class RestoreRequest(_Body, frozen=True):
 
     foreign: bool = False
     token: str | None = None
+    caller: Caller | None = None
 
 
 class Heartbeat(_Body, frozen=True):

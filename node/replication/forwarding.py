@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from node.errors import BadRequest, Busy, NodeError, NoLeader, Refused, UnknownOutcome
+from node.protocol.callers import Caller, without_token
 from node.protocol.wire import ApplyReply, decode, encode
 from node.replication import global_writes
 from node.replication.links import Links
@@ -32,7 +33,9 @@ class WriteForwarder:
         """Whether commands of this name must be offered to `forward`."""
         return command_name in global_writes.TAGS and self._local.state.is_secondary
 
-    async def forward(self, encoded: msgspec.Raw, request_id: str, token: str, timeout_s: float) -> ApplyReply | None:
+    async def forward(
+        self, encoded: msgspec.Raw, request_id: str, token: str, timeout_s: float, caller: Caller | None = None
+    ) -> ApplyReply | None:
         """Apply a command in the primary; return None if it belongs in this datacenter. Raises NodeError."""
         local, command = self._local, global_writes.decode_write(encoded)
         await local.catch_up()
@@ -59,7 +62,7 @@ class WriteForwarder:
         command = global_writes.with_resolved_instances(local.store, command)
         fingerprints = global_writes.fingerprints_of(local.store, command)
         unsealed = encode(global_writes.map_changes(command, self._sealing.unseal))
-        request = WriteRequest(unsealed, request_id, token, state.source_cluster, fingerprints)
+        request = WriteRequest(unsealed, request_id, token, state.source_cluster, fingerprints, without_token(caller))
         reply = await self._send(primary, request, timeout_s)
 
         def is_visible(now: ReplicationState) -> bool:

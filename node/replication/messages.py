@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import msgspec
 
+from node.protocol.callers import Caller
 from raftstate.model.replication import ObjectChange, ObjectKey, Primary
 
 CHANGES = "replication.changes"
@@ -59,6 +60,7 @@ class WriteRequest(msgspec.Struct, frozen=True):
     """The ID of the cluster that the secondary replicates from."""
     fingerprints: tuple[bytes, ...]
     """One for each check-and-set index in the command; see `node.replication.global_writes`."""
+    caller: Caller | None = None
 
 
 class WriteReply(msgspec.Struct, frozen=True):

@@ -12,7 +12,9 @@ from msgspec.structs import replace
 from node.access.commands import required_permissions
 from node.access.permissions import Permission, denial_message, first_missing
 from node.access.tokens import TokenResolver, hash_secret
+from node.audit_log.actors import from_datacenter
 from node.errors import NoLeader, Refused
+from node.protocol.callers import ActingFor
 from node.protocol.wire import decode, encode
 from node.replication import diff, global_writes
 from node.replication.local import LocalDatacenter
@@ -120,7 +122,8 @@ class Source:
         # The conditions of a retry are translated to other indexes, so it is identified by the original command.
         request_id = with_digest(request.request_id, digest_of_request(request.command))
         command = global_writes.with_own_indexes(local.store, self._sealing.seal(command), request.fingerprints)
-        outcome = await local.backend.apply(command, request_id=request_id)
+        with ActingFor(from_datacenter(request.caller, caller, request.token)):
+            outcome = await local.backend.apply(command, request_id=request_id)
         if (refusal := outcome.refusal) is not None:
             return encode(WriteReply(None, (refusal.code, refusal.message, refusal.http_status), 0))
         await local.backend.catch_up(outcome.index)

@@ -22,6 +22,7 @@ from node.backend import (
 )
 from node.errors import TimedOut
 from node.protocol import wire
+from node.protocol.callers import API, Caller, current_caller
 from node.protocol.wire import OperatorRequest, QueryReply, QueryRequest, SignRequest, decode, encode
 from node.reads.replies import SIGN_TIMEOUT_S, as_reply, as_result
 from node.reads.store_reads import StoreReads
@@ -92,9 +93,9 @@ class ServerBackend:
         """See Backend.apply."""
         return await self.writes.apply(command, request_id=request_id, timeout_s=timeout_s)
 
-    def submit(self, command: Command, on_applied: OnApplied) -> bool:
+    def submit(self, command: Command, on_applied: OnApplied, address: str = "", token: str = "") -> bool:
         """See Submitting.submit."""
-        return self.writes.submit(command, on_applied)
+        return self.writes.submit(command, on_applied, Caller(API, self.node, address, token))
 
     # -- reads -----------------------------------------------------------------------------------------------------
 
@@ -251,14 +252,14 @@ class ServerBackend:
 
     async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
         """See Backend.operator."""
-        body = await self.handlers.run(OperatorRequest(rpc_name, dict(params or {})))
+        body = await self.handlers.run(OperatorRequest(rpc_name, dict(params or {}), caller=current_caller()))
         return msgspec.msgpack.decode(body)
 
     async def snapshot_save(self) -> AsyncIterator[bytes]:
         """See Backend.snapshot_save."""
-        async for chunk in self.handlers.snapshot_save(forwarded=False):
+        async for chunk in self.handlers.snapshot_save(current_caller(), forwarded=False):
             yield chunk
 
     async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> None:
         """See Backend.snapshot_restore."""
-        await self.handlers.snapshot_restore(chunks, forwarded=False, foreign=foreign)
+        await self.handlers.snapshot_restore(chunks, current_caller(), forwarded=False, foreign=foreign)

@@ -11,6 +11,9 @@ import msgspec
 from node.access.agent_calls import RpcAuthorizer
 from node.access.tokens import TokenResolver
 from node.acme.orders import CertificateOrders
+from node.audit_log.cluster import ClusterAuditLog
+from node.audit_log.events import Events
+from node.audit_log.service import AuditLog
 from node.backend import Applied
 from node.ca.key_ring import KeyRing
 from node.config.settings import ClusterConfig, NodeConfig
@@ -18,7 +21,7 @@ from node.federation.server import Federation
 from node.join_port.secret import PUBLIC_JOIN_KEY
 from node.links.local_cluster import LocalCluster
 from node.peering.server import PeeringService
-from node.protocol import ca_rpcs, key_rpcs
+from node.protocol import audit_log_rpcs, ca_rpcs, key_rpcs
 from node.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.protocol.host_rpcs import ListJoinTokens, RevokeJoinToken, StoreJoinToken
 from node.protocol.operator_rpcs import (
@@ -131,6 +134,18 @@ async def _run_on_server(peers: PeerConnections, name: str, address: str, reques
     return await connection.call(OPERATOR, request, timeout_s)
 
 
+def add_audit_log(core: ServerCore, local: AuditLog) -> None:
+    """Add the RPCs of the audit log."""
+    cluster = ClusterAuditLog(
+        local, partial(_run_on_server, core.peers), core.nodes.other_servers, core.nodes.server_names
+    )
+    core.handlers.add(audit_log_rpcs.ListAuditLog, cluster.list_records)
+    core.handlers.add(audit_log_rpcs.VerifyAuditLog, cluster.verify)
+    core.handlers.add(audit_log_rpcs.GetAuditLogStatus, cluster.statuses)
+    core.handlers.add(audit_log_rpcs.ScanAuditLog, local.scan)
+    core.handlers.add(audit_log_rpcs.ReportRefusals, local.events.reported)
+
+
 def make_external_checks(core: ServerCore) -> ExternalChecks:
     """Return the service that assigns the checks of external nodes to agents."""
     external = ExternalChecks(lambda: core.nodes.store, core.backend.apply)
@@ -142,13 +157,13 @@ def make_external_checks(core: ServerCore) -> ExternalChecks:
 
 
 def make_access(
-    core: ServerCore, secrets: TokenSecrets, tokens: TokenResolver
+    core: ServerCore, secrets: TokenSecrets, tokens: TokenResolver, events: Events
 ) -> tuple[RpcAuthorizer, TokenRequirement]:
     """Add the RPCs for ACL writes and logins. Return the authorizer for agents' calls, and its token requirement."""
     from node.server.logins import Logins  # imported late: JWT verification takes 1 MiB
 
     config, apply = core.config, core.backend.apply
-    logins = Logins(core.backend, secrets, config.datacenter, core.is_secondary)
+    logins = Logins(core.backend, secrets, config.datacenter, core.is_secondary, events.logged_in)
     writes = AclWrites(core.apply_acl_write, tokens, secrets, core.node.data_dir, core.query_locally, logins.check)
     core.handlers.add(WriteAcl, writes.run)
     core.handlers.add(OpenSecrets, writes.secrets)

@@ -55,6 +55,10 @@ class FeatureLevel:
         """The cluster's level, as far as this server has applied the log."""
         return level_of(self._store)
 
+    def has_reached(self, level: int) -> bool:
+        """Whether the cluster has a level that this server supports."""
+        return self._at_own_level or self.current >= level
+
     # -- writes ----------------------------------------------------------------------------------------------------
 
     def missing_level(self, command: Command | msgspec.Raw) -> RequiredLevel | None:

@@ -16,6 +16,7 @@ from node.ca.authority import MeshCa
 from node.ca.signing import rfc3339
 from node.config.settings import Liveness
 from node.errors import NodeError
+from node.protocol.callers import LEADER, REPLICATION, Caller
 from node.protocol.wire import ApplyReply, ApplyRequest, decode
 from node.server.autopilot import DEFAULTS, removable
 from node.server.backend import ServerBackend
@@ -31,7 +32,15 @@ from raftstate.model.durations import parse_duration_s
 from raftstate.model.kv import Session
 from raftstate.model.wire import to_msgpack
 from raftstate.replica.replica import Replica
-from raftstate.state.commands import BootstrapACL, Command, DeleteToken, DeregisterNode, RegisterCheck, SessionDestroy
+from raftstate.state.commands import (
+    BootstrapACL,
+    Command,
+    DeleteToken,
+    DeregisterNode,
+    RegisterCheck,
+    ReplicateObjects,
+    SessionDestroy,
+)
 
 log = logging.getLogger("lictor.leader")
 
@@ -271,7 +280,8 @@ class LeaderDuties:
 
     async def write(self, command: Command) -> ApplyReply:
         """Write without forwarding: the decision is void once the leader changes. Raises NodeError, RaftError."""
-        request = ApplyRequest("", msgspec.Raw(to_msgpack(command)), forwarded=True)
+        caller = Caller(REPLICATION if isinstance(command, ReplicateObjects) else LEADER, self._backend.node)
+        request = ApplyRequest("", msgspec.Raw(to_msgpack(command)), forwarded=True, caller=caller)
         async with self._proposal_slots:
             return decode(await self._backend.writes.apply_raw(request, PROPOSE_TIMEOUT_S), ApplyReply)
 

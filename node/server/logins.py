@@ -69,10 +69,18 @@ class Logins:
     """Handles login and logout. ``backend`` reads from the leader, so a rule takes effect immediately."""
 
     def __init__(
-        self, backend: Backend, secrets: TokenSecrets, datacenter: str, is_secondary: Callable[[], bool] = bool
+        self,
+        backend: Backend,
+        secrets: TokenSecrets,
+        datacenter: str,
+        is_secondary: Callable[[], bool] = bool,
+        on_login: Callable[[str, str, Mapping[str, str]], None] = lambda *_: None,
     ) -> None:
-        """``is_secondary``: whether this datacenter replicates its global tokens from another one."""
-        self._is_secondary = is_secondary
+        """``is_secondary``: whether this datacenter replicates its global tokens from another one.
+
+        ``on_login`` is called with the auth method, the new token's accessor ID, and the mapped claims.
+        """
+        self._is_secondary, self._on_login = is_secondary, on_login
         self._backend, self._secrets, self._datacenter = backend, secrets, datacenter
         self._providers: dict[str, Provider] = {}
 
@@ -233,6 +241,7 @@ class Logins:
             templated_policies=tuple(bindings.templated_policies),
         )
         (await self._backend.apply(c.UpsertToken(row, cas_index=0))).unwrap()
+        self._on_login(method.name, accessor_id, identity.values)
         return {"accessor_id": accessor_id, "secret": secret}
 
     async def _bindings(self, method: AuthMethod, identity: Identity) -> Bindings:

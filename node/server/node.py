@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any
 
 from node.access.tokens import TokenResolver, create_token_resolver, initial_management_token
+from node.audit_log.service import AuditLog
 from node.ca.authority import MeshCa
 from node.ca.key_ring import KeyRing
 from node.ca.linked_trust import TrustFollower
@@ -151,6 +152,7 @@ class ServerNode:
         cluster = with_raft_ids(config, node, id, members)
         self._member = member = cluster.node(id)
         servers = {server.name: server.rpc_endpoint for server in cluster.servers() if server.name != id}
+        self.audit_log = AuditLog(config, node, lambda: self.replica.machine.store)
         self.transport = self._make_transport(cluster)
         self.replica = self._make_replica(journal, snapshots, recovery)
         self.peers = PeerConnections(
@@ -169,6 +171,7 @@ class ServerNode:
             await asyncio.to_thread(journal.close)
             raise
         self._listening = True
+        self.audit_log.start()
         # Until its log has the membership, a joining server accepts the servers in the cluster file.
         self.transport.set_peers(servers)
         await self.transport.start()
@@ -229,7 +232,7 @@ class ServerNode:
             self._member.name,
             journal=journal,
             snapshots=snapshots,
-            machine=StateMachine(),
+            machine=StateMachine(self.audit_log.observer),
             watches=Watches(),
             peers=self.transport,
             bootstrap=Members(),
@@ -262,6 +265,7 @@ class ServerNode:
             route,
             self.level,
             Admission(lambda: self.nodes.store, KeyAdmission(lambda: self.nodes.store, keys)),
+            self.audit_log.events.actors,
             forwarder_for=lambda command_name: self.replication.forwarder_for(command_name),
             on_session_renewed=lambda session: self.duties.session_renewed(session),
         )
@@ -282,6 +286,7 @@ class ServerNode:
             authority,
             self.faults,
             self.level,
+            self.audit_log.events,
             health=lambda: self.nodes.health(self.duties.stable_since()),
             autopilot=self.nodes.autopilot_settings,
             names=self.nodes.server_names,
@@ -317,6 +322,7 @@ class ServerNode:
         handlers.add(ShareLimits, SharedLimits().run)
         self._trust_follower = TrustFollower(self.replica, self.backend, config.datacenter)
         self.mesh = components.make_mesh(core)
+        components.add_audit_log(core, self.audit_log)
         self.external = components.make_external_checks(core)
         tokens = create_token_resolver(config, self.backend) if config.acl_enabled else None
         handlers.add(WriteBatch, BatchWrites(core.apply_acl_write, tokens, core.query_locally).run)
@@ -324,7 +330,7 @@ class ServerNode:
         handlers.add(ExecuteQuery, self._queries.execute)
         access = None
         if tokens is not None:
-            access, self.tokens_required = components.make_access(core, secrets, tokens)
+            access, self.tokens_required = components.make_access(core, secrets, tokens, self.audit_log.events)
         self.duties = LeaderDuties(
             self.backend,
             self.replica,
@@ -367,6 +373,7 @@ class ServerNode:
             self.duties,
             self.reports,
             access,
+            self.audit_log.events,
             clock=clock,
             defaults=access_defaults(config, is_server=True),
             checks_version=self.external.version,
@@ -386,6 +393,7 @@ class ServerNode:
             partial(apply_leaf_ttl, authority, config.leaf_ttl_s, node.data_dir),
             partial(periodic.keep_address_current, self._member, self.replica, handlers),
             partial(orders.run, self.replica.watches),
+            partial(self.audit_log.maintain, lambda: self.duties.leading, self.duties.write),
             partial(self.keys.run, self._has_caught_up),
             partial(securing.run, lambda: self.duties.leading),
             partial(external_ca.run, lambda: self.duties.leading),
@@ -468,6 +476,7 @@ class ServerNode:
         await self._wan_port.close()
         await self.duties.stop()
         await self.replica.stop()
+        await self.audit_log.stop()
         await self.mesh.close()
         await self.backend.reads.hub.close()
         await self.rpc.stop()

@@ -394,4 +394,7 @@ def join_settings(config: ClusterConfig, level: int, *, is_server: bool) -> str:
         for server in config.servers()
     }
     federation = {"federation": {"dialable": False}} if level >= 2 and not config.federation.dialable else {}
-    return toml_of({"cluster": cluster, "raft": raft, "liveness": liveness, **federation, "nodes": nodes})
+    audit_log = {"audit_log": {"enabled": True}} if level >= 3 and is_server and config.audit_log.enabled else {}
+    return toml_of(
+        {"cluster": cluster, "raft": raft, "liveness": liveness, **federation, **audit_log, "nodes": nodes}
+    )

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from node.audit_log.events import Events
 from node.ca.key_ring import SealError
 from node.errors import BadRequest, NoLeader, Refused, TimedOut, UnknownOutcome, Unreachable, Unsupported
 from node.protocol import operator_rpcs as rpcs
 from node.protocol import wire
+from node.protocol.callers import ActingFor, Caller
 from node.protocol.declarations import Params, Retry, V, decode_rpc, spec_of, with_request_id
 from node.protocol.wire import OperatorRequest, RestoreRequest, encode
 from node.rpc import transfer
@@ -47,6 +50,7 @@ class OperatorHandlers:
         authority: MeshCa,
         faults: FaultFilter,
         level: FeatureLevel,
+        events: Events,
         *,
         health: Callable[[], rpcs.AutopilotHealth],
         autopilot: Callable[[], rpcs.AutopilotSettings],
@@ -55,6 +59,7 @@ class OperatorHandlers:
         """``names`` returns the servers' node names by Raft ID."""
         self._replica, self._route, self._authority, self._faults = replica, route, authority, faults
         self._health, self._autopilot, self._names, self._level = health, autopilot, names, level
+        self._events = events
         self._handlers: dict[str, Callable[[Params], Awaitable[Any]]] = {}
         self.add(rpcs.GetRaftConfiguration, self._configuration)
         self.add(rpcs.AddPeer, self._add_peer)
@@ -76,6 +81,10 @@ class OperatorHandlers:
 
     async def run(self, request: OperatorRequest) -> bytes:
         """Run an RPC; return its value as MessagePack. Raises Unsupported for an unknown one."""
+        with ActingFor(request.caller):
+            return await self._events.run_rpc(request, self._run)
+
+    async def _run(self, request: OperatorRequest) -> bytes:
         handler = self._handlers.get(request.rpc_name)
         if handler is None:
             raise Unsupported(
@@ -227,8 +236,16 @@ class OperatorHandlers:
 
     # -- snapshots -------------------------------------------------------------------------------------------------
 
-    async def snapshot_save(self, *, forwarded: bool) -> AsyncIterator[bytes]:
+    async def snapshot_save(self, caller: Caller | None, *, forwarded: bool) -> AsyncIterator[bytes]:
         """Yield a snapshot taken on the leader."""
+        is_recorded = forwarded
+        async for chunk in self._save(forwarded=forwarded):
+            if not is_recorded:  # before the first byte, because the caller may never read the last
+                is_recorded = True
+                self._events.snapshot_saved(caller)
+            yield chunk
+
+    async def _save(self, *, forwarded: bool) -> AsyncIterator[bytes]:
         if self._replica.is_leader:
             try:
                 await self._replica.reads.barrier("consistent")
@@ -241,12 +258,18 @@ class OperatorHandlers:
         async for chunk in transfer.download(connection, wire.SNAPSHOT_SAVE, encode(True)):
             yield chunk
 
-    async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, forwarded: bool, foreign: bool = False) -> None:
+    async def snapshot_restore(
+        self, chunks: AsyncIterator[bytes], caller: Caller | None, *, forwarded: bool, foreign: bool = False
+    ) -> None:
         """Send a snapshot to the leader, which replaces the cluster's state with it.
 
         Raises Refused if the snapshot is from another cluster and ``foreign`` is not set, if its CA key cannot be
         used here, or if one of this cluster's servers is too old for its contents.
         """
+        with nullcontext() if forwarded else self._events.restoring(caller):
+            await self._restore(chunks, forwarded=forwarded, foreign=foreign)
+
+    async def _restore(self, chunks: AsyncIterator[bytes], *, forwarded: bool, foreign: bool) -> None:
         if self._replica.is_leader:
             outdated = await self._level.prepare_restore()
 

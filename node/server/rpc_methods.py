@@ -13,11 +13,13 @@ import msgspec
 
 from node.access.agent_calls import RpcAuthorizer
 from node.access.queries import query_spec
+from node.audit_log.events import Events
 from node.backend import READ_MODES, QueryResult, ReadMode
 from node.config.settings import SERVER
 from node.errors import BadRequest, NodeError, Refused
 from node.protocol import wire
 from node.protocol.access_settings import AccessDefaults
+from node.protocol.callers import Caller
 from node.protocol.declarations import Callers, spec_of
 from node.protocol.wire import (
     SERVERS_ONLY,
@@ -78,6 +80,7 @@ class ServerRpc:
         duties: LeaderDuties,
         reports: AgentReports,
         access: RpcAuthorizer | None,
+        events: Events,
         *,
         clock: HostClock,
         defaults: AccessDefaults,
@@ -93,6 +96,7 @@ class ServerRpc:
         """
         self._backend, self._handlers, self._duties, self._reports = backend, handlers, duties, reports
         self._access, self._clock, self._defaults = access, clock, defaults
+        self._events = events
         self._checks_version, self._is_overloaded = checks_version, is_overloaded
         self._is_banned, self._auto_encrypt = is_banned, auto_encrypt
         self._pending_heartbeats: set[str] = set()
@@ -127,11 +131,12 @@ class ServerRpc:
 
     async def apply(self, call: Call) -> bytes:
         """Handle a write."""
-        request = decode(call.body, ApplyRequest)
-        self._check_write(call, request.command)
+        request, name = self._write_request(call)
         result_filter = None
-        if (access := self._authorizer_for(call)) is not None:
-            result_filter = await access.write(call.peer.node, request.token, _command(request.command))
+        with self._events.authorizing(request.caller, name):
+            self._check_write(call, request.command)
+            if (access := self._authorizer_for(call)) is not None:
+                result_filter = await access.write(call.peer.node, request.token, _command(request.command))
         encoded = await self._backend.writes.apply_raw(request, call.remaining_s())
         if result_filter is None or (reply := decode(encoded, ApplyReply)).refusal is not None:
             return encoded
@@ -141,14 +146,28 @@ class ServerRpc:
         """Handle a write without a task if this server is the leader. The write then waits only to be committed."""
         if not self._backend.replica.is_leader:
             return False
-        request = decode(call.body, ApplyRequest)
-        self._check_write(call, request.command)
-        if (access := self._authorizer_for(call)) is not None:
-            if not access.can_check_now(request.token):
-                return False
-            if _run_synchronously(access.write(call.peer.node, request.token, _command(request.command))):
-                return False  # `apply` filters the result
+        request, _ = self._write_request(call)
+        try:
+            self._check_write(call, request.command)
+            if (access := self._authorizer_for(call)) is not None:
+                if not access.can_check_now(request.token):
+                    return False
+                if _run_synchronously(access.write(call.peer.node, request.token, _command(request.command))):
+                    return False  # `apply` filters the result
+        except Refused:
+            return False  # `apply` records the refusal
         return self._backend.writes.submit_raw(request, call.remaining_s(), reply.send)
+
+    def _write_request(self, call: Call) -> tuple[ApplyRequest, str]:
+        """Return a write with its verified caller, and the name of its command."""
+        request = decode(call.body, ApplyRequest)
+        name = command_name(request.command)
+        return msgspec.structs.replace(request, caller=self._caller(call, request, name)), name
+
+    def _caller(
+        self, call: Call, request: ApplyRequest | OperatorRequest | SaveRequest | RestoreRequest, command: str = ""
+    ) -> Caller:
+        return self._events.actors.of_call(call.peer, request.caller, request.token or "", command)
 
     def _check_write(self, call: Call, command: msgspec.Raw) -> None:
         _check_command(call, command)
@@ -247,31 +266,38 @@ class ServerRpc:
         spec, is_server = spec_of(request.rpc_name, request.params), call.peer.role == SERVER
         if spec.callers is Callers.NOBODY:
             raise BadRequest(f"{spec.name} must be run through each node's own API, not over RPC")
-        _check_caller(call, spec.name, spec.callers)
-        if spec.permission is not None and not is_server:
-            if self._access is not None and self._access.is_checked(request.token):
-                await self._access.operate(call.peer.node, request.token, spec.permission)
-            elif spec.permission.without_acls:
-                raise Refused(spec.permission.without_acls, http_status=403)
+        request = msgspec.structs.replace(request, caller=self._caller(call, request))
+        with self._events.authorizing(request.caller, spec.name):
+            _check_caller(call, spec.name, spec.callers)
+            if spec.permission is not None and not is_server:
+                if self._access is not None and self._access.is_checked(request.token):
+                    await self._access.operate(call.peer.node, request.token, spec.permission)
+                elif spec.permission.without_acls:
+                    raise Refused(spec.permission.without_acls, http_status=403)
         if spec.caller_field and not (is_server and spec.on_leader):  # a server forwards its agents' calls
             request = msgspec.structs.replace(request, params={**request.params, spec.caller_field: call.peer.node})
         return await self._handlers.run(request)
 
     async def snapshot_save(self, call: Call) -> AsyncGenerator[bytes, None]:
         """Stream a snapshot."""
-        if (access := self._authorizer_for(call)) is not None:
-            await access.snapshot(call.peer.node, _body(call, SaveRequest).token)
-        async for chunk in self._handlers.snapshot_save(forwarded=call.peer.role == SERVER):
+        caller = await self._authorize_snapshot(call, _body(call, SaveRequest), wire.SNAPSHOT_SAVE)
+        async for chunk in self._handlers.snapshot_save(caller, forwarded=call.peer.role == SERVER):
             yield chunk
 
     async def snapshot_restore(self, call: Call) -> bytes:
         """Restore an uploaded snapshot."""
         request = _body(call, RestoreRequest)
-        if (access := self._authorizer_for(call)) is not None:
-            await access.snapshot(call.peer.node, request.token)
+        caller = await self._authorize_snapshot(call, request, wire.SNAPSHOT_RESTORE)
         forwarded = call.peer.role == SERVER
-        await self._handlers.snapshot_restore(call.upload(), forwarded=forwarded, foreign=request.foreign)
+        await self._handlers.snapshot_restore(call.upload(), caller, forwarded=forwarded, foreign=request.foreign)
         return encode(True)
+
+    async def _authorize_snapshot(self, call: Call, request: SaveRequest | RestoreRequest, method: str) -> Caller:
+        caller = self._caller(call, request)
+        if (access := self._authorizer_for(call)) is not None:
+            with self._events.authorizing(caller, method):
+                await access.snapshot(call.peer.node, request.token)
+        return caller
 
     # -- heartbeats ------------------------------------------------------------------------------------------------
 

@@ -12,9 +12,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import msgspec
 
 from node.access.tokens import caller_token
+from node.audit_log.actors import Actors
 from node.backend import APPLY_TIMEOUT_S, Applied, OnApplied
 from node.errors import BadRequest, NodeError
 from node.protocol import wire
+from node.protocol.callers import Caller
 from node.protocol.wire import ApplyReply, ApplyRequest, decode, encode
 from node.reads.replies import as_applied
 from node.server.admission import Admission, needs_admission
@@ -25,7 +27,7 @@ from raftstate.errors import RaftError
 from raftstate.metrics import timing
 from raftstate.model.wire import to_msgpack
 from raftstate.state.commands import CatalogRegister, KVSet, ReplicateObjects, Reseal, SetKeyState
-from raftstate.state.envelope import Envelope, encode_envelope
+from raftstate.state.envelope import ACTOR_LEVEL, Envelope, encode_envelope
 from raftstate.state.refusal import Refused
 from raftstate.state.request_ids import DIGEST_LEVEL, digest_of_request, split_digest, with_digest
 
@@ -48,6 +50,10 @@ class _RawEnvelope(msgspec.Struct, frozen=True, array_like=True):
     request_id: str
     at: str
     command: msgspec.Raw
+
+
+class _RawEnvelopeWithActor(_RawEnvelope, frozen=True):
+    actor: str = ""
 
 
 _CONSUL_METRIC_NAMES = {
@@ -82,7 +88,7 @@ def _copy_outcome(reply: ApplyReply) -> Applied:
 
 
 async def _forward(request: ApplyRequest, leader: ClientConnection, remaining_s: float) -> bytes:
-    body = encode(ApplyRequest(request.request_id, request.command, True))
+    body = encode(ApplyRequest(request.request_id, request.command, True, caller=request.caller))
     return await leader.call(wire.APPLY, body, remaining_s)
 
 
@@ -95,12 +101,14 @@ class ServerWrites:
         route: LeaderRoute,
         level: FeatureLevel,
         admission: Admission,
+        actors: Actors,
         *,
         forwarder_for: Callable[[str], WriteForwarder | None],
         on_session_renewed: Callable[[Any], None],
     ) -> None:
         """``forwarder_for`` returns the forwarder of a secondary, for commands that may write global objects."""
         self._replica, self._route, self._level, self._admission = replica, route, level, admission
+        self._actors = actors
         self._forwarder_for, self._on_session_renewed = forwarder_for, on_session_renewed
         self.newest_index = 0
         """The highest index of this server's own writes."""
@@ -119,16 +127,17 @@ class ServerWrites:
         await self._require_level(command)
         if request_id and self._level.current < DIGEST_LEVEL:
             request_id, _ = split_digest(request_id)
-        return await self._apply(command, request_id or self._new_request_id(), timeout_s)
+        caller = self._actors.of_task(command.tag())
+        return await self._apply(command, caller, request_id or self._new_request_id(), timeout_s)
 
     async def _apply(
-        self, command: Command, request_id: str, timeout_s: float, *, maybe_sent: bool = False
+        self, command: Command, caller: Caller | None, request_id: str, timeout_s: float, *, maybe_sent: bool = False
     ) -> Applied:
         try:
             raw = msgspec.Raw(to_msgpack(command))
         except (TypeError, OverflowError) as error:
             raise BadRequest(f"the command cannot be encoded: {error}") from None
-        request = ApplyRequest(request_id, raw)
+        request = ApplyRequest(request_id, raw, caller=caller)
         if (reply := await self._apply_in_primary(request, timeout_s)) is not None:
             self._record_index(command, reply.index)
             return as_applied(reply)
@@ -148,7 +157,7 @@ class ServerWrites:
         if request.forwarded or (forwarder := self._forwarder_for(_name(request.command))) is None:
             return None
         request_id, token = request.request_id or self._new_request_id(), request.token or caller_token.get()
-        return await forwarder.forward(request.command, request_id, token, timeout_s)
+        return await forwarder.forward(request.command, request_id, token, timeout_s, request.caller)
 
     def _needs_task(self, command: Command | msgspec.Raw) -> bool:
         """Whether a write must wait for something before it can be proposed."""
@@ -167,12 +176,12 @@ class ServerWrites:
         if (unmet := self._level.missing_level(command)) is not None:
             await self._level.require(unmet)
 
-    def submit(self, command: Command, on_applied: OnApplied) -> bool:
+    def submit(self, command: Command, on_applied: OnApplied, caller: Caller | None = None) -> bool:
         """See Submitting.submit. A failed first attempt is retried as in `apply`, with the same request ID."""
         if self._needs_task(command):
             return False  # `apply` asks the leader to raise the level, or reports why it cannot
         if not self._replica.is_leader:
-            return self._submit_to_leader(command, on_applied)
+            return self._submit_to_leader(command, caller, on_applied)
         request_id = self._new_request_id()
         deadline = self._loop.time() + APPLY_TIMEOUT_S
 
@@ -182,17 +191,16 @@ class ServerWrites:
                 self._record_index(command, outcome.index)
                 on_applied(outcome)
             else:
-                self._finish_in_background(command, request_id, deadline, on_applied)
+                self._finish_in_background(command, caller, request_id, deadline, on_applied)
 
         try:
-            self._replica.submit(
-                encode_envelope(Envelope(request_id, self._now(), command)), on_attempt_done, APPLY_TIMEOUT_S
-            )
+            envelope = Envelope(request_id, self._now(), command, self._actor(caller))
+            self._replica.submit(encode_envelope(envelope), on_attempt_done, APPLY_TIMEOUT_S)
         except (TypeError, OverflowError, RaftError):
             return False  # nothing was proposed: `apply` waits and retries, or reports the error
         return True
 
-    def _submit_to_leader(self, command: Command, on_applied: OnApplied) -> bool:
+    def _submit_to_leader(self, command: Command, caller: Caller | None, on_applied: OnApplied) -> bool:
         leader = self._route.current_connection()
         if leader is None:
             return False
@@ -205,22 +213,22 @@ class ServerWrites:
                     raise response
                 outcome = as_applied(decode(response, ApplyReply))
             except NodeError:
-                self._finish_in_background(command, request_id, deadline, on_applied)
+                self._finish_in_background(command, caller, request_id, deadline, on_applied)
             else:
                 self._record_index(command, outcome.index)
                 on_applied(outcome)
 
         try:
-            body = encode(ApplyRequest(request_id, msgspec.Raw(to_msgpack(command)), True))
+            body = encode(ApplyRequest(request_id, msgspec.Raw(to_msgpack(command)), True, None, caller))
             leader.start_call(wire.APPLY, body, APPLY_TIMEOUT_S, on_response)
         except (TypeError, OverflowError, NodeError):
             return False  # nothing was sent
         return True
 
     def _finish_in_background(
-        self, command: Command, request_id: str, deadline: float, on_applied: OnApplied
+        self, command: Command, caller: Caller | None, request_id: str, deadline: float, on_applied: OnApplied
     ) -> None:
-        attempt = partial(self._apply, command, request_id, maybe_sent=True)
+        attempt = partial(self._apply, command, caller, request_id, maybe_sent=True)
         self._tasks.spawn(self._finish(attempt, deadline, on_applied))
 
     async def _finish(
@@ -256,9 +264,7 @@ class ServerWrites:
                 )
 
         try:
-            self._replica.submit(
-                encode(_RawEnvelope(request.request_id, self._now(), request.command)), on_attempt_done, timeout_s
-            )
+            self._replica.submit(self._envelope(request), on_attempt_done, timeout_s)
         except RaftError:
             return False
         return True
@@ -300,14 +306,20 @@ class ServerWrites:
             return await self._replicate(request, deadline - self._loop.time())
 
     async def _replicate(self, request: ApplyRequest, remaining_s: float) -> ApplyReply:
-        envelope, started_at = (
-            encode(_RawEnvelope(request.request_id, self._now(), request.command)),
-            self._loop.time(),
-        )
+        envelope, started_at = self._envelope(request), self._loop.time()
         # The limit has already bounded these objects. Rejecting one here would stall replication or a key rotation.
         any_size = _name(request.command) in (ReplicateObjects.tag(), Reseal.tag())
         applied = await self._replica.apply(envelope, remaining_s, any_size=any_size)
         return self._reply(request.command, applied, started_at)
+
+    def _envelope(self, request: ApplyRequest) -> bytes:
+        if actor := self._actor(request.caller):
+            return encode(_RawEnvelopeWithActor(request.request_id, self._now(), request.command, actor))
+        return encode(_RawEnvelope(request.request_id, self._now(), request.command))
+
+    def _actor(self, caller: Caller | None) -> str:
+        actor = self._actors.for_log(caller)
+        return actor if actor and self._level.has_reached(ACTOR_LEVEL) else ""
 
     def _reply(self, command: Command | msgspec.Raw, applied: Any, started_at: float) -> ApplyReply:
         name = _name(command)

@@ -21,6 +21,7 @@ from node.access.tokens import AccessControl, AgentTokens, TokenResolver, create
 from node.agent.agent import LocalAgent, token_users
 from node.agent.renaming import Certificate
 from node.agent.sync import denied_services_warning
+from node.audit_log.refusals import RefusalReports
 from node.backend import Backend
 from node.client.access_settings import AccessSettings
 from node.config.agent_options import AgentOptions
@@ -195,7 +196,10 @@ class HostServices:
 
     async def _serve_http(self, backend: Backend, agent: LocalAgent, access: AccessControl | None) -> None:
         config, node = self.config, self.node
+        refusals = RefusalReports(backend)
+        self._tasks.spawn(refusals.run())
         options = HttpOptions(
+            refusals=refusals,
             fault_injection=config.fault_injection,
             lictor_version=LICTOR_VERSION,
             body_timeout_s=config.limits.http_body_timeout_s,

@@ -49,7 +49,14 @@ class Envelope(msgspec.Struct, Generic[C], frozen=True, array_like=True):
     at: str
     """When the command was proposed, in RFC 3339 with an offset. The state machine has no other clock."""
     command: C
+    actor: str = ""
+    """Who caused the write, for the audit log. It does not affect the state."""
 
+
+ACTOR_LEVEL = 3
+"""Servers below this feature level count the actor as a part of the command, so a retry would conflict."""
+_WITH_ACTOR = 0x94
+"""The MessagePack header of an array of four elements."""
 
 _encoder = msgspec.msgpack.Encoder()
 
@@ -66,14 +73,15 @@ def any_command() -> Any:
 
 def encode_envelope(envelope: Envelope[Any]) -> bytes:
     """Return the bytes that go into the log. Raises OverflowError for integers beyond 64 bits."""
-    return _encoder.encode(envelope)
+    return _encoder.encode(envelope if envelope.actor else (envelope.request_id, envelope.at, envelope.command))
 
 
 def command_fingerprint(data: bytes, envelope: Envelope[Any]) -> bytes:
-    """Return the fingerprint of an encoded envelope's command, without its request id and time."""
+    """Return the fingerprint of an encoded envelope's command, without its request id, time and actor."""
     start = 1 + _text_bytes(envelope.request_id) + _text_bytes(envelope.at)
+    end = -_text_bytes(envelope.actor) if data[0] == _WITH_ACTOR else None
     # Copying a short slice is cheaper than creating a view.
-    command = data[start:] if len(data) < _COPY_BYTES_MAX else memoryview(data)[start:]
+    command = data[start:end] if len(data) < _COPY_BYTES_MAX else memoryview(data)[start:end]
     return blake2b(command, digest_size=HASH_BYTES).digest()
 
 

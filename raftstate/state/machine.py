@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import islice
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 
 from raftstate.state.changes import WatchKey, reap
 from raftstate.state.cluster_keys import keep_keys
 from raftstate.state.digest import digest_of
-from raftstate.state.envelope import MalformedCommand, command_fingerprint, decode_envelope
+from raftstate.state.envelope import Envelope, MalformedCommand, command_fingerprint, decode_envelope
 from raftstate.state.families import family_tables, handlers
 from raftstate.state.federation_restore import keep_federation
 from raftstate.state.hosts import keep_hosts
@@ -52,6 +52,16 @@ class Applied(msgspec.Struct, frozen=True):
     """The watch keys to wake; empty if nothing changed."""
 
 
+class Observer(Protocol):
+    """Is told what happens to the state. It must not block, raise or change anything."""
+
+    def applied(self, store: Store, envelope: Envelope[Any], value: Any, refusal: Refusal | None, size: int) -> None:
+        """A command of ``size`` bytes has run, and is not a retry. ``store.undo_log`` has what it changed."""
+
+    def replaced(self, index: int, *, is_backup: bool) -> None:
+        """A snapshot or a restored backup has replaced the state."""
+
+
 _NO_KEYS: frozenset[WatchKey] = frozenset()
 _REUSED = (
     "the request id %r was used for another command at index %d, so this one was not applied: use a new id for "
@@ -72,7 +82,8 @@ def _set_clock_back(store: Store, now_us: int) -> None:
 class StateMachine:
     """Applies the log in order. It is the only writer of its store."""
 
-    def __init__(self) -> None:
+    def __init__(self, observer: Observer | None = None) -> None:
+        self._observer = observer
         self._last_at: tuple[str, int | None] = ("", None)
         self._handlers = handlers()
         self.store = Store(family_tables())
@@ -111,12 +122,15 @@ class StateMachine:
                 fingerprint += digest
             if (previous := store.requests.rows.get(request_id)) is not None:
                 if not is_retry(previous.fingerprint, fingerprint):
-                    return Applied(
-                        index, None, Refusal(REUSED, _REUSED % (request_id[:128], previous.index)), _NO_KEYS
-                    )
+                    reused = Refusal(REUSED, _REUSED % (request_id[:128], previous.index))
+                    if self._observer is not None:
+                        self._observer.applied(store, envelope, None, reused, len(data))
+                    return Applied(index, None, reused, _NO_KEYS)
                 return Applied(previous.index, previous.value, previous.refusal, _NO_KEYS)
         step = Step(store, index, envelope.at)
         value, refusal = self._run(step, envelope.command)
+        if self._observer is not None:
+            self._observer.applied(store, envelope, value, refusal, len(data))
         if request_id:
             store.requests.put(request_id, Request(request_id, index, store.clock_us, value, refusal, fingerprint))
         touched_keys = step.commit()
@@ -196,6 +210,8 @@ class StateMachine:
             step.commit()
             restored.undo_log.clear()
         self.store = restored
+        if self._observer is not None:
+            self._observer.replaced(restored.index if at is None else at + restored.offset, is_backup=at is not None)
         return old_store
 
     def restore(self, chunks: Iterable[bytes]) -> None:

@@ -123,6 +123,12 @@ def test_a_host_has_only_the_rights_of_its_services(mesh: Mesh) -> None:
         mesh.server.api().put("/v1/kv/key", b"value")
 
 
+def test_the_audit_log_names_the_token_of_a_registration(mesh: Mesh) -> None:
+    records = mesh.server.api("management").get("/v1/operator/audit-log", {"object": "service/web"}).json()["Records"]
+    assert records
+    assert all(record["Actor"]["AccessorID"] and record["Actor"]["Node"] for record in records)
+
+
 def test_secrets_are_only_in_private_files(mesh: Mesh) -> None:
     hosts = (mesh.server, *mesh.webs)
     files = [path for host in hosts for path in (host.directory / "tokens").rglob("*") if path.is_file()]

@@ -108,7 +108,7 @@ class SigningBackend(LocalBackend):
             # As the backends of servers and agents do.
             raise BadRequest(f"the command cannot be encoded: {error}") from error
 
-    def submit(self, command: Any, told: Any) -> bool:
+    def submit(self, command: Any, told: Any, address: str = "", token: str = "") -> bool:
         begun = self.away is None and super().submit(command, told)
         if begun:
             self.applied.append(command)

@@ -94,7 +94,7 @@ class LocalBackend:
         """Apply a command immediately, encoding and decoding it as Raft would."""
         return self._apply(command, request_id)
 
-    def submit(self, command: Command, on_applied: OnApplied) -> bool:
+    def submit(self, command: Command, on_applied: OnApplied, address: str = "", token: str = "") -> bool:
         """See Submitting.submit."""
         try:
             applied = self._apply(command, None)

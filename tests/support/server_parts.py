@@ -5,16 +5,25 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
+from node.audit_log.actors import Actors
+from node.audit_log.events import Events
 from node.protocol.access_settings import AccessDefaults
 from node.server.admission import Admission
 from node.server.rpc_methods import ServerRpc
 from node.server.writes import ServerWrites
 from node.tls.node_warnings import HostClock
 from raftstate.model.levels import LEVEL
+from raftstate.state.machine import StateMachine
 
 
 async def unchanged(command: Any) -> Any:
     return command
+
+
+def actors() -> Actors:
+    """Return the actors of a cluster without an audit log."""
+    store = StateMachine().store
+    return Actors(lambda: store, "server-1", enabled=False, has_acls=False)
 
 
 def server_writes(replica: Any, route: Any) -> ServerWrites:
@@ -23,7 +32,13 @@ def server_writes(replica: Any, route: Any) -> ServerWrites:
     keys: Any = SimpleNamespace(admit=unchanged)
     admission = Admission(lambda: replica.machine.store, keys)
     return ServerWrites(
-        replica, route, level, admission, forwarder_for=lambda name: None, on_session_renewed=lambda session: None
+        replica,
+        route,
+        level,
+        admission,
+        actors(),
+        forwarder_for=lambda name: None,
+        on_session_renewed=lambda session: None,
     )
 
 
@@ -31,6 +46,7 @@ def server_rpc(*parts: Any) -> ServerRpc:
     """Return the RPC methods, given their positional dependencies."""
     return ServerRpc(
         *parts,
+        Events(actors(), None),
         clock=HostClock(),
         defaults=AccessDefaults(True, "", ""),
         checks_version=lambda node: "",

@@ -88,6 +88,21 @@ BACKUP_OVERDUE = Code(
     "the last backup succeeded {age} ago, but one is due every {interval}",
     "on the hosts that take backups: journalctl -u lictor-backup; without systemd, the log is in /var/lib/lictor/run",
 )
+AUDIT_LOG_FAILING = Code(
+    "audit-log-failing", "audit-log", WARNING,
+    "{node} cannot write its audit log, and is dropping records: {error}",
+    "on {node}, free some disk space or fix the path's permissions; it resumes automatically",
+)
+AUDIT_LOG_GAP = Code(
+    "audit-log-gap", "audit-log", WARNING,
+    "{node} recorded a gap in its audit log {age} ago: {reason}",
+    "see which other servers have the missing writes: lictor audit-log verify",
+)
+AUDIT_LOG_OFF = Code(
+    "audit-log-off", "audit-log", WARNING,
+    "the audit log is off on {servers}, so the logins and denied requests that arrive there are not recorded",
+    "upgrade these servers if necessary, enable the audit log in their configuration, and restart them",
+)
 KEYS_FROM_ENCRYPT = Code(
     "keys-from-encrypt", "keys", NOTE,
     "every host with the `encrypt` key may be able to decrypt snapshots and join the servers. To change that, see: "

@@ -20,6 +20,7 @@ from node.diagnosis.rules.cluster import LAST_CONTACT_MAX_S
 from node.diagnosis.rules.streaks import server_errors
 from node.errors import NodeError, NoLeader, NoPath, Refused, Unsupported
 from node.federation.api import UP
+from node.protocol.audit_log_rpcs import GetAuditLogStatus, ServerStatus
 from node.protocol.ca_rpcs import GetExternalCa
 from node.protocol.declarations import A, OperatorRpc, call_operator
 from node.protocol.external_rpcs import NO_AGENT, ExternalNode, ListExternal
@@ -171,13 +172,16 @@ async def _from_leader(
             await collector.newer_rows(collector.unfiltered, "config.exposed_keys", ExposedKey) if may_read else None
         )
 
-    servers, external, (entries, modified), keys, protection, external_ca = await asyncio.gather(
+    servers, external, (entries, modified), keys, (protection, external_ca, audit_log) = await asyncio.gather(
         _with_raft_peers(collector, evidence.servers, checks),
         _external_nodes(collector),
         entries_with_indexes(collector.backend),
         exposed_keys(),
-        _for_operators(collector, GetProtection()),
-        _for_operators(collector, GetExternalCa()),
+        asyncio.gather(
+            _for_operators(collector, GetProtection()),
+            _for_operators(collector, GetExternalCa()),
+            _for_operators(collector, GetAuditLogStatus()),
+        ),
     )
     orders = await certificate_statuses_of(collector.unfiltered, entries) if keys is not None else ()
     entries = without_local_datacenter(entries, collector.datacenter)
@@ -190,6 +194,7 @@ async def _from_leader(
         orders=orders,
         protection=protection,
         external_ca=external_ca,
+        audit_log=msgspec.convert(audit_log or [], list[ServerStatus]),
     ), external
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from datetime import datetime
 from functools import partial
 from typing import Any
 
@@ -30,6 +31,8 @@ EXTERNAL_CA_WARNING_S = 30 * 86400.0
 """Having a root signed by hand can take weeks."""
 LAG_MS_MAX = 30_000
 """Replication counts as far behind above this lag."""
+GAP_REPORTED_S = 24 * 3600.0
+"""How long a gap in the audit log is reported."""
 
 
 @rule
@@ -54,6 +57,21 @@ def protection(evidence: Evidence) -> Iterator[Finding]:
         yield codes.SECURE_UNFINISHED()
     elif status["UsesEncrypt"] and not status["SecureStep"]:
         yield codes.KEYS_FROM_ENCRYPT()
+
+
+@rule
+def audit_log(evidence: Evidence) -> Iterator[Finding]:
+    """Servers that cannot write the audit log, that have had a gap in the last day, or that alone have it off."""
+    for status in evidence.audit_log:
+        if status.error:
+            yield codes.AUDIT_LOG_FAILING(node=status.server, error=status.error)
+        elif (gap := status.last_gap) is not None:
+            age_s = max(0.0, evidence.now - datetime.fromisoformat(gap.time).timestamp())
+            if age_s < GAP_REPORTED_S:
+                yield codes.AUDIT_LOG_GAP(node=status.server, age=duration(age_s), reason=gap.reason)
+    off = [status.server for status in evidence.audit_log if not (status.enabled or status.unreachable)]
+    if off and any(status.enabled for status in evidence.audit_log):
+        yield codes.AUDIT_LOG_OFF(servers=off)
 
 
 @rule

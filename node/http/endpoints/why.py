@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from node.access.permissions import Permission, intention_permission
 from node.diagnosis.collector import RESTRICTED
+from node.diagnosis.collector.changes import recent_changes
 from node.diagnosis.collector.path import End
 from node.diagnosis.findings import CAUSES, Reason
 from node.diagnosis.ingress import parse_url
@@ -67,8 +68,8 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
         if callee.probe is not None
     )
     visible = (*(() if found.caller_gap else found.callers), *(() if found.callee_gap else found.callees))
-    return _respond(
-        answer.reason, tried=probes, troubles=[*instance_problems(visible, answer.reason.cause), *answer.dropped]
+    return await _respond(
+        ctx, answer.reason, tried=probes, troubles=[*instance_problems(visible, answer.reason.cause), *answer.dropped]
     )
 
 
@@ -104,11 +105,12 @@ async def _explain_url(ctx: Context, text: str, method: str) -> web.StreamRespon
     except ValueError as error:
         raise BadRequest(f"url is invalid: {error}") from None
     steps, reason = await (await IngressInquiry.start(collector)).explain_url(url, method)
-    return _respond(reason, tried=(), troubles=[], steps=tuple(steps))
+    return await _respond(ctx, reason, tried=(), troubles=[], steps=tuple(steps))
 
 
-def _respond(reason: Reason, **details: object) -> web.StreamResponse:
-    return json_response(from_fields_of(Why, reason, status=CAUSES[reason.cause], **details))
+async def _respond(ctx: Context, reason: Reason, **details: object) -> web.StreamResponse:
+    changes = await recent_changes(collector_of(ctx), reason.objects)
+    return json_response(from_fields_of(Why, reason, status=CAUSES[reason.cause], changes=changes, **details))
 
 
 async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
@@ -125,6 +127,8 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
         if ctx.may_read("service", route.gateway)
     ]
     results = await (await IngressInquiry.start(collector_of(ctx))).explain_routes(routes, entries) if routes else []
+    blamed = list({reason.objects for reason, _ in results})
+    changes = await asyncio.gather(*(recent_changes(collector_of(ctx), objects) for objects in blamed))
     rows = [
         from_fields_of(
             IngressRouteStatus,
@@ -134,6 +138,7 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
             cause=reason.cause,
             text=reason.text,
             remedy=reason.remedy,
+            changes=changes[blamed.index(reason.objects)],
         )
         for route, (reason, gates) in zip(routes, results, strict=True)
     ]

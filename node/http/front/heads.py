@@ -40,13 +40,15 @@ _NOT_PLAIN = frozenset(
 class ParsedHeaders:
     """The parsed header lines of a head; requests with the same bytes share one object."""
 
-    __slots__ = ("body_size", "headers", "looked_up_at", "may_write", "principal", "raw", "token_hash")
+    __slots__ = ("body_size", "headers", "looked_up_at", "may_write", "principal", "raw", "token", "token_hash")
 
     def __init__(self, headers: CIMultiDictProxy[str], raw: tuple[tuple[bytes, bytes], ...], body_size: int) -> None:
         self.headers, self.raw = headers, raw
         self.body_size = body_size
         self.may_write: bool | None = None
         """Whether a write with these headers may take the fast path of `writes.py`; None until checked."""
+        self.token = ""
+        """The secret in these headers; it is set together with ``token_hash``."""
         self.token_hash: str | None = None
         """The hash of the token in these headers; empty if there is none, and None until a write needs it."""
         self.principal: Principal | None = None

@@ -89,7 +89,8 @@ class FastWrites:
             return False  # the handler reports them
         if ctx.access is not None and not self._is_permitted(ctx.access, head.fields, command):
             return False
-        if not self._backend.submit(command, partial(self._on_applied, connection, head, path, body)):
+        on_applied = partial(self._on_applied, connection, head, path, body)
+        if not self._backend.submit(command, on_applied, connection.peer, head.fields.token):
             return False
         self._pending.add(connection)
         LOOP.requests -= 1  # a write that only waits for Raft does not count as event loop load
@@ -117,7 +118,7 @@ class FastWrites:
     def _is_permitted(self, access: AccessControl, fields: ParsedHeaders, command: Command) -> bool:
         """Whether the request's own token is known to permit the command."""
         if fields.token_hash is None:
-            secret = bearer_token(fields.headers)
+            fields.token = secret = bearer_token(fields.headers)
             fields.token_hash = access.hash_for(secret) if secret else ""
         if not fields.token_hash:
             return False  # the anonymous token, or the agent's own one, which may change

@@ -202,6 +202,8 @@ class Why(Reason, frozen=True, kw_only=True):
     """The problems of individual instances."""
     steps: tuple[Step, ...] = ()
     """For a URL: the stages that the request passes."""
+    changes: list[str] = []
+    """From the audit log: the recent changes to its ``objects``, the newest first."""
 
 
 class IngressRouteStatus(IngressPath, frozen=True, kw_only=True):
@@ -213,6 +215,8 @@ class IngressRouteStatus(IngressPath, frozen=True, kw_only=True):
     status: int
     gates: tuple[str, ...] = ()
     """The settings on the route that admit only some clients, such as ``JWT``."""
+    changes: list[str] = []
+    """See `Why`."""
 
 
 class PortProbe(TypedDict):

@@ -97,6 +97,7 @@ _MESSAGES: dict[str, Any] = {
 _FILES: dict[str, Any] = {
     "log envelope": envelope.Envelope[Any],
     "log envelope as written": writes._RawEnvelope,
+    "log envelope as written with an actor": writes._RawEnvelopeWithActor,
     "log membership": tuple[membership.Member, ...],
     "journal record kind": journal_format.Kind,
     "snapshot file header": snapshot_format.SnapshotHeader,

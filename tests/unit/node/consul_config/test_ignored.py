@@ -13,7 +13,6 @@ from tests.unit.node.consul_config.test_translate import agent_of
 @pytest.mark.parametrize(
     ("config", "key"),
     [
-        ({"audit": {"enabled": True}}, "audit.enabled"),
         ({"serf_lan_allowed_cidrs": ["10.0.0.0/8"]}, "serf_lan_allowed_cidrs"),
         ({"acl": {"enabled": True, "down_policy": "allow"}}, "acl.down_policy"),
         ({"acl_down_policy": "allow"}, "acl.down_policy"),

@@ -9,6 +9,7 @@ import { breadcrumbs } from "../editing/breadcrumbs.js";
 import { confirm } from "../parts/dialog.js";
 import { field, form } from "../parts/form.js";
 import { plural } from "../parts/format.js";
+import { historyButton } from "../parts/changes.js";
 import { icon } from "../parts/icon.js";
 import { toast } from "../parts/toast.js";
 import { accessLink, listLink, oneLine } from "./grants.js";
@@ -91,7 +92,7 @@ export async function editPolicy(page, id) {
     }
   }
 
-  page.title(id ? "Policy" : "New policy", id && !fixed && h("button", { class: "button quiet-danger", type: "button", onclick: remove }, icon("remove"), "Delete"));
+  page.title(id ? "Policy" : "New policy", id && historyButton(() => `policy/${mine.row()?.Name}`), id && !fixed && h("button", { class: "button quiet-danger", type: "button", onclick: remove }, icon("remove"), "Delete"));
   const element = form({ fields: [name, description, rules], action: id ? "Save" : "Create", scope: scopeNote(true), submit: save, cancel: () => go(listLink("policies")) });
   if (fixed) {
     fill(element.querySelector(".actions"), h("p", { class: "hint" }, "This policy is built in. It grants everything."));

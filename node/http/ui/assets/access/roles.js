@@ -7,6 +7,7 @@ import { draft } from "../editing/draft.js";
 import { breadcrumbs } from "../editing/breadcrumbs.js";
 import { confirm } from "../parts/dialog.js";
 import { field, form } from "../parts/form.js";
+import { historyButton } from "../parts/changes.js";
 import { icon } from "../parts/icon.js";
 import { toast } from "../parts/toast.js";
 import { accessLink, grantFields, grantTags, grantsOf, listLink, oneLine } from "./grants.js";
@@ -64,7 +65,7 @@ export async function editRole(page, id) {
     }
   }
 
-  page.title(id ? "Role" : "New role", id && h("button", { class: "button quiet-danger", type: "button", onclick: remove }, icon("remove"), "Delete"));
+  page.title(id ? "Role" : "New role", id && historyButton(() => `role/${mine.row()?.Name}`), id && h("button", { class: "button quiet-danger", type: "button", onclick: remove }, icon("remove"), "Delete"));
   const here = h("span", {}, id ? "Role" : "New role");
   page.root.append(
     breadcrumbs([[listLink("roles"), "Roles"]], here),

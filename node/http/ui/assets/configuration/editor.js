@@ -8,6 +8,7 @@ import { parsed } from "../editing/checked.js";
 import { draft } from "../editing/draft.js";
 import { confirm } from "../parts/dialog.js";
 import { field, form } from "../parts/form.js";
+import { historyButton } from "../parts/changes.js";
 import { icon } from "../parts/icon.js";
 import { toast } from "../parts/toast.js";
 import { RENAMED, entryField, toJson } from "./entry.js";
@@ -67,7 +68,7 @@ export async function edit(page, kind, name) {
     }
   }
 
-  page.title(name, h("button", { class: "button quiet-danger", type: "button", onclick: remove }, icon("remove"), "Delete"));
+  page.title(name, historyButton(() => `${kind}/${name}`), h("button", { class: "button quiet-danger", type: "button", onclick: remove }, icon("remove"), "Delete"));
   const element = form({ fields: [editor], action: "Save", scope: scopeNote(isGlobalKind(kind)), submit: save, cancel: () => go(LIST) });
   layOut(page, [breadcrumbs([[LIST, "Configuration"]], `${labelOf(kind)} ${name}`), mine.element], element, editor, side);
   await page.follow(

@@ -4,6 +4,7 @@ import { scopeNote } from "../datacenters/scope.js";
 import { h } from "../dom.js";
 import { dialog } from "../parts/dialog.js";
 import { choice, field, form } from "../parts/form.js";
+import { historyButton } from "../parts/changes.js";
 import { icon } from "../parts/icon.js";
 import { toast } from "../parts/toast.js";
 import { ANY, effect } from "./decide.js";
@@ -11,6 +12,10 @@ import { permissions } from "./permissions.js";
 import { preview } from "./preview.js";
 
 const nameOf = (name, service) => (name === ANY ? "all services" : service ? `${service} (${name})` : name);
+
+const reference = (name, service) => (service ? `${service}:${name}` : name);
+/** Return an intention's ID in the audit log. */
+const idOf = (row) => `intention/${row.SourcePeer ? `peer:${row.SourcePeer}/` : ""}${reference(row.SourceName, row.SourceService)}/${reference(row.DestinationName, row.DestinationService)}`;
 
 /** Return an intention's pair in words: "web → api". */
 export const pairOf = (row) => `${nameOf(row.SourceName, row.SourceService)}${row.SourcePeer ? ` in peer ${row.SourcePeer}` : ""} → ${nameOf(row.DestinationName, row.DestinationService)}`;
@@ -86,7 +91,7 @@ export function edit(given, state, live) {
       element.addEventListener("input", update);
       element.addEventListener("change", update);
       const remove = h("button", { class: "button quiet-danger", type: "button", onclick: () => (close(), ask(given, state)) }, icon("remove"), "Delete");
-      if (!isNew) element.querySelector(".actions").prepend(remove);
+      if (!isNew) element.querySelector(".actions").prepend(remove, historyButton(() => idOf(given)));
       return element;
     },
     { side: true },

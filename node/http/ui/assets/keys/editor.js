@@ -8,6 +8,7 @@ import { badge } from "../parts/badge.js";
 import { confirm } from "../parts/dialog.js";
 import { field, form } from "../parts/form.js";
 import { count, plural } from "../parts/format.js";
+import { historyButton } from "../parts/changes.js";
 import { icon } from "../parts/icon.js";
 import { toast } from "../parts/toast.js";
 import { crumbs, folderLink, folderOf, keyLink, ofKey } from "./names.js";
@@ -63,7 +64,7 @@ export async function edit(page, key, folder = "") {
     }
   }
 
-  page.title(key ? key.slice(folderOf(key).length) || key : "New key", key && !own && h("button", { class: "button quiet-danger", type: "button", onclick: remove }, icon("remove"), "Delete"));
+  page.title(key ? key.slice(folderOf(key).length) || key : "New key", key && historyButton(() => `key/${key}`), key && !own && h("button", { class: "button quiet-danger", type: "button", onclick: remove }, icon("remove"), "Delete"));
   const element = form({
     fields: [...(key ? [] : [name]), { name: "value", ...value }, flags],
     action: key ? "Save" : "Create",

@@ -1,0 +1,148 @@
+"""Records what happens on a server outside the Raft log: refusals, logins, secret reads, snapshots and operations."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from typing import Any
+
+import msgspec
+
+from node.audit_log.actors import Actors, from_agent
+from node.audit_log.redaction import public_text
+from node.audit_log.refusals import PER_ADDRESS_MAX, SourceLimit
+from node.errors import NodeError, Refused
+from node.protocol import audit_log_rpcs as types
+from node.protocol import wire
+from node.protocol.audit_log_rpcs import DENIED, FAILED, OK, Record, ReportRefusals
+from node.protocol.callers import API, Caller, current_caller
+from node.protocol.declarations import RPCS, Callers, spec_of
+from node.protocol.operator_rpcs import Login, LoginCallback, OpenKeys, OpenSecrets
+from node.protocol.wire import OperatorRequest
+from raftstate.acl import WRITE
+from raftstate.clock import utc_now
+from raftstate.model.cluster_keys import query_secret_name
+
+PER_NODE_MAX, NAMES_MAX, TEXT_CHARS_MAX = 600, 20, 500
+_TYPES = {
+    Login.spec.name: types.LOGIN,
+    LoginCallback.spec.name: types.LOGIN,
+    OpenSecrets.spec.name: types.SECRET_READ,
+    OpenKeys.spec.name: types.SECRET_READ,
+}
+ROUTINE_RPCS = frozenset({
+    "state.rows", "level.known", "node_ca.status", "replication.leader_status", "mesh.tap", "raft.standing",
+    "keys.server",
+})  # fmt: skip
+"""The RPCs that need a write permission but are not operations. Any other such RPC is recorded."""
+_PUBLIC_PARAMS = ("id", "address", "name", "node", "role", "method", "gateway", "datacenter")
+
+
+def _text(text: str) -> str:
+    text = text[: 4 * TEXT_CHARS_MAX].encode(errors="replace").decode()  # a claim may have a lone surrogate
+    return public_text(text, lambda _: "…")[:TEXT_CHARS_MAX]
+
+
+def numbered(record: Record, last_index: int) -> Record:
+    """Give an event the next number."""
+    record.index = last_index + 1
+    return record
+
+
+class Events:
+    """One server's events. ``put`` queues a record; it is None if the audit log is off."""
+
+    def __init__(self, actors: Actors, put: Callable[[Record], None] | None) -> None:
+        self.actors, self._put = actors, put
+        self._by_address, self._by_node = SourceLimit(PER_ADDRESS_MAX), SourceLimit(PER_NODE_MAX)
+
+    def _record(self, type: str, caller: Caller | None, action: str, outcome: str = OK, **fields: Any) -> None:
+        if self._put is not None:
+            time = fields.pop("time", None) or utc_now()
+            self._put(Record(0, time.isoformat(), type, self.actors.actor(caller), action, outcome, **fields))
+
+    def _record_error(self, type: str, caller: Caller | None, action: str, error: NodeError, **fields: Any) -> None:
+        """Record an error by its code, because its message may quote a secret."""
+        source = msgspec.structs.replace(caller or Caller(API), token="")
+        if self._put and self._by_address.admit(source) and self._by_node.admit(Caller(API, source.node)):
+            outcome = DENIED if error.http_status == 403 else FAILED
+            self._record(type, caller, action, outcome, reason=error.reason, **fields)
+
+    def record_omitted(self) -> None:
+        """Record how many refusals were over the limits in the last minute."""
+        for limit in (self._by_address, self._by_node):
+            for source, count in limit.expire().items():
+                self._record(types.REFUSAL, source, "", DENIED, omitted=count)
+
+    async def reported(self, request: ReportRefusals) -> None:
+        """Record the HTTP requests that a node has denied. Its limit holds whatever addresses it reports."""
+        for item in request.refusals if self._put is not None else ():
+            caller = from_agent(item.caller, request.node or item.caller.node, item.caller.token)
+            if self._by_node.admit(Caller(API, caller.node)):
+                fields = {"time": datetime.fromtimestamp(item.time_s, UTC), "omitted": item.omitted}
+                self._record(types.REFUSAL, caller, _text(item.action), DENIED, reason=_text(item.reason), **fields)
+
+    @contextmanager
+    def authorizing(self, caller: Caller | None, action: str) -> Iterator[None]:
+        """Record a refusal of another node's RPC."""
+        try:
+            yield
+        except Refused as error:
+            self._record_error(types.REFUSAL, caller, action[:TEXT_CHARS_MAX], error)
+            raise
+
+    async def run_rpc(self, request: OperatorRequest, run: Callable[[OperatorRequest], Awaitable[bytes]]) -> bytes:
+        """Run an operator RPC. The first server that receives it records it, if it is of a kind that is recorded."""
+        if self._put is None or request.forwarded or not (type := _type_of(request)):
+            return await run(request)
+        params = ((name, request.params.get(name)) for name in _PUBLIC_PARAMS)
+        details: dict[str, Any] = {
+            name.title(): _text(value) for name, value in params if value and isinstance(value, str)
+        }
+        try:
+            result = await run(request)
+        except NodeError as error:
+            self._record_error(type, request.caller, request.rpc_name, error, details=details)
+            raise
+        if type == types.OPERATION:
+            self._record(type, request.caller, request.rpc_name, details=details)
+        elif type == types.SECRET_READ and (names := sorted(msgspec.msgpack.decode(result))):
+            details["Secrets"] = [_secret_name(name) for name in names[:NAMES_MAX]]
+            self._record(type, request.caller, request.rpc_name, details=details, omitted=len(names[NAMES_MAX:]))
+        return result
+
+    def logged_in(self, method: str, accessor_id: str, claims: Mapping[str, str]) -> None:
+        """Record who has got a token. ``claims``: those that the auth method maps."""
+        details = {"Method": method, "Claims": {name: _text(value) for name, value in claims.items() if value}}
+        self._record(types.LOGIN, current_caller(), Login.spec.name, object=f"token/{accessor_id}", details=details)
+
+    def snapshot_saved(self, caller: Caller | None) -> None:
+        """Record the download of a snapshot."""
+        self._record(types.SNAPSHOT, caller, wire.SNAPSHOT_SAVE)
+
+    @contextmanager
+    def restoring(self, caller: Caller | None) -> Iterator[None]:
+        """Record a restore and its outcome."""
+        actor = self.actors.actor(caller) if self._put is not None else None  # the restore may delete the token
+        try:
+            yield
+        except NodeError as error:
+            self._record_error(types.SNAPSHOT, caller, wire.SNAPSHOT_RESTORE, error)
+            raise
+        if self._put is not None:
+            self._put(Record(0, utc_now().isoformat(), types.SNAPSHOT, actor, wire.SNAPSHOT_RESTORE, OK))
+
+
+def _secret_name(name: str) -> str:
+    """Shorten the ID of a prepared query, which is a secret itself."""
+    prefix = query_secret_name("")
+    return name[: len(prefix) + 8] if name.startswith(prefix) else name
+
+
+def _type_of(request: OperatorRequest) -> str:
+    if (name := request.rpc_name) in _TYPES or name in ROUTINE_RPCS:
+        return _TYPES.get(name, "")
+    spec = spec_of(name, request.params)
+    need = spec.permission if name in RPCS and spec.callers is not Callers.NOBODY else None
+    return types.OPERATION if need is not None and need.access == WRITE else ""

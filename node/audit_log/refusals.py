@@ -1,0 +1,95 @@
+"""Limits how many denied requests are recorded for one source, and takes a node's to a server."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from node.access.tokens import SECRET_CHARS_MAX
+from node.backend import Reads
+from node.errors import BadRequest, NodeError, Refused, Unsupported
+from node.protocol.audit_log_rpcs import Refusal, ReportRefusals
+from node.protocol.callers import API, Caller
+from node.protocol.declarations import call_operator
+from node.tasks import wait_for_event
+
+log = logging.getLogger("lictor.audit_log")
+
+WINDOW_S, PER_ADDRESS_MAX, SOURCES_MAX = 60.0, 30, 100
+QUEUE_MAX, BATCH_MAX, RETRY_S = 5000, 100, 1.0
+
+
+class SourceLimit:
+    """Admits a number of records for each source and minute, and counts the rest."""
+
+    def __init__(self, records_max: int, clock: Callable[[], float] = time.monotonic) -> None:
+        self._records_max, self._clock = records_max, clock
+        self._counts: dict[Caller, int] = {}
+        self._ends_at = 0.0
+
+    @property
+    def is_idle(self) -> bool:
+        return not self._counts
+
+    def admit(self, source: Caller) -> bool:
+        """Count a record, and return whether to write it. Too many different sources count as one."""
+        if not self._counts:
+            self._ends_at = self._clock() + WINDOW_S
+        if source not in self._counts and len(self._counts) >= SOURCES_MAX:
+            source = Caller(API)
+        self._counts[source] = count = self._counts.get(source, 0) + 1
+        return count <= self._records_max
+
+    def expire(self) -> dict[Caller, int]:
+        """If the minute is over, start another, and return how many records of each source were not admitted."""
+        if self._clock() < self._ends_at:
+            return {}
+        counts, self._counts = self._counts, {}
+        return {source: count - self._records_max for source, count in counts.items() if count > self._records_max}
+
+
+class RefusalReports:
+    """Sends the requests that this node's HTTP API has denied to a server, without delaying the response."""
+
+    def __init__(self, backend: Reads) -> None:
+        self._backend, self._limit = backend, SourceLimit(PER_ADDRESS_MAX)
+        self._queue: list[Refusal] = []
+        self._lost = 0
+        self._wake = asyncio.Event()
+
+    def add(self, caller: Caller, action: str, reason: str) -> None:
+        """Queue a refusal. Its texts must be free of secrets."""
+        if self._limit.admit(replace(caller, token="")):
+            token = caller.token[: SECRET_CHARS_MAX + 1]
+            self._put(Refusal(replace(caller, token=token), time.time(), action, reason))
+
+    def _put(self, refusal: Refusal) -> None:
+        if len(self._queue) < QUEUE_MAX:
+            self._queue.append(refusal)
+        else:
+            self._lost += refusal.omitted or 1
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Send the queue, waiting out an outage of the servers. Runs forever."""
+        while True:
+            await wait_for_event(self._wake, None if self._limit.is_idle else RETRY_S)
+            self._wake.clear()
+            for source, count in self._limit.expire().items():
+                self._put(Refusal(source, time.time(), omitted=count))
+            while batch := tuple(self._queue[:BATCH_MAX]):
+                try:
+                    await call_operator(self._backend, ReportRefusals(batch))
+                except (Unsupported, Refused, BadRequest) as error:  # a server of release 0.4.0
+                    log.debug("audit log: the server does not record denied requests: %s", error)
+                except NodeError:
+                    await asyncio.sleep(RETRY_S)
+                    continue
+                del self._queue[: len(batch)]
+                if lost := self._lost:
+                    self._lost = 0
+                    self._put(Refusal(Caller(API), time.time(), omitted=lost))

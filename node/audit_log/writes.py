@@ -1,0 +1,237 @@
+"""Makes the record of an applied command. Pure: every server gets the same bytes, which `verify` relies on."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import cache, lru_cache
+from operator import attrgetter
+from typing import Any, cast
+
+import msgspec
+
+from node.access.agent_calls import COORDINATES
+from node.audit_log.redaction import HIDDEN, Redactor, set_fields
+from node.protocol.audit_log_rpcs import FAILED, OK, UNCHANGED, WRITE, Actor, Change, Record
+from node.protocol.callers import API, UNKNOWN
+from raftstate.model.equality import is_identical
+from raftstate.model.intention import Intention
+from raftstate.model.kv import KVEntry
+from raftstate.state import commands as c
+from raftstate.state.envelope import Envelope
+from raftstate.state.kv_tables import Entries
+from raftstate.state.refusal import INTERNAL, Refusal
+from raftstate.state.sealed import SEALED_FIELDS, SealedEntryField
+from raftstate.state.table import Table
+
+log = logging.getLogger("lictor.audit_log")
+
+CHANGES_MAX = 1000
+Row = tuple[Table[Any, Any], Any, Any, Any]
+"""A table, a key, and its row before and after."""
+Applied = tuple[int, Envelope[Any], Any, Refusal | None, list[Row], KVEntry | None]
+"""A command's index, envelope, value, refusal and rows, and the KV entry with the hash key."""
+
+
+def intention_id(row: Intention) -> str:
+    """Return the name of an intention in the audit log."""
+    destination = ":".join(filter(None, (row.destination_service, row.destination_name)))
+    return f"intention/{row.source_reference}/{destination}"
+
+
+@dataclass(frozen=True)
+class _Kind:
+    """How a table's rows are recorded."""
+
+    id: Callable[[Any], str] | None = None
+    """Returns a row's ``KIND/NAME``. The default is the table's name and the row's key."""
+    noise: frozenset[str] = frozenset()
+    """The fields whose changes are not recorded."""
+    hidden: frozenset[str] = frozenset()
+    """The fields that are secret here, whatever `node.audit_log.redaction` says of their names."""
+
+
+_KINDS: dict[str, _Kind] = {
+    "nodes": _Kind(lambda row: f"node/{row.node}", frozenset({"Node"})),
+    "services": _Kind(lambda row: f"service/{row.service}", frozenset({"Node", "ID"})),
+    "checks": _Kind(
+        lambda row: f"check/{row.node}/{row.check_id}",
+        frozenset({"Node", "CheckID", "Status", "Output", "ServiceTags"}),
+    ),
+    "intentions": _Kind(intention_id, frozenset({"SourceNS", "DestinationNS", "SourceType", "Precedence"})),
+    "entry-jwts": _Kind(lambda row: f"service-intentions/{row.service}"),
+    "config-entries": _Kind(lambda row: f"{row.kind}/{row.name}"),
+    "sessions": _Kind(lambda row: f"session/{row.id}"),
+    "tokens": _Kind(lambda row: f"token/{row.accessor_id}"),
+    "acl-policies": _Kind(lambda row: f"policy/{row.name}"),
+    "acl-roles": _Kind(lambda row: f"role/{row.name}"),
+    "acl-auth-methods": _Kind(lambda row: f"auth-method/{row.name}"),
+    "acl-binding-rules": _Kind(lambda row: f"binding-rule/{row.id}"),
+    # Whoever knows a query's ID may run it with its token.
+    "prepared-queries": _Kind(lambda row: f"prepared-query/{row.name or row.id[:8]}", hidden=frozenset({"ID"})),
+    "replication": _Kind(noise=frozenset({"SourceIndex", "SyncedAt", "Unreplicated"})),
+}
+_BOOKKEEPING = frozenset({"requests", "changes", "floors", "kv-tombstones", "lock-delays", "virtual-addresses"})
+"""The tables that derive from other changes."""
+_STAMPS = frozenset({"CreateIndex", "ModifyIndex", "CreatedAt", "UpdatedAt", "CreateTime"})
+_ROUTINE = (c.SessionRenew, c.ForgetRequests, c.CatalogRegister, c.RegisterNode, c.RegisterService, c.RegisterCheck)
+"""The commands that are repeated all the time, and are recorded only if they change something or fail."""
+
+
+@cache
+def _kind(table: Any) -> _Kind:
+    kind = _KINDS.get(table.name, _Kind())
+    sealed = {item.field for item in SEALED_FIELDS if item.table is table and not isinstance(item, SealedEntryField)}
+    names = zip(*(getattr(table.row_type, f"__struct_{part}fields__", ()) for part in ("", "encode_")), strict=True)
+    return _Kind(kind.id, kind.noise | _STAMPS, kind.hidden | {shown for field, shown in names if field in sealed})
+
+
+@lru_cache(maxsize=1024)
+def _actor(text: str) -> Actor:
+    return msgspec.json.decode(text, type=Actor) if text else Actor(UNKNOWN)
+
+
+class WriteRecords:
+    """Makes records, for one thread."""
+
+    def __init__(self) -> None:
+        self._redactor = Redactor(b"")
+        self._key_entry: KVEntry | None = None
+
+    def record(self, applied: Applied | Record, last_index: int) -> Record | None:
+        """Return a command's record; None if it is noise, or is only being replayed after ``last_index``."""
+        if isinstance(applied, Record):  # of a restore
+            return applied if applied.index > last_index else None
+        index, envelope, value, refusal, rows, key_entry = applied
+        if index <= last_index:
+            return None
+        if key_entry is not self._key_entry:
+            self._redactor, self._key_entry = Redactor((key_entry and key_entry.value) or b""), key_entry
+        command = envelope.command
+        record = Record(index, envelope.at, WRITE, None, command.__struct_config__.tag, OK)
+        try:
+            record.actor = _actor(envelope.actor)
+            if len(rows) == 1 and type(rows[0][0]) is Entries:  # the most frequent write
+                change = self._key_change(*rows[0])
+                record.changes = [change] if change is not None else []
+            else:
+                self._add_changes(record, command, rows)
+            return record if record.changes else _without_changes(record, command, value, refusal, rows)
+        except Exception:  # a row that cannot be rendered must not hide its write, or those after it
+            log.exception("audit log: the changes at index %d cannot be shown; please report this bug", index)
+            record.changes, record.reason = [], INTERNAL
+            return record
+
+    def _add_changes(self, record: Record, command: Any, rows: list[Row]) -> None:
+        seen, changes = set(), []
+        for row in rows:
+            table, key, old, new = row
+            if table.name in _BOOKKEEPING and (table.name, type(command)) != _MANUAL_ADDRESSES:
+                continue
+            if (table, key) not in seen and old is not new:
+                change = self._key_change(*row) if type(table) is Entries else self._change(*row)
+                if change is not None:
+                    changes.append(change)
+            seen.add((table, key))
+        changes.sort(key=_ORDER)  # servers may visit rows in different orders
+        record.changes, record.omitted = changes[:CHANGES_MAX], max(0, len(changes) - CHANGES_MAX)
+
+    def _key_change(self, _: object, key: str, old: KVEntry | None, new: KVEntry | None) -> Change | None:
+        if key.startswith(COORDINATES):
+            return None
+        self._redactor.object = id = "key/" + key
+        return Change(id, None if old is None else self._entry(old), None if new is None else self._entry(new))
+
+    def _entry(self, row: KVEntry) -> dict[str, Any]:
+        fields: dict[str, Any] = {"Value": self._redactor.hide(row.value)}
+        if row.flags:
+            fields["Flags"] = row.flags
+        if row.session:
+            fields["Session"] = row.session
+        return fields
+
+    def _change(self, table: Table[Any, Any], key: Any, old: Any, new: Any) -> Change | None:
+        kind, row = _kind(cast(type, type(table))), old if new is None else new
+        before, after = _fields(table, old, kind), _fields(table, new, kind)
+        if before is not None and after is not None:
+            same = [name for name, value in before.items() if name in after and _is_same(value, after[name])]
+            for name in same:
+                del before[name], after[name]
+            if not before and not after:
+                return None
+        parts = key if isinstance(key, tuple) else (key,)
+        id = kind.id(row) if kind.id else "/".join(filter(None, (table.name, *map(str, parts))))
+        self._redactor.object = id
+        instance = f"{row.node}/{row.id}" if table.name == "services" else ""
+        return Change(id, self._rendered(before, kind), self._rendered(after, kind), instance)
+
+    def _rendered(self, fields: dict[str, Any] | None, kind: _Kind) -> dict[str, Any] | None:
+        if fields is None:
+            return None
+        rendered = self._redactor.fields(fields.items())
+        return rendered | dict.fromkeys(kind.hidden.intersection(fields), HIDDEN) if kind.hidden else rendered
+
+
+_MANUAL_ADDRESSES = ("virtual-addresses", c.SetManualAddresses)
+_ORDER = attrgetter("object", "instance")
+
+
+def _is_same(first: Any, second: Any) -> bool:
+    return first is second or (first == second and is_identical(first, second))
+
+
+def _fields(table: Table[Any, Any], row: Any, kind: _Kind) -> dict[str, Any] | None:
+    if row is None:
+        return None
+    if not isinstance(row, msgspec.Struct):
+        return {"Value": row}
+    pairs = sorted(row.entry.items()) if table.name == "config-entries" else set_fields(row)  # type: ignore[attr-defined]
+    noise = kind.noise
+    return {name: value for name, value in pairs if name not in noise}
+
+
+def _without_changes(
+    record: Record, command: Any, value: Any, refusal: Refusal | None, rows: list[Row]
+) -> Record | None:
+    """Complete the record of a command that has no changes to show. A refusal's message may quote the input."""
+    record.object = _target(command)
+    is_request = record.actor is not None and record.actor.origin in (API, UNKNOWN)
+    if refusal is not None:
+        record.outcome, record.reason = FAILED, refusal.code
+    elif rows or not is_request or _is_routine(command) or record.object.startswith("key/" + COORDINATES):
+        return None
+    elif isinstance(command, c.Txn) and value["Errors"]:
+        record.outcome, record.reason = FAILED, "rolled-back"
+    else:
+        record.outcome = UNCHANGED
+    return record
+
+
+def _is_routine(command: Any) -> bool:
+    if isinstance(command, c.Txn):
+        return all(op.verb.startswith(("get", "check-")) or isinstance(op, c.TxnCheck) for op in command.ops)
+    return isinstance(command, _ROUTINE)
+
+
+def _target(command: Any) -> str:
+    match command:
+        case c.UpsertIntention():
+            return intention_id(command.intention)
+        case c.DeleteIntention() if command.source:
+            return f"intention/{command.source}/{command.destination}"
+        case c.SetConfigEntry() | c.DeleteConfigEntry():
+            return f"{command.kind}/{command.name}"
+        case c.UpsertToken():
+            return f"token/{command.token.accessor_id}"
+        case c.UpsertPolicy():
+            return f"policy/{command.policy.name}"
+        case c.UpsertRole():
+            return f"role/{command.role.name}"
+        case c.CatalogRegister():
+            return f"service/{command.service.service}" if command.service else f"node/{command.node.node}"
+        case c.KVDeleteTree():
+            return f"key/{command.prefix}"
+        case c.KVSet() | c.KVCas() | c.KVDelete() | c.KVLock() | c.KVUnlock():
+            return f"key/{command.key}"
+    return ""

@@ -1,0 +1,51 @@
+// An object's history from the audit log, in a side panel.
+import { get } from "../api.js";
+import { fill, h } from "../dom.js";
+import { badge } from "./badge.js";
+import { dialog } from "./dialog.js";
+import { ago } from "./format.js";
+import { icon } from "./icon.js";
+
+const LIMIT = 50;
+const VERBS = { created: ["Created", "good"], updated: ["Updated", "note"], deleted: ["Deleted", "bad"] };
+const OUTCOMES = { failed: ["Failed", "warn"], unchanged: ["Unchanged", "plain"] };
+const ORIGINS = { api: "an API client", agent: "an agent", server: "a server", leader: "the leader", replication: "replication", unknown: "an unknown actor" };
+
+/** Return a button that shows the history of an object. `id` returns its `KIND/NAME` in the audit log. */
+export const historyButton = (id) => h("button", { class: "button", type: "button", onclick: () => show(id()) }, icon("sessions"), "History");
+
+async function show(id) {
+  const body = h("div", { class: "changes" }, h("p", { class: "faint" }, "Loading…"));
+  dialog("History", () => [h("p", {}, h("code", {}, id)), body], { side: true });
+  try {
+    const query = new URLSearchParams({ object: id, type: "write", limit: LIMIT });
+    const { Records, More, Servers } = await get(`/v1/operator/audit-log?${query}`, { quiet: true });
+    const isOff = !Servers.some((server) => server.Enabled || server.Unreachable);
+    fill(
+      body,
+      h("ol", { "aria-label": "Changes" }, Records.flatMap((record) => (record.Changes ?? [null]).map((change) => item(record, change)))),
+      !Records.length && h("p", { class: "faint" }, isOff ? "The audit log is off. Enable it in the servers' configuration." : "The audit log has no change to this object."),
+      More && h("p", { class: "faint" }, "For older changes, use ", h("code", {}, "lictor audit-log list"), "."),
+    );
+  } catch (error) {
+    fill(body, h("p", { class: "faint" }, error.status === 403 ? "The audit log needs a token with operator:read and acl:read." : error.message));
+  }
+}
+
+function item({ Time, Actor, Outcome, Reason }, change) {
+  const verb = change && (!change.Before ? "created" : !change.After ? "deleted" : "updated");
+  const who = Actor.AccessorID ? h("b", { dir: "auto", title: Actor.AccessorID }, Actor.Description || `token ${Actor.AccessorID.slice(0, 8)}`) : Actor.Description || (ORIGINS[Actor.Origin] ?? Actor.Origin);
+  return h(
+    "li",
+    {},
+    h("p", { class: "what" }, badge(...(VERBS[verb] ?? OUTCOMES[Outcome] ?? [Outcome])), change?.Instance ?? Reason, ago(Time)),
+    h("p", { class: "faint" }, "by ", who, Actor.Address && ` from ${Actor.Address}`, Actor.Node && ` via ${Actor.Node}`, Actor.Datacenter && ` in ${Actor.Datacenter}`),
+    change && fields(change),
+  );
+}
+
+function fields({ Before = {}, After = {} }) {
+  const text = (value) => (typeof value === "string" ? value : JSON.stringify(value, null, 2));
+  const side = (tag, values, name) => Object.hasOwn(values, name) && h(tag, {}, text(values[name]));
+  return h("dl", {}, Object.keys({ ...Before, ...After }).map((name) => [h("dt", {}, name), h("dd", {}, side("del", Before, name), side("ins", After, name))]));
+}

@@ -1,0 +1,56 @@
+"""On whose behalf a task works. Writes and operator RPCs carry this to the servers, for the audit log."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+
+import msgspec
+
+API, AGENT, SERVER, LEADER, REPLICATION, UNKNOWN = "api", "agent", "server", "leader", "replication", "unknown"
+"""The origins of an action: an HTTP request, or the component that acted on its own."""
+
+
+class Caller(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Who asked for an action. The first server that receives it replaces what the sender cannot vouch for."""
+
+    origin: str
+    node: str = ""
+    address: str = ""
+    """The HTTP client's IP address, as ``node`` saw it."""
+    token: str = ""
+    """The secret of the request's ACL token."""
+    datacenter: str = ""
+    """Empty for this one."""
+
+    def __repr__(self) -> str:
+        return f"Caller({self.origin!r}, {self.node!r}, {self.address!r})"
+
+
+class ActingFor:
+    """Sets the caller within a ``with`` block. A task that outlives the block no longer acts for that caller."""
+
+    __slots__ = ("_reset", "caller")
+
+    def __init__(self, caller: Caller | None) -> None:
+        self.caller = caller
+
+    def __enter__(self) -> None:
+        self._reset = _scope.set(self)
+
+    def __exit__(self, *_: object) -> None:
+        self.caller = None
+        _scope.reset(self._reset)
+
+
+_scope: ContextVar[ActingFor | None] = ContextVar("caller", default=None)
+
+
+def current_caller() -> Caller | None:
+    """Return the current task's caller; None if this node acts on its own."""
+    scope = _scope.get()
+    return None if scope is None else scope.caller
+
+
+def without_token(caller: Caller | None) -> Caller | None:
+    """Return a caller for another datacenter, which identifies it by the token that it checks."""
+    return caller and msgspec.structs.replace(caller, token="")

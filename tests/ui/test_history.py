@@ -1,0 +1,43 @@
+"""An object's history in the web UI, from the audit log of a real server."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from playwright.async_api import Browser, expect
+
+from tests.support.federation import federation
+from tests.support.rpc import eventually
+
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
+MARKUP = "alice <img src=x>"
+
+
+async def test_the_history_shows_who_changed_what(browser: Browser, tmp_path: Path) -> None:
+    settings = {"dc1": "[audit_log]\nenabled = true"}
+    async with federation(tmp_path, datacenters=1, acl=True, settings=settings) as fed:
+        datacenter = fed["dc1"]
+        leader = await datacenter.leader()
+        await eventually(lambda: leader.level.current >= 3)
+        body = {"Description": MARKUP, "Policies": [{"Name": "global-management"}]}
+        secret = (await datacenter.put("/v1/acl/token", body))["SecretID"]
+        path = "/v1/connect/intentions/exact?source=web&destination=api"
+        await datacenter.put(path, {"Action": "allow"})
+        await datacenter.put(path, {"Action": "deny", "Description": "during the incident"}, token=secret)
+        await datacenter.put("/v1/kv/app/password", b"hunter2", token=secret)
+
+        url = f"http://{datacenter.config.node('server-1').http_endpoint}"
+        async with await browser.new_context(base_url=url, reduced_motion="reduce") as context:
+            await context.add_init_script(f"sessionStorage.setItem('lictor-token', '{secret}')")
+            page = await context.new_page()
+            changes = page.get_by_role("dialog", name="History").get_by_role("listitem")
+            await page.goto("/ui/intentions?q=web")
+            await page.get_by_role("table", name="Intentions").get_by_role("link", name="web").click()
+            await page.get_by_role("button", name="History").click()
+            await expect(changes).to_contain_text([f"by {MARKUP} from 127.0.0.1 via server-1", "Created"])
+            await expect(changes.first.locator("del")).to_have_text("allow")
+            await expect(changes.first.locator("ins")).to_have_text(["deny", "during the incident"])
+            await page.goto("/ui/keys?key=app/password")
+            await page.get_by_role("button", name="History").click()
+            await expect(changes).to_contain_text(["hash:"])
