@@ -171,6 +171,20 @@ def test_closed_ports_outside_the_mesh_are_refused(mesh: Mesh) -> None:
     wait_until(lambda: any(failures()))
 
 
+def test_a_burst_of_handshakes_is_held_and_released(mesh: Mesh) -> None:
+    server = mesh.on_host(SERVER, ALIVE, "7003")
+    script = f"""
+import socket
+clients = [socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK) for _ in range(100)]
+for sock in clients:
+    sock.connect_ex(("{ALIVE}", 7003))
+    sock.settimeout(60)
+print(len({{sock.recv(9) for sock in clients}}))
+"""
+    assert mesh.web.run(python(script)) == (0, "100")
+    server.kill()
+
+
 def test_a_name_with_a_dead_address_fails_no_call(mesh: Mesh) -> None:
     mesh.on_host(NAME_SERVER)
     mesh.on_host(SERVER, ALIVE, "7002")
@@ -281,3 +295,10 @@ def test_dropped_datagrams_are_counted_and_reported(mesh: Mesh, queue: Sidecar) 
 
     wait_until(lambda: is_reported("status"))
     wait_until(lambda: is_reported("why", "web", "queue"))
+
+
+def test_refusals_and_exec_survive_a_reload(mesh: Mesh) -> None:
+    mesh.web.process.send_signal(signal.SIGUSR2)
+    mesh.web.wait_for("is the sidecar now")
+    command = *LICTOR, "exec", "web", "--", sys.executable, "-S", "-c", CLIENT, DEAD, "7004", "30"
+    wait_until(lambda: mesh.alice.run(*command).stdout == REFUSED + "\n")
