@@ -124,7 +124,8 @@ def test_a_host_has_only_the_rights_of_its_services(mesh: Mesh) -> None:
 
 
 def test_the_audit_log_names_the_token_of_a_registration(mesh: Mesh) -> None:
-    records = mesh.server.api("management").get("/v1/operator/audit-log", {"object": "service/web"}).json()["Records"]
+    api = mesh.server.api(mesh.server.token("management"))
+    records = api.get("/v1/operator/audit-log", {"object": "service/web"}).json()["Records"]
     assert records
     assert all(record["Actor"]["AccessorID"] and record["Actor"]["Node"] for record in records)
 
