@@ -163,7 +163,7 @@ async def test_creation_is_validated_and_can_be_retried(tmp_path: Path) -> None:
                 await create(leader, **limits)
         token = await create(leader, request_id="request-1")
         assert await create(leader, request_id="request-1") == token
-        snapshot = b"".join([chunk async for chunk in leader.backend.handlers.snapshot_save(forwarded=False)])
+        snapshot = b"".join([chunk async for chunk in leader.backend.snapshot_save()])
         assert token.secret not in snapshot
         assert token.secret.hex().encode() not in snapshot
 
@@ -269,14 +269,14 @@ async def test_a_host_with_a_manual_certificate_is_expelled_while_it_is_down(tmp
 async def test_a_restore_does_not_readmit_an_expelled_host(tmp_path: Path) -> None:
     async with secured(tmp_path) as (_, leader):
         files = await joined_files(await create(leader, services=("web",)), "web", tmp_path / "web")
-        chunks = [chunk async for chunk in leader.backend.handlers.snapshot_save(forwarded=False)]
+        chunks = [chunk async for chunk in leader.backend.snapshot_save()]
         await call_operator(leader.backend, Expel("web"))
 
         async def upload() -> AsyncIterator[bytes]:
             for chunk in chunks:
                 yield chunk
 
-        await leader.backend.handlers.snapshot_restore(upload(), forwarded=False)
+        await leader.backend.snapshot_restore(upload())
         store = leader.nodes.store
         assert (len(store.tokens.rows), len(store.revocations.rows)) == (0, 1)
         assert not await is_accepted(leader, files, "web")

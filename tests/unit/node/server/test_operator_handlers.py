@@ -8,11 +8,13 @@ from typing import Any, cast
 import msgspec
 import pytest
 
+from node.audit_log.events import Events
 from node.errors import NodeError, Refused, TimedOut, UnknownOutcome, Unreachable
 from node.protocol.operator_rpcs import RotateRoot
 from node.protocol.wire import OperatorRequest
 from node.server.leader_route import LeaderRoute
 from node.server.operator_handlers import OperatorHandlers
+from tests.support.server_parts import actors
 from tests.unit.node.server.test_leader_route import FakePeers, FakeReplica
 
 
@@ -74,7 +76,14 @@ def handlers(then: str, error: NodeError) -> tuple[OperatorHandlers, Replica, Le
     peers.leader = Leader(replica, then, error)
     route = LeaderRoute(cast(Any, replica), cast(Any, peers))
     made = OperatorHandlers(
-        cast(Any, replica), route, cast(Any, None), cast(Any, None), cast(Any, None), health=dict, autopilot=dict
+        cast(Any, replica),
+        route,
+        cast(Any, None),
+        cast(Any, None),
+        cast(Any, None),
+        Events(actors(), None),
+        health=dict,
+        autopilot=dict,
     )
     made.add(RotateRoot, authority.rotate)
     return made, replica, peers.leader, authority

@@ -132,7 +132,7 @@ async def test_a_write_with_parameters_or_headers_runs_its_handler(tmp_path: Pat
     async with serving(tmp_path, http_options=options) as node:
         begun = []
 
-        def submit(command: Any, told: Any) -> bool:
+        def submit(command: Any, told: Any, *caller: str) -> bool:
             begun.append(command)
             return False
 
@@ -162,7 +162,7 @@ async def test_each_outcome_gets_the_same_response_as_from_the_handler(
                 raise outcome
             return outcome
 
-        def submit(command: Any, told: Any) -> bool:
+        def submit(command: Any, told: Any, *caller: str) -> bool:
             asyncio.get_running_loop().call_soon(told, outcome)
             return True
 
@@ -177,7 +177,7 @@ def hold(node: Node) -> list[Any]:
     """Have writes begin, and wait in this list to be told their outcome."""
     waiting: list[Any] = []
 
-    def submit(command: Any, told: Any) -> bool:
+    def submit(command: Any, told: Any, *caller: str) -> bool:
         waiting.append(told)
         return True
 
