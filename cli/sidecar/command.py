@@ -117,9 +117,9 @@ def _ensure_service(
     if not name:
         raise UsageError("lictor connect: -register needs -name NAME or a -proxy file with the name")
     app_port = ports[0]["Port"] if ports else entry.port if entry is not None else 0
-    definition: dict[str, Any] = {"Name": name, "ID": instance, "Port": app_port} | (
-        {"Ports": ports} if ports else {}
-    )
+    definition: dict[str, Any] = {"Name": name, "ID": instance, "Port": app_port}
+    if ports:
+        definition["Ports"] = ports
     if app_port:
         definition["Check"] = app_check(entry.app_address if entry is not None else LOOPBACK, app_port)
     api.put("/v1/agent/service/register", definition)

@@ -226,7 +226,7 @@ class LocalAgent:
         assert proxy is not None, "a sidecar's registration has a Proxy"
         app = self.local.services.get(proxy.destination_service_id)
         kind = app.row.kind if app is not None and app.row.kind in ALL_GATEWAYS else ""
-        row = sidecar.to_row(self.options.node)
+        row = self.local.with_app_ports(sidecar.to_row(self.options.node))
         views = self.cache.views_for(row.id, proxy.destination_service_name, kind)
         state = ProxyState(row, capabilities, kind, proxy.expose, proxy.gateway_modes(), namespaced)
         services, instance = self.local.services, proxy.destination_service_id

@@ -108,14 +108,14 @@ class LocalState:
         service_id = definition.service_id()
         if (before := self.services.get(service_id)) is not None:
             self.ports.subtract(before.row.port_numbers)
-        row = self._with_app_ports(definition.to_row(self.node, self._datacenter))
+        row = self.with_app_ports(definition.to_row(self.node, self._datacenter))
         self.services[service_id] = LocalService(definition, row, token, origin)
         self.ports.update(row.port_numbers)
         self.changed(("service", service_id))
         if row.ports != (before.row.ports if before is not None else msgspec.UNSET):
             self._update_sidecars(service_id)
 
-    def _with_app_ports(self, row: ServiceInstance) -> ServiceInstance:
+    def with_app_ports(self, row: ServiceInstance) -> ServiceInstance:
         """Return a sidecar's row with the ports of its app. Its definition has only those registered for it."""
         proxy = row.proxy
         if proxy is None or (app := self.services.get(proxy.destination_service_id)) is None or not app.row.ports:
@@ -127,7 +127,7 @@ class LocalState:
     def _update_sidecars(self, instance: str) -> None:
         for id, sidecar in list(self.services.items()):
             if sidecar.row.proxy is not None and sidecar.row.proxy.destination_service_id == instance:
-                proxy = self._with_app_ports(sidecar.definition.to_row(self.node, self._datacenter)).proxy
+                proxy = self.with_app_ports(sidecar.definition.to_row(self.node, self._datacenter)).proxy
                 sidecar.row = msgspec.structs.replace(sidecar.row, proxy=proxy)
                 self.changed(("service", id))
 

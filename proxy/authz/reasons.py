@@ -6,6 +6,7 @@ from proxy.authz.intentions import DENIED_BY_PERMISSION, Decision
 from raftstate.model.identity import Identity
 from raftstate.model.intention import DENY, WILDCARD, Intention
 from raftstate.model.traffic import Refusal
+from raftstate.model.wording import describe_ports
 
 
 def refusal_of(decision: Decision | None, request: str, source: str, destination: str) -> Refusal:
@@ -23,7 +24,9 @@ def refusal_of(decision: Decision | None, request: str, source: str, destination
     if decision.jwt_error:
         text = f"{subject} requires a token for {request or 'requests'}, and {decision.jwt_error}."
         return Refusal("token", intention.id, text)
-    if not intention.permissions:
+    if intention.ports and intention.action == DENY:
+        text = f"{subject} {'denies' if intention.denies else 'allows only'} {describe_ports(intention.ports)}."
+    elif not intention.permissions:
         text = (
             f"{subject} denies the call."
             if intention.action == DENY

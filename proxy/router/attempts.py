@@ -31,7 +31,7 @@ REPLAY_BYTES: Final = 64 * 1024
 """Bytes of a request that are buffered for a retry; a longer request is sent once."""
 BACKOFF_FACTOR_MAX: Final = 10.0
 """The pause between attempts grows to at most this many times a route's backoff."""
-_RETRIABLE_CODES: Final = frozenset({frames.DRAINING, frames.NOT_READY, frames.TOO_MANY, frames.WRONG_SERVICE})
+_RETRIABLE_CODES: Final = frozenset({frames.DRAINING, frames.NOT_READY, frames.TOO_MANY})
 """Rejection codes that apply to one instance only, so another may accept the request."""
 _GRPC_AS_HTTP: Final = {b"2": 500, b"4": 504, b"13": 500, b"14": 503, b"15": 500, b"8": 503}
 """gRPC statuses that count as failures of the instance."""
@@ -259,7 +259,8 @@ class Attempts:
         assert instance is not None
         self._delivered = self.was_sent
         self._cluster.count("lictor_refusals_received_total", cause)
-        if refusal.code in INSTANCE_FAILURE_CODES:
+        lacks_port = refusal.code == frames.WRONG_SERVICE and bool(instance.key.port_name)
+        if refusal.code in INSTANCE_FAILURE_CODES or lacks_port:
             self._cluster.report_unreachable(instance, str(refusal))
         elif refusal.code == frames.DENIED:
             return LocalReply(

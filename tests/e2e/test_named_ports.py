@@ -144,13 +144,13 @@ async def test_each_port_has_its_protocol_and_its_intention(tmp_path: Path, from
         await wait_until(partial(grpc_versions, at["api-grpc"]), {b"one grpc", b"two grpc"})
 
         await allow(eu, "web", "api", **source)
-        await caller.until_reply("api-db", "one db")
+        await wait_until(partial(ask, at["api-db"]), "one db")
         connection = await caller.connect("api-db")
         assert await connection.ask() == "one db"
         await register(eu, "one", ports[:2])
         await connection.closed()
         await register(eu, "one", ports)
-        await caller.until_reply("api-db", "one db")
+        await wait_until(partial(ask, at["api-db"]), "one db")
 
 
 async def test_routing_and_diagnosis(tmp_path: Path) -> None:
@@ -167,12 +167,23 @@ async def test_routing_and_diagnosis(tmp_path: Path) -> None:
         await lictor(eu, "intentions create -port http,grpc web api")
         assert [await is_allowed(eu, port) for port in ("", "grpc", "db")] == [True, True, False]
         assert "allows only ports http, grpc" in await why(eu, "denied", "db")
-        assert "2 of 2 instances" in await why(eu, "nothing", "grpc")
+        await why(eu, "nothing", "grpc")
+
+        async def status_after_a_denial() -> str:
+            assert await ask(at["api-db"]) == ""
+            return str(await eu.get("/v1/mesh/status"))
+
+        await poll(status_after_a_denial, lambda text: "allows only ports http, grpc" in text)
+        result = await eu.get("/v1/mesh/why?source=web&destination=api&port=grpc")
+        assert "2 of 2 instances" in result["Text"], "the denials at another port are no cause"
         assert "named ports: db, grpc, http" in await why(eu, "port", "admin")
 
+        await allow(eu, "web", "api")
+        await poll(partial(ask, at["api-db"]), bool)
         await allow(eu, "web", "api", Action="", Permissions=[{"Action": "allow", "HTTP": {"PathPrefix": "/"}}])
         assert "its protocol is tcp" in await why(eu, "denied", "db")
-        assert await ask(at["api-db"]) == ""
+        await wait_until(partial(ask, at["api-db"]), "")
+        assert await texts(at["api-db"]) == set(), "the request is not parsed and forwarded"
 
         # A splitter applies only to the default port, also where an upstream names it. A resolver applies to all.
         await allow(eu, "*", "api")
@@ -269,6 +280,7 @@ async def test_envoy_serves_and_calls_only_default_ports(tmp_path: Path) -> None
         await eu.put("/v1/agent/service/register", {"Name": "web", "ID": "web-1", "Ports": ports})
         await allow(eu, "client", "web")
         client = await Workload(stack, eu, "client").start("web:main,web:other")
-        await client.until_reply("web-main", f"web@{eu.name}")
+        at = client.runner.ports.upstreams
+        await wait_until(partial(ask, at["web-main"]), f"web@{eu.name}")
         assert any(item.endpoints or item.targets for item in client.config.upstreams if item.name == "web-other")
-        assert await client.call("web-other") == ""
+        assert await ask(at["web-other"]) == ""

@@ -68,9 +68,8 @@ class SidecarDefinitions:
             proxy = msgspec.structs.replace(proxy, expose=existing.definition.proxy.expose)
         if existing is not None and existing.definition.proxy is not None:
             proxy = proxy.with_gateway_modes(existing.definition.proxy.gateway_modes())  # no sidecar sends them back
-            if not proxy.local_service_ports and (
-                ports := existing.definition.proxy.local_service_ports
-            ):  # nor these
+            ports = existing.definition.proxy.local_service_ports  # nor these
+            if ports and not proxy.local_service_ports:
                 proxy = replace(proxy, local_service_ports=ports, local_service_port=default_port(ports))
         app = self._local.services[target].row
         service = app.service

@@ -13,6 +13,8 @@ from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance, Servi
 from raftstate.model.dns_name import DnsName, parse_name
 from raftstate.model.exported_instance import exported_instance, is_valid_instance
 from raftstate.model.ports import ServicePort
+from raftstate.model.sidecar import SidecarUpdate
+from raftstate.model.sidecar_headers import REPLACED_HEADER
 from raftstate.model.transparent import alias_address
 from raftstate.state.commands import CatalogRegister
 from raftstate.state.levels import required_level
@@ -74,6 +76,17 @@ async def test_a_sidecar_serves_its_own_ports_or_follows_the_apps(tmp_path: Path
         moved = HTTP | {"Port": 81, "VirtualPort": 8080}
         assert await served([HTTP, GRPC], {"LocalServicePort": 81}) == (81, [moved, GRPC])
         assert await served([HTTP, GRPC], {"LocalServicePorts": [HTTP | {"Port": 81}]}) == (81, [moved])
+
+
+async def test_a_sidecar_that_drains_after_a_reload_keeps_the_ports(tmp_path: Path) -> None:
+    async with serving(tmp_path) as node:
+        await node.put("/v1/agent/service/register", {"Name": "api", "Ports": [HTTP, GRPC]})
+        proxy = {"DestinationServiceName": "api", "DestinationServiceID": "api", "LocalServicePort": 8080}
+        body = {"Name": "api-sidecar-proxy", "Port": 21000, "Proxy": proxy}
+        for headers in ({}, {REPLACED_HEADER: "1"}):
+            stream = await node.stream("/v1/agent/connect/proxy/api-sidecar-proxy/stream", body, **headers)
+            me = msgspec.json.decode(await stream.content.readline(), type=SidecarUpdate).self
+            assert (me.port_name, [item.name for item in me.ports]) == ("http", ["http", "grpc"])
 
 
 @pytest.mark.parametrize(
