@@ -25,6 +25,8 @@ from raftstate.model.identity import SpiffeId
 
 Chain = list[x509.Certificate]
 CERTIFICATES_MAX = 8
+WARNING_PERIOD = datetime.timedelta(days=30)
+"""Having a root signed by hand can take weeks."""
 
 
 class SubjectChanged(Refused):
@@ -128,6 +130,12 @@ def _handshake(identity: bytes, anchor: str) -> None:
 
 
 def half_life(chain: Chain) -> datetime.datetime:
-    """Return the middle of the first certificate's validity."""
-    start, end = chain[0].not_valid_before_utc, chain[0].not_valid_after_utc
+    """Return the middle between the start of the first certificate and the earliest expiry."""
+    start, end = chain[0].not_valid_before_utc, min(item.not_valid_after_utc for item in chain)
     return start + (end - start) / 2
+
+
+def warning_time(certificate: x509.Certificate) -> datetime.datetime:
+    """Return when to warn of a certificate's expiry: `WARNING_PERIOD` before, or for its last third if shorter."""
+    start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    return end - min(WARNING_PERIOD, (end - start) / 3)

@@ -17,9 +17,17 @@ class ExternalCaStatus(TypedDict):
     Provider: str
     """``vault``, ``manual``, or empty if there is no external CA."""
     Issuer: str
-    Issued: float
     Expires: float
     """The earliest expiry in the chain."""
+    WarnAt: float
+    """When the first certificate of the chain gets close to its own expiry."""
+    WarnSubject: str
+    """That certificate's subject."""
+    WarnExpires: float
+    """That certificate's expiry."""
+    TokenIssued: float
+    TokenExpires: float
+    """When Vault's token ends despite renewals. Both are 0 if no end is known."""
     NextPending: bool
     """Whether a new root waits for its certificate."""
     Error: str
@@ -46,7 +54,7 @@ class InstallCaChain(OperatorRpc[ExternalCaStatus], frozen=True):
     chain: str
 
 
-class SetVault(OperatorRpc[None], frozen=True):
+class SetVault(OperatorRpc[ExternalCaStatus], frozen=True):
     """Have Vault sign the root from now on. Nothing changes unless its first signature succeeds."""
 
     spec = _change("ca.set_vault")

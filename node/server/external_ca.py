@@ -26,7 +26,7 @@ from node.protocol import ca_rpcs
 from node.protocol.operator_rpcs import RotateRoot
 from node.server.cluster_keys import ClusterKeys
 from node.server.token_secrets import TokenSecrets
-from node.server.vault_client import VaultSession, vault_session
+from node.server.vault_client import Lease, VaultSession, vault_session
 from raftstate.clock import utc_now
 from raftstate.errors import RaftError
 from raftstate.metrics import counter
@@ -51,6 +51,32 @@ NOT_SECURED = (
 )
 
 
+def status_of(state: ExternalCaState, chain: issuers.Chain) -> ca_rpcs.ExternalCaStatus:
+    """Describe the stored state and the active root's chain."""
+    first = min(chain, key=issuers.warning_time, default=None)
+    return {
+        "Provider": state.provider,
+        "Issuer": chain[0].issuer.rfc4514_string() if chain else "",
+        "Expires": min((item.not_valid_after_utc.timestamp() for item in chain), default=0.0),
+        "WarnAt": issuers.warning_time(first).timestamp() if first else 0.0,
+        "WarnSubject": first.subject.rfc4514_string() if first else "",
+        "WarnExpires": first.not_valid_after_utc.timestamp() if first else 0.0,
+        "TokenIssued": state.token_issued,
+        "TokenExpires": state.token_expires,
+        "NextPending": bool(state.sealed_next_key),
+        "Error": state.error,
+    }
+
+
+def _interval_s(lease: Lease, longest_s: float) -> float:
+    """Return a pause that the token survives."""
+    return min(longest_s, lease.left_s / 2) if lease.left_s else longest_s
+
+
+def _token_fields(lease: Lease) -> dict[str, Any]:
+    return {"token_issued": lease.issued, "token_expires": lease.final_expiry}
+
+
 class ExternalCa:
     """Handles the RPCs of `node.protocol.ca_rpcs` and root rotations, and renews Vault's certificate."""
 
@@ -71,6 +97,8 @@ class ExternalCa:
         self._lock = asyncio.Lock()
         self._check_at = self._paused_until = 0.0
         """When to test the access to Vault, and until when to leave it alone, on the monotonic clock."""
+        self._waiting_check_at, self._waiting_reason = 0.0, ""
+        """When to renew the configured token while the cluster is not secured, and the last outcome."""
 
     # -- state -----------------------------------------------------------------------------------------------------
 
@@ -119,10 +147,10 @@ class ExternalCa:
         if not (await self._apply(command)).unwrap():
             raise Refused("the external CA was changed concurrently: try again", http_status=409)
 
-    async def _write_vault(self, settings: VaultSettings, signed: Signed | None = None) -> None:
+    async def _write_vault(self, settings: VaultSettings, lease: Lease, signed: Signed | None = None) -> None:
         sealed = self._secrets.seal(VAULT_NAME, msgspec.json.encode(settings).decode())
         changes = {"vault": settings.public(), "sealed_vault": sealed, "sealed_next_key": b"", "error": ""}
-        await self._write(signed, provider=VAULT, **changes)
+        await self._write(signed, provider=VAULT, **changes, **_token_fields(lease))
         self._check_at = self._paused_until = 0.0
         log.warning("ca: Vault at %s signs the root from now on", settings.address)
 
@@ -161,15 +189,10 @@ class ExternalCa:
 
     async def status(self, request: ca_rpcs.GetExternalCa) -> ca_rpcs.ExternalCaStatus:
         """Read this server's state."""
-        state, chain, is_blocked = self._state, self._chain, self._offered is not None and not self._is_secured
-        return {
-            "Provider": state.provider,
-            "Issuer": chain[0].issuer.rfc4514_string() if chain else "",
-            "Issued": chain[0].not_valid_before_utc.timestamp() if chain else 0.0,
-            "Expires": min((item.not_valid_after_utc.timestamp() for item in chain), default=0.0),
-            "NextPending": bool(state.sealed_next_key),
-            "Error": NOT_SECURED if is_blocked else state.error,
-        }
+        status = status_of(self._state, self._chain)
+        if self._offered is not None and not self._is_secured:
+            status["Error"] = self._waiting_reason or NOT_SECURED
+        return status
 
     async def csr(self, request: ca_rpcs.CreateCaCsr) -> str:
         """The next root is only a stored key until it is installed, so no proxy trusts it, and nothing retires it."""
@@ -191,7 +214,7 @@ class ExternalCa:
             await self._write(self._verified(signer, certificates), provider="manual", sealed_next_key=remaining)
             return await self.status(ca_rpcs.GetExternalCa())
 
-    async def set_vault(self, request: ca_rpcs.SetVault) -> None:
+    async def set_vault(self, request: ca_rpcs.SetVault) -> ca_rpcs.ExternalCaStatus:
         async with self._lock:
             await self._require_ready()
             stored = None
@@ -200,16 +223,18 @@ class ExternalCa:
             settings = from_api(parse_vault(request.config), stored, self._configured)
             if settings == stored:
                 self._check_at = self._paused_until = 0.0
-                return
-            async with vault_session(settings) as vault:
-                signed = await self._signed(vault)
-            await self._write_vault(settings, signed)
+            else:
+                async with vault_session(settings) as vault:
+                    lease, signed = await vault.renew_token(), await self._signed(vault)
+                await self._write_vault(settings, lease, signed)
+            return status_of(self._state, self._chain)
 
     async def remove(self, request: ca_rpcs.RemoveExternalCa) -> None:
         async with self._lock:
             await self._keys.current_state(FEATURE)
             unsigned = Signed(self._authority.active_signer(), "")
-            await self._write(unsigned, provider="", vault={}, sealed_vault=b"", sealed_next_key=b"", error="")
+            changes = {"vault": {}, "sealed_vault": b"", "sealed_next_key": b"", "error": ""}
+            await self._write(unsigned, provider="", **changes, **_token_fields(Lease()))
             log.warning("ca: no external CA signs the root from now on")
 
     async def offer_vault(self, request: ca_rpcs.OfferVault) -> None:
@@ -240,6 +265,8 @@ class ExternalCa:
         """Keep Vault's certificate and token fresh while this server leads. Runs forever."""
         while True:
             await asyncio.sleep(TICK_S)
+            if (offered := self._offered) is not None and not self._is_secured and active_root(self._store()):
+                await self._wait_for_secure(offered)
             if not is_leading():
                 self._check_at = self._paused_until = 0.0  # the previous leader's schedule is not known
             elif time.monotonic() >= self._paused_until and self._is_secured:
@@ -250,37 +277,54 @@ class ExternalCa:
                     self._paused_until = time.monotonic() + RETRY_S
                     log.warning("ca: cannot store the state of the external CA: %s", error)
 
+    async def _wait_for_secure(self, settings: VaultSettings) -> None:
+        """Keep the configured token alive. Every server does, as any may lead when the wait ends."""
+        if time.monotonic() < self._waiting_check_at:
+            return
+        lease, reason, pause_s = Lease(), NOT_SECURED, CHECK_INTERVAL_S
+        try:
+            async with vault_session(settings) as vault:
+                lease = await vault.renew_token()
+                await vault.check_access()
+        except Refused as error:
+            reason, pause_s = f"{NOT_SECURED}. Vault could not sign either: {error}", RETRY_S
+        self._waiting_check_at = time.monotonic() + _interval_s(lease, pause_s)
+        if reason != self._waiting_reason:
+            log.warning("ca: the configured Vault is not used: %s", reason)
+        self._waiting_reason = reason
+
     async def _maintain(self) -> None:
         if self._offered is not None:
             await self._keys.current_state(FEATURE)
             if (offered := self._offered) is not None:
-                await self._write_vault(offered)
+                await self._write_vault(offered, Lease())
         if self._state.provider != VAULT:
             return
         is_due = not (chain := self._chain) or utc_now() >= issuers.half_life(chain)
         if not is_due and time.monotonic() < self._check_at:
             return
-        problem = ""
+        lease, problem, signed = Lease(), "", None
         try:
-            await self._contact_vault(renew=is_due)
+            settings = self._settings()
+            assert settings is not None
+            async with vault_session(settings) as vault:
+                lease = await vault.renew_token()
+                if is_due:
+                    signed = await self._signed(vault)
+                else:
+                    await vault.check_access()
+            if signed is not None:
+                await self._write(signed)
+                log.info("ca: Vault has signed root %s", signed.signer.root.id)
         except (Refused, SealError) as error:
-            problem, self._check_at, self._paused_until = str(error), 0.0, time.monotonic() + RETRY_S
+            problem = str(error)
             _FAILURES.labels().add()
+        self._check_at = 0.0 if problem else time.monotonic() + _interval_s(lease, CHECK_INTERVAL_S)
+        if problem or is_due:
+            self._paused_until = time.monotonic() + _interval_s(lease, RETRY_S)
+        # Vault discloses nothing about an expired token, so its last known end stays.
+        changes: dict[str, Any] = {"error": problem} | (_token_fields(lease) if lease.left_s or not problem else {})
         if problem != self._state.error:
             log.warning("ca: %s", f"Vault cannot sign the root: {problem}" if problem else "Vault works again")
-            await self._write(error=problem)
-
-    async def _contact_vault(self, *, renew: bool) -> None:
-        settings = self._settings()
-        assert settings is not None
-        async with vault_session(settings) as vault:
-            lease_s = await vault.renew_token()
-            interval_s = min(CHECK_INTERVAL_S, lease_s / 2) if lease_s else CHECK_INTERVAL_S
-            self._check_at = time.monotonic() + interval_s
-            if not renew:
-                await vault.check_access()
-                return
-            signed = await self._signed(vault)
-        await self._write(signed)
-        log.info("ca: Vault has signed root %s", signed.signer.root.id)
-        self._paused_until = time.monotonic() + min(RETRY_S, interval_s)
+        if replace(self._state, **changes) != self._state:
+            await self._write(**changes)

@@ -6,8 +6,9 @@ import asyncio
 import ssl
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
+from datetime import datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, Generic, NamedTuple, TypeVar
 
 import msgspec
 
@@ -20,6 +21,7 @@ from raftstate.model.durations import parse_duration_s
 TIMEOUT_S = 8.0
 """Of each request. A login, a signature and a logout must fit in an operator RPC."""
 FILE_BYTES_MAX = 64 * 1024
+D = TypeVar("D")
 
 
 class _Certificate(msgspec.Struct):
@@ -33,9 +35,36 @@ class _Auth(msgspec.Struct):
     lease_duration: int = 0
 
 
-class _Response(msgspec.Struct):
-    data: _Certificate | None = None
+class _Response(msgspec.Struct, Generic[D]):
+    data: D | None = None
     auth: _Auth | None = None
+
+
+class Token(msgspec.Struct):
+    """What Vault reports about a token. Numbers are seconds."""
+
+    creation_time: int = 0
+    creation_ttl: int = 0
+    explicit_max_ttl: int = 0
+    ttl: int = 0
+    expire_time: datetime | None = None
+
+    def final_expiry(self, lease_s: int) -> float:
+        """Return when it ends despite renewals, or 0. ``lease_s``: what the renewal just granted; 0 if rejected.
+
+        Vault does not show the maximum TTL of a mount or a role, which only a shortened lease reveals.
+        """
+        if self.expire_time is not None and lease_s < self.creation_ttl:
+            return self.expire_time.timestamp()
+        return self.creation_time + self.explicit_max_ttl if self.explicit_max_ttl else 0.0
+
+
+class Lease(NamedTuple):
+    """A token after a renewal. All is 0 if it does not expire, or if Vault does not disclose that."""
+
+    left_s: float = 0.0
+    issued: float = 0.0
+    final_expiry: float = 0.0
 
 
 class VaultError(Refused):
@@ -57,7 +86,10 @@ class VaultSession:
     def __init__(self, settings: VaultSettings, tls: ssl.SSLContext, token: str) -> None:
         self._settings, self._tls, self.token = settings, tls, token
 
-    async def post(self, path: str, body: Mapping[str, Any], namespace: str = "") -> _Response:
+    async def request(
+        self, path: str, body: Mapping[str, Any] | None, result: type[_Response[D]], namespace: str = ""
+    ) -> _Response[D]:
+        """POST a body, or GET without one."""
         settings = self._settings
         headers = {"X-Vault-Request": "true", "X-Vault-Token": self.token}
         headers["X-Vault-Namespace"] = namespace or settings.namespace
@@ -71,7 +103,7 @@ class VaultSession:
                 timeout_s=TIMEOUT_S,
                 server_name=settings.tls_server_name,
             )
-            return msgspec.convert(response, _Response)
+            return msgspec.convert(response, result)
         except BadStatus as error:
             raise VaultError(str(url), error) from None
         except msgspec.ValidationError as error:
@@ -82,8 +114,21 @@ class VaultSession:
         settings = self._settings
         ttl = f"{parse_duration_s(settings.ttl):.0f}s"
         body = {"csr": csr, "ttl": ttl, "use_csr_values": True, "exclude_cn_from_sans": True}
-        path = f"{settings.root_pki_path}/root/sign-intermediate"
-        if (data := (await self.post(path, body, settings.root_pki_namespace)).data) is None:
+        mount = settings.root_pki_path
+        try:
+            path = f"{mount}/root/sign-intermediate"
+            data = (await self.request(path, body, _Response[_Certificate], settings.root_pki_namespace)).data
+        except VaultError as error:
+            if error.status not in (404, 500):  # Vault's responses without the mount, and without its CA
+                raise
+            enable = f"`vault secrets enable -path={mount} -max-lease-ttl=87600h pki`, then " * (error.status == 404)
+            raise Refused(
+                f"{str(error).rstrip('.')}. RootPKIPath must name a PKI secrets engine with a CA, which Lictor does "
+                f"not create. If there is none, run {enable}`vault write {mount}/root/generate/internal "
+                "common_name=NAME ttl=87600h`, or import your CA",
+                http_status=502,
+            ) from None
+        if data is None:
             raise Refused(f"{settings.address} returned no certificate", http_status=502)
         return "\n".join((data.certificate, data.issuing_ca, *(data.ca_chain or ())))
 
@@ -95,13 +140,20 @@ class VaultSession:
             if error.status != 400:
                 raise
 
-    async def renew_token(self) -> float | None:
-        """Extend a configured token, and return its remaining seconds; None if it cannot be extended."""
-        if self._settings.auth_method is None or self._settings.auth_method.type == "token":
-            with suppress(VaultError):
-                auth = (await self.post("auth/token/renew-self", {})).auth
-                return (auth and auth.lease_duration) or None
-        return None
+    async def renew_token(self) -> Lease:
+        """Extend a configured token as far as Vault allows."""
+        if self._settings.auth_method is not None and self._settings.auth_method.type != "token":
+            return Lease()
+        lease_s = 0
+        with suppress(VaultError):
+            auth = (await self.request("auth/token/renew-self", {}, _Response[Any])).auth
+            lease_s = auth.lease_duration if auth else 0
+        with suppress(VaultError):
+            token = (await self.request("auth/token/lookup-self", None, _Response[Token])).data
+            if token is not None and token.expire_time is not None:
+                end = token.final_expiry(lease_s)
+                return Lease(max(token.ttl, 1), token.creation_time if end else 0.0, end)
+        return Lease(lease_s)
 
 
 @asynccontextmanager
@@ -114,14 +166,14 @@ async def vault_session(settings: VaultSettings) -> AsyncIterator[VaultSession]:
         return
     session = VaultSession(settings, tls, "")
     body = method.literal_fields | {field: await _read(path) for field, path in method.files.items()}
-    if (auth := (await session.post(method.login_path, body)).auth) is None:
+    if (auth := (await session.request(method.login_path, body, _Response[Any])).auth) is None:
         raise Refused(f"the login at {settings.address} returned no token", http_status=502)
     session.token = auth.client_token
     try:
         yield session
     finally:
         with suppress(Refused):  # it expires anyway
-            await session.post("auth/token/revoke-self", {})
+            await session.request("auth/token/revoke-self", {}, _Response[Any])
 
 
 async def _read(path: str) -> str:

@@ -87,6 +87,9 @@ class ExternalCaState(Row, frozen=True):
     """The key of a root that waits for its certificate. The root is created on activation, and ages from then."""
     error: str = ""
     """Why the last request to Vault failed."""
+    token_issued: float = 0.0
+    token_expires: float = 0.0
+    """When Vault's token ends despite renewals, in seconds since the epoch. Both are 0 if no end is known."""
 
 
 class SigningMaterial(Wire, frozen=True):

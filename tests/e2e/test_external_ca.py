@@ -10,22 +10,25 @@ import subprocess
 import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
 from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from cli.client import Api
 from cli.main import main
 from node.ca import issuers, vault_settings
+from node.host.x509 import key_pem
 from node.server import external_ca
 from tests.e2e.support_dev import running
 from tests.e2e.support_envoy import need_envoy
 from tests.e2e.test_agent_encrypt import KEYS
 from tests.e2e.test_envoy_across_clusters import EnvoyWorkload
 from tests.e2e.test_secure import CURRENT, holds
-from tests.support.diagnosis import diagnose
 from tests.support.federation import Datacenter
 from tests.support.linked_mesh import Connection, Workload
 from tests.support.peering import clusters, export, peer
@@ -33,7 +36,8 @@ from tests.support.ports import free_ports
 from tests.support.released import V0_4, command, released
 from tests.support.sidecars import App, naming
 from tests.support.small_mesh import poll
-from tests.support.vault import Vault, vault_server
+from tests.support.vault import SIGN_POLICY, Vault, vault_server
+from tests.unit.node.ca.test_external_expiry import certificate
 
 pytestmark = [pytest.mark.slow, pytest.mark.external]
 
@@ -189,23 +193,6 @@ async def test_a_root_is_signed_by_hand(tmp_path: Path, capsys: pytest.CaptureFi
         await poll(lambda: findings(us), lambda found: not found)
         assert await lictor(us, "ca", "uninstall") == 0
         await poll(lambda: leaf_of(us), lambda leaf: not verifies(leaf["CertPEM"], root))
-
-
-@pytest.mark.parametrize(
-    ("provider", "days_left", "expected"),
-    [("manual", 40, []), ("manual", 20, ["warning"]), ("vault", 20, ["warning"]), ("manual", -1, ["problem"])],
-)
-def test_status_reports_a_chain_that_expires(provider: str, days_left: int, expected: list[str]) -> None:
-    expires = time.time() + days_left * DAY_S
-    status = {
-        "Provider": provider,
-        "Issuer": "CN=a",
-        "Issued": expires - 365 * DAY_S,
-        "Expires": expires,
-        "Error": "",
-    }
-    problems = [item for item in diagnose(external_ca=status).problems if item.code == "external-ca-expires"]
-    assert [item.severity for item in problems] == expected
 
 
 class ReleasedWorkload(Workload):
@@ -411,9 +398,47 @@ async def test_the_leader_logs_in_checks_its_access_and_rotates_at_half_life(
         await until_verified(us, tmp_path / "corp.pem")
 
 
+async def test_what_needs_an_operator_is_reported(
+    tmp_path: Path, vault: Vault, capsys: pytest.CaptureFixture[str]
+) -> None:
+    vault.write("sys/policies/acl/sign", policy=SIGN_POLICY.replace("pki/", "+/"))
+    async with clusters(tmp_path, us={}) as made:
+        us, file = made["us"], tmp_path / "ca.json"
+
+        async def set_config(path: str = "pki", **token: Any) -> str:
+            config = {"Address": vault.address, "RootPKIPath": path, "Token": vault.create_token(**token)}
+            file.write_text(json.dumps({"Provider": "vault", "Config": config}))
+            capsys.readouterr()
+            await lictor(us, "ca", "set-config", "-config-file", str(file))
+            return capsys.readouterr().err
+
+        assert "vault secrets enable -path=new" in await set_config("new")
+        vault.write("sys/mounts/new", type="pki")
+        assert "vault write new/root/generate/internal" in await set_config("new")
+
+        assert await set_config(period="1h") == ""
+        assert "cannot be renewed beyond" in await set_config(ttl="1h", explicit_max_ttl="2h")
+        assert "cannot be renewed beyond" in await set_config(ttl="12s", renewable=False)
+        found = await poll(lambda: findings(us), lambda found: "external-ca-failing" in found)
+        assert "token expired on" in found["external-ca-token-expires"]
+        assert await set_config(period="1h") == ""
+        await poll(lambda: findings(us), lambda found: not found)
+
+        now = datetime.now(UTC)
+        key = ec.generate_private_key(ec.SECP256R1())
+        old = certificate("Old Root", now - timedelta(days=3650), now + timedelta(days=5), key)
+        vault.write("new/config/ca", pem_bundle=(key_pem(key) + old.public_bytes(Encoding.PEM)).decode())
+        assert await set_config("new", period="1h") == ""
+        assert "CN=Old Root" in (await poll(lambda: findings(us)))["external-ca-expires"]
+        root = vault.write("new/root/generate/internal", common_name="New Root", key_type="ec", ttl="700h")
+        vault.write("new/config/issuers", default=root["data"]["issuer_id"])
+        assert await lictor(us, "ca", "rotate") == 0
+        await poll(lambda: findings(us), lambda found: not found)
+
+
 def test_a_consul_configuration_takes_effect_once_the_cluster_is_secured(tmp_path: Path, vault: Vault) -> None:
     http, server, serf = free_ports(3)
-    token = vault.create_token(period="1h")
+    token = vault.create_token(period="60s")
     (tmp_path / "token").write_text(token)
     (config := tmp_path / "consul.hcl").write_text(f"""
         server = true
@@ -438,10 +463,15 @@ def test_a_consul_configuration_takes_effect_once_the_cluster_is_secured(tmp_pat
         holds(lambda: "lictor secure" in api.get(EXTERNAL).json()["Error"])
         codes = [row["Code"] for row in api.get("/v1/mesh/status").json()["Troubles"]]
         assert "external-ca-unused" in codes
+        holds(lambda: vault.read("auth/token/lookup-self", token=token)["data"].get("last_renewal_time"))
+        holds(lambda: "the configured Vault is not used" in log.read_text())
+        vault.write("sys/policies/acl/sign", policy=SIGN_POLICY.replace("update", "deny"))
+        holds(lambda: "permission denied" in api.get(EXTERNAL).json()["Error"])
+        vault.write("sys/policies/acl/sign", policy=SIGN_POLICY)
         assert main(["ca", "csr", "-http-addr", api.address]) == 1
         assert main(["secure", "-recovery-file", str(tmp_path / "recovery"), "-http-addr", api.address]) == 0
         holds(lambda: verifies(api.get("/v1/agent/connect/ca/leaf/web").json()["CertPEM"], tmp_path / "corp.pem"))
         assert 9 * DAY_S < api.get(EXTERNAL).json()["Expires"] - time.time() < 11 * DAY_S
-    assert vault.read("auth/token/lookup-self", token=token)["data"]["last_renewal_time"]
+        assert vault.read("auth/token/lookup-self", token=token)["data"]["last_renewal_time"]
     assert "connect.ca_config.intermediate_pki_path has no effect" in log.read_text()
     assert token not in log.read_text()

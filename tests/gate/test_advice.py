@@ -20,6 +20,8 @@ IN_OTHER_FILES = {
     Advice("cluster.SECURE_UNFINISHED", "secure"): "tests/e2e/test_secure.py",
     Advice("cluster.ROOT_EXPIRES", "ca rotate"): "tests/e2e/test_expiry_warnings.py",
     Advice("cluster.EXTERNAL_CA_FAILING", "ca set-config"): "tests/e2e/test_external_ca.py",
+    Advice("cluster.EXTERNAL_CA_TOKEN_EXPIRES", "ca set-config"): "tests/e2e/test_external_ca.py",
+    Advice("cluster.EXTERNAL_CA_EXPIRES", "ca rotate"): "tests/e2e/test_external_ca.py",
     **{
         Advice(f"cluster.EXTERNAL_CA_{code}", command): "tests/e2e/test_external_ca.py"
         for code in ("EXPIRES", "UNSIGNED")

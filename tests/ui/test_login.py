@@ -154,3 +154,13 @@ async def test_errors_are_shown_as_text(site: Site, tab: Page) -> None:
     await tab.goto(site.callback({"state": state, "error": "access_denied", "error_description": MARKUP}))
     await expect(tab.get_by_role("alert")).to_contain_text(f"The provider rejected the login: {MARKUP}")
     await expect(tab.get_by_role("dialog")).to_have_count(0)
+
+
+@pytest.mark.parametrize("more", ["", 'mesh = "read"'])
+async def test_a_token_that_cannot_see_every_check_gets_no_all_clear(tab: Page, site: Site, more: str) -> None:
+    rules = 'service_prefix "" { policy = "read" intentions = "read" }\nnode_prefix "" { policy = "read" }\n' + more
+    policy = await site.cluster.put("/v1/acl/policy", {"Name": f"reader-{len(more)}", "Rules": rules})
+    token = await site.cluster.put("/v1/acl/token", {"Policies": [{"ID": policy["ID"]}]})
+    await tab.evaluate("secret => sessionStorage.setItem('lictor-token', secret)", token["SecretID"])
+    await tab.goto("/ui/")
+    await expect(tab.locator(".pulse")).to_have_text("Partly checked", timeout=PATIENCE_S * 1000)

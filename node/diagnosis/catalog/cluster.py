@@ -166,9 +166,14 @@ EXTERNAL_CA_FAILING = Code(
 EXTERNAL_CA_UNUSED = Code("external-ca-unused", "certificate", WARNING, "the configured Vault is not used: {error}")
 EXTERNAL_CA_EXPIRES = Code(
     "external-ca-expires", "certificate", WARNING,
-    "the external CA's chain for the mesh CA's root {expires} on {date}. Clients that trust only that CA need it",
+    "{name} in the external CA's chain {expires} on {date}. Clients that trust only that CA need it",
     "have your CA sign the output of: lictor ca csr -next; then run: lictor ca install FILE",
-    {"vault": "renew the CA certificates in Vault's PKI secrets engine"},
+    {"vault": "renew the CA certificates in Vault's PKI secrets engine; then run: lictor ca rotate"},
+)
+EXTERNAL_CA_TOKEN_EXPIRES = Code(
+    "external-ca-token-expires", "certificate", WARNING,
+    "the external CA's Vault token {expires} on {date}, and cannot be renewed",
+    "replace the token in TokenFile, or store new credentials with: lictor ca set-config -config-file FILE",
 )
 EXTERNAL_CA_UNSIGNED = Code(
     "external-ca-unsigned", "certificate", WARNING,

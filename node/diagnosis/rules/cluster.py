@@ -27,8 +27,6 @@ LAST_CONTACT_MAX_S = 3.0
 """A server counts as down when the leader has not heard from it for this long."""
 RESTART_S = 60.0
 """A server that has been down for less may just be restarting."""
-EXTERNAL_CA_WARNING_S = 30 * 86400.0
-"""Having a root signed by hand can take weeks."""
 LAG_MS_MAX = 30_000
 """Replication counts as far behind above this lag."""
 GAP_REPORTED_S = 24 * 3600.0
@@ -146,22 +144,37 @@ def external_ca(evidence: Evidence) -> Iterator[Finding]:
         if error:
             yield codes.EXTERNAL_CA_UNUSED(error=error)
     elif error:
-        effect = (
-            f"its last certificate has {left} left"
-            if left_s > 0
-            else "clients that trust only its CA reject the mesh"
-        )
+        effect = "clients that trust only its CA reject the mesh"
+        if left_s > 0:
+            effect = f"its last certificate has {left} left"
+        elif ca["Expires"]:
+            effect = f"its last certificate expired on {expiry_date(ca['Expires'])}, so {effect}"
         severity = DEGRADED if ca["Expires"] and left_s <= 0 else WARNING
         yield codes.EXTERNAL_CA_FAILING(severity, error=error, effect=effect)
     elif not ca["Expires"]:
         if ca["Provider"] != "vault":  # which is about to sign it
             yield codes.EXTERNAL_CA_UNSIGNED()
-    elif left_s < min(EXTERNAL_CA_WARNING_S, (ca["Expires"] - ca["Issued"]) / 3):
-        severity, verb = (WARNING, "expires") if left_s > 0 else (DEGRADED, "expired")
+    elif evidence.now > ca["WarnAt"]:
+        severity, verb = (
+            WARNING if left_s > 0 else DEGRADED,
+            "expires" if ca["WarnExpires"] > evidence.now else "expired",
+        )
         case = "vault" if ca["Provider"] == "vault" else ""
-        yield codes.EXTERNAL_CA_EXPIRES(severity, case=case, expires=verb, date=expiry_date(ca["Expires"]))
+        name, date = one_line(ca["WarnSubject"]), expiry_date(ca["WarnExpires"])
+        yield codes.EXTERNAL_CA_EXPIRES(severity, case=case, name=name, expires=verb, date=date)
     else:
         yield codes.EXTERNAL_CA(issuer=one_line(ca["Issuer"]), left=left)
+
+
+@rule
+def vault_token(evidence: Evidence) -> Iterator[Finding]:
+    """The token for the external CA, if renewals cannot extend it and its end is near or past."""
+    if (ca := evidence.external_ca) is None or not (expires := ca["TokenExpires"]):
+        return
+    if (left_s := expires - evidence.now) < min(EXPIRY_WARNING_S, (expires - ca["TokenIssued"]) / 3):
+        yield codes.EXTERNAL_CA_TOKEN_EXPIRES(
+            expires="expires" if left_s > 0 else "expired", date=expiry_date(expires)
+        )
 
 
 @rule

@@ -9,6 +9,7 @@ from aiohttp import web
 
 from node.ca.vault_settings import BUILT_IN, VAULT, fold, parse_vault
 from node.config.settings import LEAF_TTL_S_MAX, LEAF_TTL_S_MIN
+from node.diagnosis.rules import expiry_date
 from node.errors import NodeError
 from node.http.body import IndexedBody
 from node.http.context import OPEN, OPERATOR_READ, OPERATOR_WRITE, Context, Routes
@@ -24,6 +25,7 @@ from node.protocol.operator_rpcs import RotateRoot
 from raftstate.model.certificates import CAConfig, CARoot, CARoots, Revocation
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.hosts import ANY_SUFFIX, serial_pattern
+from raftstate.model.input_warnings import warn
 from raftstate.model.wire import Wire, from_fields_of
 from raftstate.state import commands
 
@@ -105,7 +107,12 @@ async def set_configuration(ctx: Context, request: web.Request) -> web.StreamRes
     changed = [name for name, value in others.items() if value != stored.config.get(name) and not is_neutral(value)]
     if body.provider == VAULT:
         settings = {name: value for name, value in others.items() if name in changed or name not in _BUILT_IN_KEYS}
-        await call_operator(ctx.backend, ca_rpcs.SetVault(msgspec.to_builtins(parse_vault(settings))))
+        status = await call_operator(ctx.backend, ca_rpcs.SetVault(msgspec.to_builtins(parse_vault(settings))))
+        if expires := status["TokenExpires"]:
+            warn(
+                f"Vault's token cannot be renewed beyond {expiry_date(expires)}: replace it before then, or use a "
+                "periodic token or AuthMethod"
+            )
         stored = await _stored_config(ctx)
     elif changed:
         raise BadRequest(f"Config.{changed[0][:80]}: only LeafCertTTL can be set, unless Provider is 'vault'")

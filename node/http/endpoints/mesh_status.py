@@ -95,6 +95,9 @@ async def _status(
         "Healthy": diagnosis.is_healthy,
         "Unverified": diagnosis.unverified,
         "UnverifiedCalls": diagnosis.unverified_calls,
+        "Restricted": not (
+            collector.sees_everything and collector.may_read("operator") and collector.may_read("acl")
+        ),
         "Notes": diagnosis.notes,
         "Objects": list(object_states(diagnosis).values()) if "objects" in request.query else (),
         "Events": log.events() if log is not None and "events" in request.query else (),

@@ -177,6 +177,8 @@ class MeshStatus(TypedDict):
     Healthy: bool
     Unverified: str
     UnverifiedCalls: list[str]
+    Restricted: bool
+    """Whether some checks were skipped because the token may not read their data."""
     Notes: list[str]
     Objects: list[ObjectState]
     Events: list[FindingEvent]

@@ -201,16 +201,18 @@ events.addEventListener("state", ({ detail: error }) => {
 // Mesh status
 
 let remedy = "";
-onStatus(({ Troubles, Unverified, UnverifiedCalls }) => {
+onStatus(({ Troubles, Unverified, UnverifiedCalls, Restricted }) => {
   const lost = Troubles.find(({ Cause }) => Cause === "quorum");
   remedy = lost?.Remedy ?? "";
   setQuorumLost(lost?.Text ?? "");
   const problemCount = Troubles.filter(({ Level }) => Level < 3).length;
-  const verdict = Unverified || UnverifiedCalls?.length ? "No problem found" : "All is well";
+  const isPartial = Boolean(Unverified || Restricted);
+  const verdict = isPartial ? "Partly checked" : UnverifiedCalls?.length ? "No problem found" : "All is well";
   const text = problemCount ? plural(problemCount, "problem") : Troubles.length ? plural(Troubles.length, "warning") : access.cut ? "" : verdict;
   const more = problemCount && Troubles.length > problemCount ? `, ${plural(Troubles.length - problemCount, "warning")}` : "";
-  if (statusLink.textContent !== text + more) fill(statusLink, text && icon(Troubles.length ? "warning" : "check"), text && h("span", {}, text, h("span", { class: "wide" }, more)));
-  statusLink.className = `pulse ${problemCount ? "bad" : Troubles.length ? "warn" : "good"}`;
+  if (statusLink.textContent !== text + more) fill(statusLink, text && icon(Troubles.length ? "warning" : isPartial ? "info" : "check"), text && h("span", {}, text, h("span", { class: "wide" }, more)));
+  statusLink.className = `pulse ${problemCount ? "bad" : Troubles.length ? "warn" : isPartial ? "" : "good"}`;
+  statusLink.title = isPartial ? `Not everything was checked: ${Unverified || "this token lacks operator:read or acl:read"}` : "";
   showQuorum();
 });
 events.addEventListener("quorum", showQuorum);
