@@ -221,7 +221,7 @@ def _with_health(store: Store, rows: list[ServiceInstance]) -> list[InstanceHeal
 
 def _without_warnings(checks: tuple[Check, ...]) -> tuple[Check, ...]:
     """Return a node's checks, except those that only carry warnings for operators (`NODE_WARNING`)."""
-    if len(checks) < 2:
+    if len(checks) == 1 and checks[0].check_id == SERF_HEALTH:
         return checks  # most nodes have only their liveness check
     return tuple(check for check in checks if not check.check_id.startswith(NODE_WARNING))
 
