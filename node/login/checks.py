@@ -30,7 +30,7 @@ _OIDC_ONLY = (
     "OIDCClientUsePKCE",
     "AllowedRedirectURIs",
 )
-_KUBERNETES_FIELDS = ("Host", "CACert")
+_KUBERNETES_FIELDS = ("Host", "CACert", "Audiences", "NodePrefix")
 _SOURCES = ("JWTValidationPubKeys", "JWKSURL", "OIDCDiscoveryURL")
 
 

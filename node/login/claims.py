@@ -11,6 +11,7 @@ from typing import Any
 
 from node.errors import Refused
 from raftstate.model.auth_method import KUBERNETES, AuthMethod, MethodConfig
+from raftstate.model.pods import BoundPod
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +25,7 @@ class Identity:
     """The names of values whose claims the bearer lacks."""
     prefix: str = "value"
     """The prefix of `values` in binding rules, as in ``value.NAME``."""
+    pod: BoundPod | None = None
 
     def selectable(self) -> dict[str, Any]:
         """Return the row that selectors are evaluated against; ``"team" in value`` tests whether the claim exists."""
@@ -31,9 +33,9 @@ class Identity:
         return {self.prefix: values} | ({"list": self.lists} if self.prefix == "value" else {})
 
 
-def service_account(namespace: str, name: str, uid: str) -> Identity:
+def service_account(namespace: str, name: str, uid: str, pod: BoundPod | None = None) -> Identity:
     """Return the identity of a Kubernetes service account."""
-    return Identity({"namespace": namespace, "name": name, "uid": uid}, prefix="serviceaccount")
+    return Identity({"namespace": namespace, "name": name, "uid": uid}, prefix="serviceaccount", pod=pod)
 
 
 def empty_identity(method: AuthMethod) -> Identity:

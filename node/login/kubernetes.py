@@ -19,6 +19,7 @@ from node.login.claims import Identity, service_account
 from node.login.fetch import BadStatus, checked_url, fetch_json, tls_context_for
 from node.login.verify import BadToken
 from raftstate.model.auth_method import AuthMethod, is_jwt
+from raftstate.model.pods import BoundPod
 
 log = logging.getLogger("lictor.acl")
 
@@ -36,12 +37,14 @@ _REVIEWER_ADVICE = {
 class _User(msgspec.Struct):
     username: str = ""
     uid: str = ""
+    extra: dict[str, list[str]] | None = None
 
 
 class _ReviewStatus(msgspec.Struct):
     authenticated: bool = False
     user: _User = msgspec.field(default_factory=_User)
     error: str = ""
+    audiences: list[str] | None = None
 
 
 class _Metadata(msgspec.Struct):
@@ -80,7 +83,9 @@ class ApiServer:
         """
         if len(token) > TOKEN_CHARS_MAX or not is_jwt(token):
             raise BadToken("it is not a JWT")
-        review = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token.strip()}}
+        audiences = self.method.config.audiences
+        spec = {"token": token.strip(), **({"audiences": audiences} if audiences else {})}
+        review = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": spec}
         try:
             reply = await self._request("apis/authentication.k8s.io/v1/tokenreviews", review)
             status = msgspec.convert(reply.get("status"), _ReviewStatus)
@@ -90,6 +95,8 @@ class ApiServer:
                 raise BadToken(
                     f"Kubernetes does not accept it: {reason!r}" if reason else "Kubernetes does not accept it"
                 )
+            if audiences and not set(audiences).intersection(status.audiences or ()):
+                raise BadToken(f"it is not for the audience {' or '.join(audiences)}")
             account = _USERNAME.fullmatch(status.user.username)
             if account is None:
                 raise BadToken("it does not belong to a service account")
@@ -98,7 +105,19 @@ class ApiServer:
             annotations = msgspec.convert(reply.get("metadata"), _Metadata).annotations or {}
         except msgspec.ValidationError as error:
             raise Refused(f"{self._url} sent an unexpected response: {error}", http_status=502) from None
-        return service_account(namespace, annotations.get(SERVICE_NAME_ANNOTATION, name), status.user.uid)
+        name = annotations.get(SERVICE_NAME_ANNOTATION, name)
+        return service_account(namespace, name, status.user.uid, self._pod_of(status.user))
+
+    def _pod_of(self, user: _User) -> BoundPod | None:
+        """Return the pod that a token is bound to, if the method requires one. Raises BadToken."""
+        if not (prefix := self.method.config.node_prefix):
+            return None
+        uid, node = (
+            (user.extra or {}).get(f"authentication.kubernetes.io/{key}") for key in ("pod-uid", "node-name")
+        )
+        if not (uid and node):
+            raise BadToken("it does not name a pod and its node: use a projected token, on Kubernetes 1.30 or later")
+        return BoundPod(uid[0], prefix + node[0])
 
     async def _request(self, path: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
         try:

@@ -1,4 +1,4 @@
-"""The operator RPCs for stored join tokens and for expelling hosts."""
+"""The operator RPCs for stored join tokens, for expelling hosts, and for the tokens of a host's pods."""
 
 from __future__ import annotations
 
@@ -85,3 +85,11 @@ class Expel(OperatorRpc[Expelled], frozen=True):
 
     spec = Spec("host.expel", Callers.DATACENTERS, OPERATOR_WRITE, Retry.IDEMPOTENT, on_leader=True, timeout_s=SLOW_S)
     node: Text
+
+
+class ReleasePods(OperatorRpc[list[str]], frozen=True):
+    """Delete the ACL tokens of a node's pods that are gone. Return the UIDs of its other pods that have tokens."""
+
+    spec = Spec("host.release_pods", Callers.AGENTS, None, Retry.SAFE, on_leader=True, caller_field="node")
+    gone: tuple[str, ...] = ()
+    node: str = ""

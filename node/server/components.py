@@ -23,7 +23,7 @@ from node.links.local_cluster import LocalCluster
 from node.peering.server import PeeringService
 from node.protocol import audit_log_rpcs, ca_rpcs, key_rpcs
 from node.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
-from node.protocol.host_rpcs import ListJoinTokens, RevokeJoinToken, StoreJoinToken
+from node.protocol.host_rpcs import ListJoinTokens, ReleasePods, RevokeJoinToken, StoreJoinToken
 from node.protocol.operator_rpcs import (
     CreateJoinToken,
     GetFederation,
@@ -77,6 +77,7 @@ from node.server.mesh_traffic import MeshTraffic
 from node.server.node_certificates import NodeCertificates
 from node.server.operator_handlers import OperatorHandlers
 from node.server.peers import PeerConnections
+from node.server.pod_tokens import release_pods
 from node.server.securing import Securing
 from node.server.token_secrets import TokenSecrets
 from raftstate.replica.replica import Replica
@@ -173,6 +174,7 @@ def make_access(
     core.handlers.add(LoginUrl, logins.url)
     core.handlers.add(LoginCallback, logins.callback)
     core.handlers.add(GetReviewerExpiries, logins.reviewer_expiries)
+    core.handlers.add(ReleasePods, partial(release_pods, lambda: core.nodes.store, apply))
     requirement = TokenRequirement(lambda: core.nodes.store, apply)
     authorizer = RpcAuthorizer(
         tokens,

@@ -161,7 +161,7 @@ class LeaderDuties:
                     slow_tick_at = loop.time() + SLOW_TICK_S
                     await self._require_agreed_clock()  # deletions cannot be undone
                     await self._authority.retire_old_roots()
-                    await self._delete_expired_tokens()
+                    await self._delete_ended_tokens()
                 if loop.time() >= cleanup_at:
                     cleanup_at = loop.time() + CLEANUP_TICK_S
                     await self._remove_dead_server(loop.time())
@@ -270,12 +270,15 @@ class LeaderDuties:
         finally:
             self._status_pending.discard(session)
 
-    async def _delete_expired_tokens(self) -> None:
-        """Delete expired tokens. Each node already rejects them after their expiry, using its own clock."""
+    async def _delete_ended_tokens(self) -> None:
+        """Delete expired tokens, which each node already rejects, and those of the pods of removed nodes."""
         now, is_secondary = utc_now(), self._is_secondary()
         rows = [row for row in self._store.tokens.rows.values() if row.local or not is_secondary]
         for row in [item for item in rows if item.expiration_time and expired(item.expiration_time, now)]:
             log.info("acl: deleting token %s, which expired at %s", row.accessor_id, row.expiration_time)
+            await self._propose(DeleteToken(row.accessor_id))
+        for row in [item for item in rows if item.pod and item.pod.node not in self._store.nodes.rows]:
+            log.info("acl: deleting token %s, because its pod's node %s was removed", row.accessor_id, row.pod.node)
             await self._propose(DeleteToken(row.accessor_id))
 
     async def write(self, command: Command) -> ApplyReply:

@@ -239,6 +239,7 @@ class Logins:
             sealed_secret=self._secrets.seal(accessor_id, secret),
             auth_method=method.name,
             templated_policies=tuple(bindings.templated_policies),
+            pod=identity.pod or msgspec.UNSET,
         )
         (await self._backend.apply(c.UpsertToken(row, cas_index=0))).unwrap()
         self._on_login(method.name, accessor_id, identity.values)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import datetime
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, ClassVar
 
 import msgspec
 
 from raftstate.model.clean import Name
+from raftstate.model.pods import BoundPod
 from raftstate.model.wire import Row, Wire
 
 ANONYMOUS_ID = "00000000-0000-0000-0000-000000000002"
@@ -94,6 +96,9 @@ class Token(Wire, frozen=True):
     auth_method: str = ""
     """The auth method that issued the token at login; empty for other tokens."""
     templated_policies: tuple[TemplatedPolicy, ...] = ()
+    pod: BoundPod | msgspec.UnsetType = msgspec.UNSET
+
+    field_levels: ClassVar[Mapping[str, int]] = {"pod": 3}
 
 
 class Bootstrap(Row, frozen=True):

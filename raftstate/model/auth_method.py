@@ -56,8 +56,16 @@ class MethodConfig(Wire, frozen=True, omit_defaults=True):
     ca_cert: str = msgspec.field(default="", name="CACert")
     service_account_jwt: str = msgspec.field(default="", name="ServiceAccountJWT")
     """Empty in the stored row, which holds it encrypted in `AuthMethod.sealed_secret`."""
+    audiences: tuple[str, ...] = ()
+    """A service account's token must be for one of these. If empty, it must be for the API server."""
+    node_prefix: str = ""
+    """If set, only pods can log in, and their tokens are deleted with them. A Kubernetes node's name with this prefix
+    is the node of its agent."""
 
-    field_levels: ClassVar[Mapping[str, int]] = {"host": 2, "ca_cert": 2, "service_account_jwt": 2}
+    field_levels: ClassVar[Mapping[str, int]] = {
+        **dict.fromkeys(("host", "ca_cert", "service_account_jwt"), 2),
+        **dict.fromkeys(("audiences", "node_prefix"), 3),
+    }
 
 
 class AuthMethod(Row, frozen=True):

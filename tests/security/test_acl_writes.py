@@ -14,11 +14,14 @@ from node.access.tokens import TokenResolver, hash_secret
 from node.backend import Contact
 from node.errors import BadRequest, Refused
 from node.protocol.declarations import call_operator, decode_rpc
+from node.protocol.host_rpcs import ReleasePods
 from node.protocol.operator_rpcs import WriteAcl
 from node.server.acl_writes import RESET_FILE, AclCommand, AclWrites, encode_write, write_acl
 from raftstate.acl import WRITE
 from raftstate.model.acl import MANAGEMENT_ID, Bootstrap, Policy, Role, Token
 from raftstate.model.auth_method import AuthMethod, BindingRule, MethodConfig
+from raftstate.model.catalog import Node
+from raftstate.model.pods import BoundPod
 from raftstate.state import commands as c
 from tests.support.acl import token_with
 from tests.support.cluster import cluster
@@ -182,9 +185,23 @@ async def test_the_leader_deletes_tokens_that_have_expired(tmp_path: Path) -> No
         for name, offset_s in (("past", -1), ("future", 3600), ("never", None)):
             ends = "" if offset_s is None else (now + datetime.timedelta(seconds=offset_s)).isoformat()
             await leader.backend.apply(c.UpsertToken(Token(name, hash_secret(name), expiration_time=ends)))
-        await leader.duties._delete_expired_tokens()
+        await leader.duties._delete_ended_tokens()
         rows = leader.replica.machine.store.tokens.rows  # type: ignore[attr-defined]
         await eventually(lambda: set(rows) == {"future", "never"})
+
+
+async def test_a_pods_token_is_deleted_only_by_its_own_agent_or_with_its_node(tmp_path: Path) -> None:
+    async with cluster(tmp_path, servers=1, clients=1, extra="acl_enabled = true\n") as made:
+        leader = await made.leader()
+        store = leader.replica.machine.store  # type: ignore[attr-defined]
+        for uid, node in (("own", "client-1"), ("kept", "client-1"), ("other", "n2"), ("orphan", "removed")):
+            await leader.backend.apply(c.UpsertToken(Token(uid, hash_secret(uid), pod=BoundPod(uid, node))))
+        request = ReleasePods(("own", "other"), node="n2")
+        assert await call_operator(made.clients["client-1"].backend, request) == ["kept"]
+        for node in ("client-1", "n2"):
+            await leader.backend.apply(c.RegisterNode(Node(node, "192.0.2.1")))
+        await leader.duties._delete_ended_tokens()
+        await eventually(lambda: set(store.tokens.rows) == {"kept", "other"})
 
 
 async def test_a_down_policy_of_deny_rejects_cached_tokens(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -363,6 +363,7 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
         "expiration_time": old.expiration_time,
         "create_time": old.create_time,
         "auth_method": old.auth_method,
+        "pod": old.pod,
     }
     row = msgspec.structs.replace(row, **immutable)
     is_stored = accessor != ANONYMOUS_ID or old.create_index > 1

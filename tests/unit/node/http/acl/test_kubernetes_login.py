@@ -108,6 +108,16 @@ async def test_only_service_accounts_that_kubernetes_confirms_can_log_in(tmp_pat
             assert (status, reason in text) == (403, True), text
 
 
+async def test_an_audience_and_a_pod_must_be_confirmed_by_kubernetes(tmp_path: Path) -> None:
+    """The mock, like an authenticator without audiences, confirms neither."""
+    async with api_server(tmp_path) as config, guarded(tmp_path) as node:
+        await create_method(node, config)
+        for change, reason in (({"Audiences": ["lictor"]}, "audience lictor"), ({"NodePrefix": "a-"}, "name a pod")):
+            await put(node, "/v1/acl/auth-method/k8s", {"Config": config | change})
+            status, text = await login(node, "web.pod.token")
+            assert (status, reason in text) == (403, True), text
+
+
 async def test_login_fails_with_a_wrong_ca_or_reviewer_token(tmp_path: Path) -> None:
     async with api_server(tmp_path) as config, guarded(tmp_path) as node:
         await create_method(node, config)
