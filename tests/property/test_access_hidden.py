@@ -95,6 +95,7 @@ def paths(name: str) -> Iterator[tuple[str, list[str]]]:
     yield "/v1/coordinate/nodes", []
     yield "/v1/internal/ui/services", []
     yield "/v1/internal/ui/locks", []
+    yield "/v1/internal/service-virtual-ips", []
     yield f"/v1/internal/ui/service-topology/{name}", []
     yield "/v1/discovery/prometheus", [*expression("ServiceMeta.v"), "?tag=old", f"?service={name}"]
     yield f"/v1/mesh/why?source=web&destination={name}", []

@@ -6,15 +6,17 @@ from typing import Any, TypedDict
 
 from aiohttp import web
 
-from node.http.context import BODY, Context, Routes
+from node.http.context import BODY, FILTER, Context, Routes
 from node.http.errors import BadRequest
+from node.http.reading import query_response, read
 from node.http.respond import json_response
 from node.http.writing import body_as, write
 from raftstate.model.clean import Name
+from raftstate.model.transparent import MeshService
 from raftstate.model.wire import Wire
 from raftstate.state.commands import SetManualAddresses
 
-routes = Routes("virtual addresses", write=BODY)
+routes = Routes("virtual addresses", read=FILTER, write=BODY)
 
 
 class ManualAddresses(Wire, frozen=True, rename={"service": "Service", "addresses": "ManualVIPs"}):
@@ -29,6 +31,32 @@ class Assignment(TypedDict):
 
     Found: bool
     UnassignedFrom: list[dict[str, Any]]
+
+
+class AddressRow(TypedDict):
+    """A service's virtual address, and those that were assigned to it."""
+
+    Service: str
+    VirtualIP: str
+    ManualVIPs: list[str]
+    HasSidecars: bool
+    """Whether it has had a sidecar since its first instance was registered."""
+
+
+@routes.add("GET", "/v1/internal/service-virtual-ips", response=list[AddressRow])
+async def addresses(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """The services that have a virtual address (Lictor extension)."""
+    result = await read(ctx, request, "catalog.virtual_addresses")
+    rows = [
+        AddressRow(
+            Service=row.name,
+            VirtualIP=row.address,
+            ManualVIPs=[item for item in row.manual_addresses if item not in row.registered_addresses],
+            HasSidecars=row.had_sidecars,
+        )
+        for row in result.rows(MeshService)
+    ]
+    return query_response(result, rows)
 
 
 @routes.add("PUT", "/v1/internal/service-virtual-ip", body=ManualAddresses, response=Assignment)
