@@ -92,6 +92,7 @@ TOP_LEVEL_COMMANDS = {
     "upgrade": ("cli.upgrade.command", "Run a rolling upgrade, with a health check after each node"),
     "snapshot": ("cli.commands.snapshot", "Save, restore and inspect the replicated state"),
     "agent": ("cli.commands.agent", "Run an agent, as a server or a client"),
+    "kubernetes": ("cli.kubernetes.commands", "Connect a Kubernetes cluster: catalog sync and sidecar injection"),
     "validate": ("cli.commands.validate", "Check configuration files without starting anything"),
     "reload": ("cli.commands.status", "Reload the agent's configuration"),
     "maint": ("cli.commands.maint", "Enable or disable maintenance mode for a node or service"),
@@ -129,7 +130,7 @@ GROUPS = {
     "ACCESS": ("acl", "login", "logout", "audit-log", "join-token", "expel", "keygen", "secure", "ca", "tls"),
     "SERVERS AND AGENTS": (
         *("setup", "agent", "info", "reload", "maint", "monitor", "debug", "join", "leave", "force-leave", "rtt"),
-        *("operator", "upgrade", "snapshot"),
+        *("operator", "upgrade", "snapshot", "kubernetes"),
     ),
     "LOCAL TESTING": ("cluster", "chaos"),
     "OTHER": ("completion", "version"),

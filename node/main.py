@@ -8,7 +8,7 @@ import gc
 import importlib
 import logging
 import signal
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -34,6 +34,7 @@ from raftstate.model.address import host_port
 from raftstate.model.input_warnings import WarningsTo
 
 if TYPE_CHECKING:
+    from node.agent.agent import LocalAgent
     from node.client.node import ClientNode
     from node.config.agent_options import AgentOptions
     from node.consul_config.agent import ConsulAgent
@@ -46,6 +47,8 @@ log = logging.getLogger("lictor.node")
 
 HAND_OVER_TIMEOUT_S = 2.0
 MEMBERS_TIMEOUT_S = 1.0
+Extension = Callable[["LocalAgent"], Coroutine[Any, Any, None]]
+"""Work that runs in the agent's process, from its start until it stops."""
 
 
 @dataclass(frozen=True)
@@ -194,6 +197,13 @@ class NodeProcess:
             self._cleanups.append(self._configured.close)
             self._tasks.spawn(self._configure(self._configured, self._consul.agent))
 
+    def extend(self, extension: Extension) -> None:
+        """Run an extension. It is cancelled before the agent stops."""
+        assert self._services is not None, "the node has started"
+        tasks = Tasks("extension")
+        self._cleanups.append(tasks.close)
+        tasks.spawn(extension(self._services.agent))
+
     async def _open_join_port(self, port: JoinPort) -> None:
         """Open the join port. Without a key, a port conflict is not fatal."""
         if port.loopback_only and not self.node.is_server:
@@ -287,7 +297,13 @@ def remedy(error: OSError) -> str:
     return _REMEDIES.get(error.errno or 0, "") if "bind on address" in str(error) else ""
 
 
-async def _run(config: ClusterConfig, node: NodeConfig, data_dir_locked_at: float, consul: ConsulFiles | None) -> int:
+async def _run(
+    config: ClusterConfig,
+    node: NodeConfig,
+    data_dir_locked_at: float,
+    consul: ConsulFiles | None,
+    extension: Extension | None,
+) -> int:
     loop = asyncio.get_running_loop()
     stop_reason: asyncio.Future[str] = loop.create_future()
 
@@ -307,6 +323,8 @@ async def _run(config: ClusterConfig, node: NodeConfig, data_dir_locked_at: floa
     except OSError as error:
         log.critical("cannot start: %s%s", error, remedy(error))
         return 1
+    if extension is not None:
+        process.extend(extension)
     configure_garbage_collection(full=not node.is_server)
     log.info(
         "ready: node=%s role=%s http=%s dns=%s%s",
@@ -355,7 +373,9 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
     return uvloop.new_event_loop
 
 
-def run_agent(config: ClusterConfig, node: NodeConfig, consul: ConsulFiles | None = None) -> int:
+def run_agent(
+    config: ClusterConfig, node: NodeConfig, consul: ConsulFiles | None = None, extension: Extension | None = None
+) -> int:
     """Run one node until a signal or a failure stops it; return the exit status. Raises NodeError on startup."""
     gc.disable()  # until the modules are loaded and frozen: collections take a third of the startup time
     importlib.import_module("proxy.net.light_aiohttp")
@@ -370,7 +390,7 @@ def run_agent(config: ClusterConfig, node: NodeConfig, consul: ConsulFiles | Non
     raise_limit()  # each blocking query and each sidecar needs a socket
     try:
         with WarningsTo(log.warning), asyncio.Runner(loop_factory=_loop_factory()) as runner:
-            return runner.run(_run(config, node, data_dir_locked_at, consul))
+            return runner.run(_run(config, node, data_dir_locked_at, consul, extension))
     except RaftError as error:
         raise NodeError(str(error)) from error
     finally:

@@ -34,7 +34,7 @@ for number in (signal.SIGINT, signal.SIGHUP, signal.SIGQUIT):
     if signal.getsignal(number) == signal.SIG_IGN:
         signal.signal(number, lambda number, frame: None)
 
-LONG = ("packages", "simulation", "soak", "chaos", "hosts", "e2e", "ui")
+LONG = ("kubernetes", "packages", "simulation", "soak", "chaos", "hosts", "e2e", "ui")
 """The layers with files that take minutes, the longest first."""
 
 

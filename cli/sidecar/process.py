@@ -202,12 +202,18 @@ class SidecarProcess:
                 os.kill(child.pid, number)  # send_signal() may reap the child, and lose its exit status
 
 
-def run_sidecar(plan: SidecarPlan, api: Api, *, verbose: bool = False) -> int:
-    """Run a sidecar until it exits. Returns the exit code; raises :class:`CliError`."""
+def prepare_logging(*, verbose: bool) -> LogBacklog:
+    """Log to standard error, and return the lines that wait to be forwarded to the agent."""
     level = logging.DEBUG if verbose else logging.INFO
     logging.basicConfig(level=level, format="%(asctime)s %(levelname)s %(message)s", handlers=[log_handler()])
     backlog = LogBacklog()
     backlog.install()
+    return backlog
+
+
+def run_sidecar(plan: SidecarPlan, api: Api, *, verbose: bool = False) -> int:
+    """Run a sidecar until it exits. Returns the exit code; raises :class:`CliError`."""
+    backlog = prepare_logging(verbose=verbose)
     open_files = raise_limit()
     predecessor = get_predecessor()
     if predecessor is not None:

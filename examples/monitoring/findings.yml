@@ -184,6 +184,16 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "<instance> is failing health check <check>", action: "lictor status shows the details; fix the application or its health check: lictor health {{ $labels.service }}"}
+      - alert: LictorFindingPodNotReady
+        expr: 'lictor_finding{code="pod-not-ready", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "<instance> is not ready: <reason>", action: "lictor status shows the details; in Kubernetes: kubectl describe <kind> -n <namespace> <name>"}
+      - alert: LictorFindingPodSidecarDown
+        expr: 'lictor_finding{code="pod-sidecar-down", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "<instance> has no working sidecar: <output>", action: "lictor status shows the details; in Kubernetes: kubectl logs -n <namespace> <name> -c lictor-sidecar"}
       - alert: LictorFindingTerminatingGatewayDown
         expr: 'lictor_finding{code="terminating-gateway-down", severity="problem"}'
         for: 1m

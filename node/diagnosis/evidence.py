@@ -100,6 +100,8 @@ class Evidence:
     """The sidecars or terminating gateways of the same services."""
     unchecked_nodes: Sequence[str] = ()
     """The external nodes whose health checks no agent runs."""
+    sync_nodes: Sequence[str] = ()
+    """The external nodes that hold the synced Services of Kubernetes clusters."""
     intentions: Sequence[Intention] = ()
     default_allow: bool = False
     decisions: Mapping[tuple[str, str], Decision] = field(default_factory=dict)

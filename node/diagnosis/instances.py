@@ -20,6 +20,7 @@ from raftstate.model.catalog import (
     ServiceInstance,
 )
 from raftstate.model.local_sidecars import SHARED_NOTE
+from raftstate.model.pods import READY_CHECK, object_of
 from raftstate.model.sidecar import ProbeResult, settings_of
 from raftstate.model.transparent import NAMESPACE_NOTE
 from raftstate.model.wire import Wire
@@ -87,11 +88,16 @@ class InstanceStatus(Wire, frozen=True):
     """The port that its sidecar connects to and its registered port, if they differ."""
     shared: bool = False
     """Whether its sidecar last ran in a shared proxy."""
+    kubernetes: tuple[str, ...] = ()
+    """The kind, namespace and name of its pod or Service, if it has one."""
+    unready: str = ""
+    """Why Kubernetes does not consider it ready."""
 
     @property
     def display_name(self) -> str:
-        """The display name in messages: ``INSTANCE on NODE``."""
-        return f"{self.id} on {self.node}"
+        """The display name in messages: ``INSTANCE on NODE``, or ``pod NAMESPACE/NAME on NODE``."""
+        name = "{} {}/{}".format(*self.kubernetes) if self.kubernetes else self.id
+        return f"{name} on {self.node}"
 
     @property
     def key(self) -> tuple[str, str]:
@@ -142,6 +148,8 @@ def instance_status(
         shared=any(check.notes == SHARED_NOTE for row in sidecars for check in row.checks),
         namespace=tuple(namespace_flags(sidecars)),
         differing_ports=(dialed, service.port) if dialed and service.port not in (0, dialed) else (),
+        kubernetes=object_of(service.meta),
+        unready=next((_output(check) for check in critical if check.check_id.startswith(READY_CHECK)), ""),
     )
 
 

@@ -117,8 +117,8 @@ class Resolver:
             response = await self._from_agent(query, name, udp=udp)
         elif domain:
             response = await self._forward(query, [settings.agent_dns] if settings.agent_dns else [], udp=udp)
-            if response and response[3] & 0xF == RCODE.NXDOMAIN:
-                # The agent's DNS token may lack permissions that the sidecar's token has.
+            if not settings.agent_dns or (response and response[3] & 0xF == RCODE.NXDOMAIN):
+                # A pod cannot reach the agent's DNS port, and its DNS token may lack the sidecar's permissions.
                 response = await self._from_agent(query, None, udp=udp) or response
         elif self._has_search_domain(host):
             return _reply(request, RCODE.NXDOMAIN)  # the host's servers might be slow, or have a wildcard record

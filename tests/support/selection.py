@@ -15,7 +15,7 @@ MARKERS = {
     "slow": "are slow",
 }
 """The markers of the tests that a plain run leaves out."""
-LAYERS = {"hosts": "root", "packages": "root", "ui": "external", "soak": "slow"}
+LAYERS = {"hosts": "root", "packages": "root", "kubernetes": "root", "ui": "external", "soak": "slow"}
 """The directories in which every test has a marker."""
 LEFT_OUT = pytest.StashKey[dict[str, int]]()
 

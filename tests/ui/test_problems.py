@@ -211,3 +211,16 @@ async def test_events_outlive_the_page_and_show_when_a_finding_began_and_ended(e
         await page.goto("/ui/services/blog")
     await expect(page.get_by_role("heading", name="Routing")).to_be_visible()
     await expect(events).to_have_count(0)
+
+
+async def test_a_pod_is_shown_by_its_name_with_its_kubernetes_cause(shop: Node, page: Page) -> None:
+    meta = {"k8s-cluster": "prod", "k8s-namespace": "shop", "pod-name": "till-0"}
+    check = {"CheckID": "_pod_ready:till-0-1", "Name": "Pod Ready", "TTL": "1h"}
+    await shop.put("/v1/agent/service/register", {"Name": "till", "ID": "till-0-1", "Meta": meta, "Check": check})
+    await shop.put(
+        "/v1/agent/check/update/_pod_ready:till-0-1", {"Status": "critical", "Output": "it is terminating"}
+    )
+    await page.goto("/ui/services/till")
+    await expect(page.get_by_role("table", name="Instances")).to_contain_text("pod shop/till-0")
+    await expect(page.get_by_role("main")).to_contain_text("is not ready: it is terminating")
+    await expect(page.get_by_role("main")).to_contain_text("kubectl describe pod -n shop till-0")

@@ -18,12 +18,18 @@ from node.config.agent_options import AgentOptions
 from node.reads.live_views import Views, ViewSet
 from node.tasks import Tasks
 from raftstate.model.catalog import CRITICAL, PASSING, TYPE_MAINTENANCE, Check, is_maintenance
+from raftstate.model.pods import READY_CHECK
 
 log = logging.getLogger("lictor.agent.checks")
 
 REAP_AFTER_MIN_S = 60.0
 """Consul's minimum for DeregisterCriticalServiceAfter."""
 REAP_PERIOD_S = 5.0
+
+
+def _is_unready(row: Check) -> bool:
+    """Whether a check shows a pod that is not ready. As in Kubernetes, it gets no calls even if no other is ready."""
+    return row.status == CRITICAL and row.check_id.startswith(READY_CHECK)
 
 
 class AliasedNode(ViewSet):
@@ -185,7 +191,7 @@ class CheckManager:
             owner = self._local.services.get(check.row.service_id)
             proxy = owner.row.proxy if owner is not None else None
             if proxy is not None and proxy.destination_service_id == service_id:
-                in_maintenance = any(row.service_id and is_maintenance(row) for row in rows)
+                in_maintenance = any(row.service_id and (is_maintenance(row) or _is_unready(row)) for row in rows)
                 self._local.set_type(check, TYPE_MAINTENANCE if in_maintenance else check.definition.type())
         status = worst(row.status for row in rows)
         if status == PASSING:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from node.diagnosis.catalog import CALLER, NODE, PROXY, SERVICE, WHOLE_SERVICE
 from node.diagnosis.catalog.cluster import NODE_DOWN
 from node.diagnosis.findings import DEGRADED, FAILING, NOTE, STOPPED, UNKNOWN, UNVERIFIED, WARNING, Code
+from raftstate.model.pods import SIDECAR_CONTAINER
 
 EGRESS_REMEDY = (
     "check the external service, its settings in the terminating-gateway entry, and any -forward-proxy flags; see "
@@ -95,9 +96,35 @@ CHECK_FAILING = Code(
     },
     explained_by=[(PROXY, EXHAUSTED)],  # a proxy needs a connection to refresh its TTL check
 )
+POD_NOT_READY = Code(
+    "pod-not-ready", "unhealthy", STOPPED,
+    "{instance} is not ready: {reason}", "in Kubernetes: kubectl describe {kind} -n {namespace!q} {name!q}",
+)
+POD_SIDECAR_DOWN = Code(
+    "pod-sidecar-down", "sidecar", STOPPED,
+    "{instance} has no working sidecar: {output}",
+    "in Kubernetes: kubectl logs -n {namespace!q} {name!q} -c " + SIDECAR_CONTAINER,
+)
+SYNC_DOWN = Code(
+    "kubernetes-sync-down", "warning", WARNING,
+    "catalog sync of the Kubernetes cluster {name} is not running, so the instances on {node} may be stale: {reason}",
+    "in Kubernetes: kubectl describe pods -A -l app.kubernetes.io/name=lictor-sync; if the cluster is gone, remove "
+    "it as in docs/reference/kubernetes.md",
+)
+SYNC_INCOMPLETE = Code(
+    "kubernetes-sync-incomplete", "warning", WARNING,
+    "{node}: {output}", "rename or correct it, or exclude it from catalog sync; see docs/reference/kubernetes.md",
+)
+POD_CANNOT_JOIN = Code(
+    "pod-cannot-join", "warning", WARNING, "{node}: {output}", "read that container's log with kubectl logs"
+)
+KUBERNETES_UNREACHABLE = Code(
+    "kubernetes-unreachable", "warning", WARNING,
+    "{node}: {output}", "check the API server, and that the pod of lictor-agent on this node can reach it",
+)
 UNAVAILABLE = [
     INSTANCE_AGENT_DOWN, TOKEN_REJECTED, GATEWAY_TOKEN_REJECTED, APP_DETACHED, APP_EXITED, SIDECAR_DOWN, GATEWAY_DOWN,
-    IN_MAINTENANCE, CHECK_FAILING,
+    IN_MAINTENANCE, CHECK_FAILING, POD_NOT_READY, POD_SIDECAR_DOWN,
 ]
 """The reasons for which the catalog does not offer an instance to callers."""
 

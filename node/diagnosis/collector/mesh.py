@@ -53,6 +53,7 @@ from raftstate.model.exposed_key import ExposedKey
 from raftstate.model.identity import Identity
 from raftstate.model.intention import DENY, Intention
 from raftstate.model.peering import Peering
+from raftstate.model.pods import SYNC_PREFIX
 from raftstate.model.sidecar import PROBE_TARGETS_MAX
 from raftstate.model.traffic import CONNECT_FAILED
 from raftstate.model.wording import join_names
@@ -145,6 +146,7 @@ async def _catalog(collector: Collector, evidence: Evidence) -> tuple[Evidence, 
         instances=instances,
         endpoints=endpoints,
         unchecked_nodes=[node.node for node in external if any(check.why == NO_AGENT for check in node.checks)],
+        sync_nodes=[node.node for node in external if node.node.startswith(SYNC_PREFIX)],
         decisions=decisions,
         default_allow=collector.default_allow,
         now=time.time(),

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any
 
 from node.diagnosis.catalog import cluster as codes
+from node.diagnosis.catalog import instances
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.findings import DEGRADED, STOPPED, WARNING, Finding
 from node.diagnosis.rules import EXPIRY_WARNING_S, duration, expiry_date, one_line, rule
@@ -18,7 +19,7 @@ from node.protocol.operator_rpcs import LinkStatus
 from node.protocol.peering_rpcs import state_of
 from node.protocol.replication_rpcs import BLOCKED, FAILING, ReplicationStatus
 from node.traffic import older
-from raftstate.model import peering
+from raftstate.model import peering, pods
 from raftstate.model.catalog import CRITICAL, NODE_WARNING, SERF_HEALTH
 from raftstate.model.cluster_keys import DONE
 from raftstate.model.clusters import cluster_of
@@ -31,6 +32,12 @@ LAG_MS_MAX = 30_000
 """Replication counts as far behind above this lag."""
 GAP_REPORTED_S = 24 * 3600.0
 """How long a gap in the audit log is reported."""
+_WARNING_CODES = {
+    "clock": codes.CLOCK_SKEW,
+    pods.PODS_WARNING: instances.POD_CANNOT_JOIN,
+    pods.API_WARNING: instances.KUBERNETES_UNREACHABLE,
+    pods.SYNC_WARNING: instances.SYNC_INCOMPLETE,
+}
 
 
 @rule
@@ -105,7 +112,7 @@ def hosts(evidence: Evidence) -> Iterator[Finding]:
     """What agents report about their hosts, and the external nodes that none of them checks."""
     for check in evidence.checks:
         if check.check_id.startswith(NODE_WARNING):
-            code = codes.CLOCK_SKEW if check.check_id == f"{NODE_WARNING}clock" else codes.HOST_WARNING
+            code = _WARNING_CODES.get(check.check_id.removeprefix(NODE_WARNING), codes.HOST_WARNING)
             yield code(node=check.node, output=one_line(check.output))
     if names := sorted(evidence.unchecked_nodes):
         yield codes.CHECKS_NOT_RUN(node=names[0], nodes=names, reason=NO_AGENT)

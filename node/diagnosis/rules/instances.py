@@ -21,11 +21,19 @@ from raftstate.chain.kinds.request_tests import REQUEST_TESTS
 from raftstate.model.catalog import ALL_GATEWAYS, GATEWAYS, SIDECAR_CHECK
 from raftstate.model.clusters import describe_cluster
 from raftstate.model.permissive import merged_callers
+from raftstate.model.pods import SYNC_PREFIX
 from raftstate.model.redirection import LOOP, MISSING, UNVERIFIED
 from raftstate.model.wording import join_names
 
 DEPENDS_ON_FAILOVER = "Until an instance is reachable, calls depend on the failover targets"
-_NOT_UP_YET = (codes.APP_EXITED, codes.APP_DETACHED, codes.SIDECAR_DOWN, codes.GATEWAY_DOWN, codes.CHECK_FAILING)
+_NOT_UP_YET = (
+    codes.APP_EXITED,
+    codes.APP_DETACHED,
+    codes.SIDECAR_DOWN,
+    codes.GATEWAY_DOWN,
+    codes.CHECK_FAILING,
+    codes.POD_NOT_READY,
+)
 """What an instance looks like while it starts."""
 
 
@@ -38,6 +46,9 @@ def cannot_call(instance: InstanceStatus, service: str, *, is_gateway: bool = Fa
         return codes.EXTERNAL_GATEWAY_DOWN(gateway=instance.linked_to[0], **args)
     if instance.lacks_gateway:
         return codes.EXTERNAL_WITHOUT_GATEWAY(**args)
+    if instance.kubernetes and instance.sidecar:
+        cause = f". The pod is not ready: {instance.unready}" if instance.unready else ""
+        return codes.POD_SIDECAR_DOWN(output=instance.sidecar + cause, **_object(instance), **args)
     if instance.acl_token:
         return codes.TOKEN_REJECTED(case="shared" if instance.shared else "", error=instance.acl_token, **args)
     if reason == older.DETACHED:
@@ -72,10 +83,16 @@ def unhealthy(instance: InstanceStatus, service: str) -> Finding | None:
         case = "remote" if instance.cluster else "node" if check.check_id == NODE_MAINTENANCE else ""
         reason = "" if instance.cluster else f": {one_line(check.notes) or 'no reason given'}"
         return codes.IN_MAINTENANCE(case=case, reason=reason, **args)
+    if instance.kubernetes and instance.unready:
+        return codes.POD_NOT_READY(reason=instance.unready, **_object(instance), **args)
     if instance.failing:
         case = "proxy" if instance.failing_check == SIDECAR_CHECK else "external" if instance.external else ""
         return codes.CHECK_FAILING(case="remote" if instance.cluster else case, check=instance.failing, **args)
     return None
+
+
+def _object(instance: InstanceStatus) -> dict[str, Any]:
+    return dict(zip(("kind", "namespace", "name"), instance.kubernetes, strict=True))
 
 
 def _about(instance: InstanceStatus, service: str) -> dict[str, Any]:
@@ -94,7 +111,7 @@ def unavailable_instances(evidence: Evidence) -> Iterator[Finding]:
         kind = next((row.service.kind for row in rows if row.service.kind in ALL_GATEWAYS), "")
         statuses = evidence.statuses_of(service)
         down = [item for item in statuses if not item.is_usable]
-        if not down:
+        if not down or service in evidence.sync_nodes:
             continue
         down.sort(key=lambda item: (bool(item.agent), not item.failing, item.key))
         reported = {proxy.key: proxy.starting for proxy in evidence.traffic.proxies_of(service)}
@@ -130,7 +147,8 @@ def unavailable_instances(evidence: Evidence) -> Iterator[Finding]:
             yield replace(finding, severity=WARNING).within(context)
         else:
             impact = f"nobody can call {service}"
-            if finding.cause == "unhealthy" or older.reason_of(first.acl_token) == older.STILL_SERVING:
+            is_last_resort = finding.cause == "unhealthy" and not first.unready
+            if is_last_resort or older.reason_of(first.acl_token) == older.STILL_SERVING:
                 impact = f"no instance of {service} is healthy"  # sidecars still call them
             elif finding.cause == "sidecar" and not has_port:
                 impact = f"{service} cannot reach its upstreams"
@@ -147,6 +165,18 @@ def _unavailable(instance: InstanceStatus, service: str, gateway_kind: str) -> F
     finding = cannot_call(instance, service, is_gateway=bool(gateway_kind)) or unhealthy(instance, service)
     assert finding is not None  # it is not usable
     return finding
+
+
+@complete_rule
+def stopped_syncs(evidence: Evidence) -> Iterator[Finding]:
+    """The Kubernetes clusters whose synced instances nobody updates. Their node and their sync share a name."""
+    for name in evidence.sync_nodes:
+        statuses = evidence.statuses_of(name)
+        if name not in evidence.services or (statuses and not any(item.is_usable for item in statuses)):
+            reasons = (f"{item.display_name}: {item.agent or item.failing}" for item in statuses)
+            yield codes.SYNC_DOWN(
+                name=name.removeprefix(SYNC_PREFIX), node=name, reason=next(reasons, "none of its pods is running")
+            )
 
 
 @rule

@@ -179,7 +179,7 @@ def _callee_faults(path: Path, callees: Sequence[InstanceStatus]) -> Iterator[Fi
     if callees and len(findings) == len(callees):
         finding, outcome = (
             first_of(findings),
-            "fail" if all(item.maintenance for item in callees) else "go to the unhealthy ones",
+            "fail" if all(item.maintenance or item.unready for item in callees) else "go to the unhealthy ones",
         )
         context = f"{_target(path)} has no healthy instance, so calls {outcome}"
         yield finding.within(context) if finding.cause == "unhealthy" else finding

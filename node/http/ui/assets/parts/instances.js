@@ -9,6 +9,9 @@ import { table } from "./table.js";
 
 const RANK = { critical: 0, warning: 1, maintenance: 2, passing: 3 };
 
+/** A Kubernetes pod is known by its namespace and name. */
+const instanceName = ({ ID, Meta }) => (Meta?.["pod-name"] && Meta["k8s-namespace"] ? `pod ${Meta["k8s-namespace"]}/${Meta["pod-name"]}` : ID);
+
 /** A proxy's health check lags behind its disconnection. */
 const healthBadge = (row) => (worst(row.Checks) === "passing" && row.sidecar?.Connected === false ? health("warning", "Proxy disconnected") : health(worst(row.Checks)));
 
@@ -26,7 +29,7 @@ export function instanceTable(page, service, { empty, gateway = false }) {
   const instances = table({
     label: "Instances",
     columns: [
-      { title: "Instance", cell: (row) => row.Service.ID, sort: (row) => row.Service.ID },
+      { title: "Instance", cell: (row) => instanceName(row.Service), sort: (row) => instanceName(row.Service) },
       { title: "Health", cell: (row) => healthBadge(row), sort: (row) => RANK[worst(row.Checks)] },
       { title: "Node", cell: (row) => row.Node.Node, sort: (row) => row.Node.Node, wide: true },
       { title: "Address", cell: (row) => h("code", {}, address(row.Service.Address || row.Node.Address, row.Service.Port)), wide: true },
@@ -35,7 +38,7 @@ export function instanceTable(page, service, { empty, gateway = false }) {
       !gateway && { title: "Tags", cell: (row) => (row.Service.Tags ?? []).map(tag), wide: true },
     ].filter(Boolean),
     key,
-    text: (row) => [row.Service.ID, row.Node.Node, row.Service.Address, ...(row.Service.Tags ?? [])].join(" "),
+    text: (row) => [row.Service.ID, instanceName(row.Service), row.Node.Node, row.Service.Address, ...(row.Service.Tags ?? [])].join(" "),
     open: (row) => () => openDetails(row),
     filters: gateway ? [] : [["Not healthy", (row) => worst(row.Checks) !== "passing"]],
     search: !gateway,

@@ -1,0 +1,77 @@
+"""What the injector passes to the containers that it adds, and the ports and paths that they use.
+
+Containers of one release may get the settings of another, so fields are only added, with defaults.
+"""
+
+from __future__ import annotations
+
+import os
+
+from msgspec import Struct
+
+from cli.errors import CliError
+from raftstate.model.ports import ServicePort
+from raftstate.model.transparent import DEFAULT_OUTBOUND_PORT
+
+VARIABLE = "LICTOR_POD_SETTINGS"
+INIT_CONTAINER = "lictor-init"
+SIDECAR_UID = 5995
+"""The sidecar's user and group, as in Consul. The agent's socket belongs to this group."""
+INBOUND_PORT, DNS_PORT, PROBE_PORT = 20000, 15053, 20600
+RESERVED_PORTS = (INBOUND_PORT, DEFAULT_OUTBOUND_PORT, DNS_PORT, PROBE_PORT)
+READY_PATH, LIVE_PATH = "/ready", "/live"
+AUDIENCE = "lictor"
+SOCKET_DIR, JWT_DIR, STATE_DIR = "/run/lictor/agent", "/run/lictor/jwt", "/run/lictor/state"
+SOCKET = f"{SOCKET_DIR}/http.sock"
+
+
+def pod_variable(name: str) -> str:
+    """Return an environment variable that Kubernetes, the chart or the injector sets. Raises CliError."""
+    if not (value := os.environ.get(name)):
+        raise CliError(f"{name} is not set: this command runs only in a pod; see docs/tasks/kubernetes.md")
+    return value
+
+
+def auth_method_of(cluster: str) -> str:
+    """Return the name of a cluster's auth method, which its join token and the policy of its sync share."""
+    return f"k8s-{cluster}"
+
+
+class AppProbe(Struct, frozen=True, omit_defaults=True):
+    """One of the application's probes, which the sidecar runs for the kubelet."""
+
+    kind: str
+    """``http``, ``https``, ``tcp`` or ``grpc``."""
+    port: int
+    target: str = ""
+    """The path, or the gRPC service."""
+    headers: tuple[tuple[str, str], ...] = ()
+    timeout_s: int = 1
+
+
+class Upstream(Struct, frozen=True, omit_defaults=True):
+    """A service that the application calls at a port on localhost."""
+
+    service: str
+    port: int
+    cluster: str = ""
+
+
+class PodSettings(Struct, frozen=True, omit_defaults=True):
+    """The settings of one pod."""
+
+    cluster: str
+    service: str
+    port: int = 0
+    ports: tuple[ServicePort, ...] = ()
+    """Empty unless the service has several."""
+    tags: tuple[str, ...] = ()
+    meta: dict[str, str] = {}
+    weight: int = 1
+    upstreams: tuple[Upstream, ...] = ()
+    probes: dict[str, AppProbe] = {}
+    """By their paths on `PROBE_PORT`."""
+    exclude_inbound_ports: tuple[tuple[int, int], ...] = ()
+    exclude_outbound_ports: tuple[tuple[int, int], ...] = ()
+    exclude_outbound_networks: tuple[str, ...] = ()
+    exclude_uids: tuple[tuple[int, int], ...] = ()

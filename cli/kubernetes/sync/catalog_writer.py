@@ -1,0 +1,146 @@
+"""Writes a cluster's Services, its ClusterIPs and the problems of its sync to the catalog."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Mapping, Sequence
+
+from cli.client import key_path
+from cli.errors import CliError, Rejected
+from cli.kubernetes.sync.catalog_api import Catalog
+from cli.kubernetes.sync.cluster_ips import plan_addresses
+from cli.kubernetes.sync.instances import Instance, Selection
+from cli.kubernetes.sync.to_catalog import CatalogPlan, Change
+from node.queries.external_checks import EXTERNAL_NODE
+from raftstate.model.address import LOOPBACK
+from raftstate.model.catalog import NODE_WARNING, PASSING, WARNING
+from raftstate.model.pods import CLUSTER_META, READY_CHECK, SYNC_PREFIX, SYNC_WARNING
+from raftstate.model.wire import Wire
+from raftstate.state.commands import TXN_OPERATIONS_MAX
+
+log = logging.getLogger("lictor.kubernetes")
+
+OWNER_META = "k8s-cluster-uid"
+"""The node metadata key for the UID of the cluster's ``kube-system`` namespace."""
+PROBLEMS_SHOWN = 3
+_PROBLEMS_CHECK = NODE_WARNING + SYNC_WARNING
+_BATCH = TXN_OPERATIONS_MAX // 2
+
+
+class NameTaken(CliError):
+    """The cluster's node in the catalog belongs to another cluster."""
+
+
+class _Node(Wire, frozen=True):
+    meta: dict[str, str] | None = None
+
+
+class _NodeServices(Wire, frozen=True):
+    node: _Node | None = None
+    services: tuple[Instance, ...] | None = None
+
+
+class _Check(Wire, frozen=True):
+    check_id: str
+    status: str
+    output: str = ""
+
+
+def key_prefix(cluster: str) -> str:
+    """Return the prefix of the keys that a cluster's sync may write."""
+    return f"lictor/kubernetes/{cluster}/"
+
+
+class CatalogWriter:
+    """Keeps its own copy of what it has written, so that a change needs no read. Every method raises CliError."""
+
+    def __init__(self, catalog: Catalog, selection: Selection, owner: str) -> None:
+        self._catalog, self._cluster, self._owner = catalog, selection.cluster, owner
+        self.node = SYNC_PREFIX + selection.cluster
+        self.plan = CatalogPlan(selection)
+        self._record = key_path(f"{key_prefix(selection.cluster)}cluster-ips")
+        self._owned: frozenset[str] = frozenset()
+        self._reported = ""
+        self.address_problems: list[str] = []
+
+    async def load(self) -> None:
+        """Read what the catalog has, and create the node if it is missing. Raises NameTaken."""
+        rows, _ = await self._catalog.get(f"/v1/catalog/node-services/{self.node}", _NodeServices)
+        if rows.node is None:
+            meta = {EXTERNAL_NODE: "true", "external-source": "kubernetes", CLUSTER_META: self._cluster}
+            node = {"Node": self.node, "Address": LOOPBACK, "Meta": meta | {OWNER_META: self._owner}}
+            await self._catalog.put("/v1/txn", [{"Node": {"Verb": "cas", "Node": node}}])
+        elif (rows.node.meta or {}).get(OWNER_META) != self._owner:
+            raise NameTaken(
+                f"the node {self.node} belongs to another Kubernetes cluster: choose another name, or deregister "
+                "that node if its cluster is gone"
+            )
+        checks, _ = await self._catalog.get(f"/v1/health/node/{self.node}", list[_Check])
+        readiness = {item.check_id.removeprefix(READY_CHECK): item.status == PASSING for item in checks}
+        self._reported = next((item.output for item in checks if item.check_id == _PROBLEMS_CHECK), "")
+        try:
+            self._owned, _ = await self._catalog.get(self._record, frozenset[str], raw="")
+        except Rejected as error:
+            if error.status != 404:
+                raise
+            self._owned = frozenset()
+        self.plan.load(rows.services or (), readiness)
+
+    async def write_instances(self) -> None:
+        """Write the instances that differ."""
+        changes = self.plan.changes()
+        for start in range(0, len(changes), _BATCH):
+            await self._write(changes[start : start + _BATCH])
+        if changes:
+            log.info("synced %d instances to the catalog", len(changes))
+
+    async def _write(self, changes: Sequence[Change]) -> None:
+        """Write one transaction. If it is invalid, halve it, so that one Service cannot block the others."""
+        try:
+            await self._catalog.put("/v1/txn", [item for change in changes for item in change.operations(self.node)])
+        except Rejected as error:
+            if error.status not in (400, 409, 413):
+                raise
+            # This fails if the node was deregistered, which is no fault of these instances.
+            await self._catalog.put("/v1/txn", [{"Node": {"Verb": "get", "Node": {"Node": self.node}}}])
+            if changes[1:]:
+                await self._write(changes[: len(changes) // 2])
+                await self._write(changes[len(changes) // 2 :])
+            else:
+                self.plan.problems[changes[0].name] = f"the catalog rejects {changes[0].name}: {str(error)[:300]}"
+        else:
+            for change in changes:
+                self.plan.written(change)
+
+    async def write_addresses(self, actual: dict[str, frozenset[str]]) -> None:
+        """Assign and release ClusterIPs, and update ``actual``, the manual addresses of each mesh service."""
+        plan = plan_addresses(self.plan.cluster_ips.values(), actual, self._owned)
+        self.address_problems = plan.problems
+        await self._record_owned(self._owned | plan.owned)  # first, so that a crash leaves no address behind
+        for service, addresses in plan.lists.items():
+            await self._catalog.put("/v1/internal/service-virtual-ip", {"Service": service, "ManualVIPs": addresses})
+            log.info(
+                "the manual virtual addresses of %s are now: %s", service, ", ".join(sorted(addresses)) or "none"
+            )
+            actual[service] = addresses
+        await self._record_owned(plan.owned)
+
+    async def _record_owned(self, addresses: frozenset[str]) -> None:
+        if addresses != self._owned:
+            await self._catalog.put(self._record, sorted(addresses))
+            self._owned = addresses
+
+    async def report(self, others: Iterable[str]) -> None:
+        """Show what cannot be synced as a warning of the node."""
+        problems = sorted((*self.plan.problems.values(), *self.address_problems, *others))
+        more = f" (and {len(problems) - PROBLEMS_SHOWN} more)" if problems[PROBLEMS_SHOWN:] else ""
+        if (text := "; ".join(problems[:PROBLEMS_SHOWN]) + more) != self._reported:
+            check: Mapping[str, str] = {
+                "Node": self.node,
+                "CheckID": _PROBLEMS_CHECK,
+                "Name": "Node Warning: catalog sync",
+                "Status": WARNING,
+                "Output": text,
+            }
+            await self._catalog.put("/v1/txn", [{"Check": {"Verb": "set" if text else "delete", "Check": check}}])
+            self._reported = text

@@ -1,0 +1,156 @@
+"""Converts a Kubernetes Service to the instances that represent it in the catalog. Pure."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from msgspec import UNSET
+
+from cli.flags import go_bool
+from cli.kubernetes.annotations import MANAGED_BY, SYNC, Annotations, Invalid
+from cli.kubernetes.objects import Endpoint, EndpointSlice, Port, Service
+from node.queries.server_names import SERVER_SERVICE
+from raftstate.model.catalog import SIDECAR_SUFFIX, Weights
+from raftstate.model.pods import CLUSTER_META, NAMESPACE_META, POD_META, SERVICE_META, SYNC_PREFIX
+from raftstate.model.ports import Ports, ServicePort
+from raftstate.model.wire import Wire
+
+TAG = "k8s"
+
+
+@dataclass(frozen=True)
+class Selection:
+    """Which Services are synced to the catalog, and under which names."""
+
+    cluster: str
+    namespaces: frozenset[str]
+    by_default: bool = True
+    """Whether a Service without the annotation ``service-sync`` is synced."""
+    pod_addresses: bool = True
+    """Whether hosts can reach pods, so that a Service of type ClusterIP is useful to them."""
+    namespace_suffix: bool = False
+
+
+class Instance(Wire, frozen=True):
+    """An instance, as a transaction writes it and as the catalog returns it."""
+
+    id: str
+    service: str
+    address: str = ""
+    port: int = 0
+    ports: Ports = UNSET
+    tags: tuple[str, ...] | None = None
+    meta: dict[str, str] | None = None
+    weights: Weights = Weights()
+    kind: str = ""
+
+
+class Synced(NamedTuple):
+    """An instance and its readiness; None if the catalog lacks its check."""
+
+    instance: Instance
+    is_ready: bool | None
+
+
+class Claim(NamedTuple):
+    """What a Service wants in the catalog."""
+
+    name: str
+    created: str
+    rows: dict[str, Synced]
+
+
+class _Target(NamedTuple):
+    address: str
+    ports: dict[str, int]
+    """By the name of the Service's port."""
+    is_ready: bool
+    pod: str = ""
+
+
+def claim_of(
+    service: Service,
+    slices: Sequence[EndpointSlice],
+    mesh_pods: Mapping[str, str],
+    nodes: Mapping[str, str],
+    selection: Selection,
+) -> Claim | None:
+    """Return a Service's claim; None if it is not synced. Raises Invalid.
+
+    ``mesh_pods`` has the UIDs of injected pods, which register themselves. ``nodes`` has each node's address.
+    """
+    metadata, annotations = service.metadata, Annotations(service.metadata.annotations)
+    if metadata.labels.get(MANAGED_BY) == SYNC or not annotations.get("service-sync", go_bool, selection.by_default):
+        return None
+    suffix = f"-{metadata.namespace}" if selection.namespace_suffix else ""
+    name = annotations.get("service-name", str, metadata.name) + suffix
+    if name.lower() == SERVER_SERVICE or name.startswith(SYNC_PREFIX) or name.endswith(SIDECAR_SUFFIX):
+        raise Invalid(f"the name {name} is reserved")
+    default = annotations.get("service-port", lambda text: _default_port(text, service.spec.ports), None)
+    meta = annotations.meta() | {
+        "external-source": "kubernetes",
+        CLUSTER_META: selection.cluster,
+        NAMESPACE_META: metadata.namespace,
+        SERVICE_META: metadata.name,
+    }
+    tags, weights = (TAG, *annotations.items("service-tags", str)), Weights(annotations.weight())
+    endpoints = [
+        (endpoint, item.ports or ())
+        for item in sorted(slices, key=lambda item: item.key)
+        for endpoint in item.endpoints or ()
+        if endpoint.addresses and endpoint.target_ref.uid not in mesh_pods
+    ]
+    rows: dict[str, Synced] = {}
+    for target in _targets(service, endpoints, nodes, selection):
+        id = f"{name}-{hashlib.sha256(repr((service.key, target.address)).encode()).hexdigest()[:12]}"
+        if id not in rows or not rows[id].is_ready:  # one ready pod suffices for a shared address
+            port, ports = _ports(target.ports, service.spec.ports, default)
+            own_meta = meta | ({POD_META: target.pod} if target.pod else {})
+            rows[id] = Synced(
+                Instance(id, name, target.address, port, ports, tags, own_meta, weights), target.is_ready
+            )
+    return Claim(name, metadata.creation_timestamp or "", rows)
+
+
+def _default_port(text: str, declared: Sequence[Port]) -> str | int:
+    """Return the name of one of the Service's ports, or the number to register."""
+    if any(port.name == text for port in declared):
+        return text
+    if not (text.isascii() and text.isdigit() and 0 < int(text) < 65536):
+        raise ValueError("a port number, or the name of one of the Service's ports")
+    return int(text)
+
+
+def _ports(numbers: Mapping[str, int], declared: Sequence[Port], default: str | int | None) -> tuple[int, Ports]:
+    """Return an instance's default port, and its named ports if it has several."""
+    names = [port.name for port in declared if numbers.get(port.name)]
+    if isinstance(default, int) or not names:
+        return default if isinstance(default, int) else 0, UNSET
+    port = numbers[default if default in names else names[0]]
+    by_number = {numbers[name]: name for name in reversed(names)}  # TCP and UDP may share a number
+    ports = tuple(ServicePort(name, number, number == port) for number, name in sorted(by_number.items()))
+    return port, ports if ports[1:] else UNSET
+
+
+def _targets(
+    service: Service,
+    endpoints: Sequence[tuple[Endpoint, Sequence[Port]]],
+    nodes: Mapping[str, str],
+    selection: Selection,
+) -> Iterator[_Target]:
+    """Yield the addresses at which hosts reach a Service, by Consul's rules."""
+    spec, balancers = service.spec, service.status.load_balancer.ingress
+    for endpoint, ports in endpoints:
+        is_ready = endpoint.conditions.ready is not False
+        if spec.external_ips or spec.type == "LoadBalancer":
+            for address in filter(None, spec.external_ips or (item.ip or item.hostname for item in balancers)):
+                yield _Target(address, {port.name: port.port for port in spec.ports}, is_ready)
+        elif spec.type == "NodePort":
+            if address := nodes.get(endpoint.node_name, ""):
+                yield _Target(address, {port.name: port.node_port for port in spec.ports}, is_ready)
+        elif selection.pod_addresses:
+            pod = endpoint.target_ref.name if endpoint.target_ref.kind == "Pod" else ""
+            yield _Target(endpoint.addresses[0], {port.name: port.port for port in ports}, is_ready, pod)

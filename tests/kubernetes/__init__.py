@@ -1,0 +1,1 @@
+"""Lictor on a real single-node Kubernetes cluster, beside a host."""
