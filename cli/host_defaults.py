@@ -28,20 +28,31 @@ def is_host_agent(address: str) -> bool:
     return bool(own := agent_address()) and address.removeprefix("http://") in ("", own)
 
 
+def proxy_token_file(directory: Path, service: str, instance: str) -> Path | None:
+    """Return a proxy's own file in a token directory: its instance's, or else its service's."""
+    from node.host import host_tokens as tokens
+
+    names = ((tokens.instance_token, instance), (tokens.service_token, service))
+    files = (directory / token_of(name) for token_of, name in names if not tokens.file_name_problem(name))
+    return next(filter(os.path.exists, files), None)
+
+
 def default_token_file(address: str, *, instance: str = "", gateway: str = "") -> str:
     """Return the token file for a command that was given no token; empty for none.
 
     A proxy's unit names its own file, which may not exist. The host's tokens are sent only to the host's agent. The
-    command that runs an instance's sidecar or a gateway prefers that proxy's token.
+    command that runs a sidecar or a gateway prefers that proxy's token, and never gets the management token.
     """
     if TOKEN_VARIABLE in os.environ:
         candidates = [os.environ[TOKEN_VARIABLE]]
     elif is_host_agent(address):
         from node.host import host_tokens as tokens
 
-        proxies = ((tokens.instance_token, instance), (tokens.service_token, gateway))
-        names = [token_of(name) for token_of, name in proxies if not tokens.file_name_problem(name)]
-        candidates = [str(tokens.token_path(data_dir(), name)) for name in (*names, tokens.MANAGEMENT, tokens.DNS)]
+        directory = data_dir() / "tokens"
+        best = (
+            proxy_token_file(directory, gateway, instance) if instance or gateway else directory / tokens.MANAGEMENT
+        )
+        candidates = [str(file) for file in (best, directory / tokens.DNS) if file]
     else:
         return ""
     return next((path for path in candidates if os.access(path, os.R_OK)), "")

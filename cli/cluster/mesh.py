@@ -86,15 +86,15 @@ class Mesh:
         needed = {workload.proxy for workload in workloads} - {workload.name for workload in workloads}
         workloads = [*(workload for workload in self._layout.workloads if workload.name in needed), *workloads]
         dead_workloads = [workload for workload in workloads if self._cluster.state(workload.process_name) == DEAD]
-        for _, group in groupby(dead_workloads, key=lambda workload: workload.service):
-            started_at = time.monotonic()
-            with_process = [workload for workload in group if workload.process_name == workload.name]
-            for workload, log_offset in [(workload, self._spawn(workload)) for workload in with_process]:
-                if wait:
-                    self._wait_ready(workload, log_offset, started_at)
-        for workload in workloads:
-            if wait and workload.process_name != workload.name:
-                self._wait_for_shared_sidecar(workload)
+        for _, group in groupby(workloads, key=lambda workload: workload.service):
+            started_at, spawned = time.monotonic(), []
+            for workload in group:
+                if workload.process_name != workload.name:
+                    self._start_shared_sidecar(workload, wait=wait)
+                elif workload in dead_workloads:
+                    spawned.append((workload, self._spawn(workload)))
+            for workload, log_offset in spawned if wait else ():
+                self._wait_ready(workload, log_offset, started_at)
         return [workload.name for workload in dead_workloads]
 
     def stop(self, workloads: Sequence[Workload]) -> list[str]:
@@ -153,10 +153,11 @@ class Mesh:
 
     # -- the catalog ------------------------------------------------------------------------------------------------
 
-    def _register(self, workload: Workload) -> None:
-        """Register a service instance unless it is registered. A gateway registers itself."""
+    def _register(self, workload: Workload, *, with_sidecar: bool = False) -> None:
+        """Register a service instance, or also its sidecar, unless it is registered. A gateway registers itself."""
         api = self._api(workload)
-        if workload.role != SERVICE or workload.name in api.get("/v1/agent/services").json():
+        service_id = f"{workload.name}-sidecar-proxy" if with_sidecar else workload.name
+        if workload.role != SERVICE or service_id in api.get("/v1/agent/services").json():
             return
         definition: dict[str, Any] = {"Name": workload.service, "ID": workload.name, "Port": workload.port}
         if workload.port:
@@ -164,9 +165,9 @@ class Mesh:
             definition["Check"] = app_check(LOOPBACK, workload.port, supervised=True)
         if workload.ports:
             definition["Ports"] = msgspec.to_builtins(ports_from_pairs(workload.ports.items()))
-        if workload.proxy:
-            if self._cluster.config.acl_enabled:
-                self._token_file(workload)
+        if workload.proxy and self._cluster.config.acl_enabled:
+            self._token_file(workload)
+        if with_sidecar:
             upstreams = [spec.registration(0) for spec in parse_upstreams(workload.upstreams)]
             sidecar = {"Port": self._free_sidecar_port(), "Proxy": {"Upstreams": upstreams}}
             definition["Connect"] = {"SidecarService": sidecar}
@@ -224,7 +225,7 @@ class Mesh:
             )
         self._register(workload)
         if workload.proxy:
-            self._wait_for_shared_sidecar(workload)
+            self._start_shared_sidecar(workload)
             command, variables = list(workload.command), workload.env | environment(self._upstreams(workload))
         else:
             command, variables = [*self._cluster.program, *self._arguments(workload)], workload.env
@@ -245,10 +246,14 @@ class Mesh:
             arguments += ["-token-file", str(self._token_file(workload).absolute())]
         return [*arguments, "--", *workload.command] if workload.command else arguments
 
-    def _wait_for_shared_sidecar(self, workload: Workload) -> None:
-        """Wait until an instance's shared proxy serves it."""
+    def _start_shared_sidecar(self, workload: Workload, *, wait: bool = True) -> None:
+        """Register an instance's sidecar, and wait until its shared proxy serves it.
+
+        It is registered no earlier, so that automatic ports follow the file's order.
+        """
+        self._register(workload, with_sidecar=True)
         deadline, log = time.monotonic() + READY_TIMEOUT_S, self._layout.log(workload.proxy)
-        while True:
+        while wait:
             rows = self._api(workload).get(LOCAL_SIDECARS_PATH).json()
             pid = next((row["Pid"] for row in rows if row["Instance"] == workload.name), "")
             if pid and f"({workload.name}) {READY}, pid {pid}" in log.read_text(errors="replace"):

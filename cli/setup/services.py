@@ -21,6 +21,7 @@ from cli.setup.tokens import create_host_token, valid_host_token
 from cli.setup.units import Unit, await_ready, supervisor_of
 from node.host.files import update_private
 from node.host.host_tokens import file_name_problem, instance_token, service_token, token_path
+from raftstate.model.local_sidecars import CANNOT_START, PortClaim
 from raftstate.model.reason_codes import ACLS_DISABLED, PERMISSION_DENIED
 
 SIDECAR_PORTS = range(20000, 21000)
@@ -75,7 +76,9 @@ def add(args: Args) -> None:
     the command to change the service: the flags that you omit keep their values.
     """
     from cli.sidecar.app_checks import app_check
+    from cli.sidecar.ports import require_unclaimed
     from cli.sidecar.registered import fetch_registration
+    from cli.sidecar.startup import fetch_startup
 
     name = args.positional[0]
     instance = args.text("id", name)
@@ -88,10 +91,15 @@ def add(args: Args) -> None:
     app_port = args.number("port") if args.given("port") else app.get("Port") or 0
     upstreams = list(args.value("upstream")) if args.given("upstream") else _upstreams_of(before)
     tags = list(args.texts("tag") or app.get("Tags") or ())
-    taken = {app_port, *(item["LocalBindPort"] for item in upstreams)}
+    startup = fetch_startup(api, name, instance)
+    taken = {app_port, *(item["LocalBindPort"] for item in upstreams), *(item.port for item in startup.claimed_ports)}
     sidecar_port = args.number("sidecar-port") or (before["Port"] if before else _free_port(api, taken))
     held = _listeners(before["Port"], _upstreams_of(before)) if before and not supervisor.failure(unit) else []
-    _require_free(_listeners(sidecar_port, upstreams), app_port, {number for _, number in held})
+    listeners = _listeners(sidecar_port, upstreams)
+    require_unclaimed(
+        startup, [PortClaim(host or "0.0.0.0", number, instance, name) for host, number in listeners], strict=True
+    )
+    _require_free(listeners, app_port, {number for _, number in held})
     definition: dict[str, Any] = {"Name": name, "ID": instance, "Port": app_port, "Tags": tags}
     if app.get("Ports") and app_port == app["Port"]:
         definition["Ports"] = app["Ports"]
@@ -104,7 +112,7 @@ def add(args: Args) -> None:
         api.put("/v1/agent/service/register", definition, {"replace-existing-checks": "true"})
     is_changed = is_new_record or _settings(before) != _settings(fetch_registration(api, sidecar_id))
     supervisor.start(unit, restart=is_changed and not shared)  # a shared proxy follows the registration
-    await_ready(supervisor, unit, lambda: _sidecar_problem(api, sidecar_id))
+    await_ready(supervisor, unit, lambda: _sidecar_problem(api, sidecar_id), failure_text=CANNOT_START)
     echo(f"Added service {name}. Its sidecar accepts calls on port {sidecar_port}")
     for item in upstreams:
         upstream = item["DestinationName"]

@@ -20,6 +20,7 @@ from cli.setup.directory import as_owner
 
 DEFAULTS_FILE = Path("/etc/default/lictor")
 AGENT_UNIT, BACKUP_UNIT = "lictor-agent", "lictor-backup"
+RETRY_S = 10.0
 READY_S, STOP_S, POLL_S = 60.0, 40.0, 0.1
 LOG_LINES = 5
 
@@ -156,9 +157,12 @@ def supervisor_of(directory: Path) -> Supervisor:
     return Background(directory)
 
 
-def await_ready(supervisor: Supervisor, unit: Unit, problem: Callable[[], str]) -> None:
-    """Wait until ``problem`` returns nothing and raises no CliError. Raises CliError."""
-    deadline = time.monotonic() + READY_S
+def await_ready(supervisor: Supervisor, unit: Unit, problem: Callable[[], str], *, failure_text: str = "") -> None:
+    """Wait until ``problem`` returns nothing and raises no CliError. Raises CliError.
+
+    A problem that contains ``failure_text`` is a failed attempt, and ends the wait if it outlasts a retry.
+    """
+    deadline, retried_at = time.monotonic() + READY_S, 0.0
     while True:
         try:
             text = problem()
@@ -170,7 +174,8 @@ def await_ready(supervisor: Supervisor, unit: Unit, problem: Callable[[], str]) 
             raise CliError(f"{unit.name} has exited: {failure}")
         if not text:
             return
-        if time.monotonic() > deadline:
+        retried_at = (retried_at or time.monotonic() + RETRY_S) if failure_text and failure_text in text else 0.0
+        if time.monotonic() > (retried_at or deadline):
             raise CliError(f"{unit.name} is not ready: {text}. See {supervisor.log_of(unit)}")
         time.sleep(POLL_S)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from contextlib import redirect_stdout
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -16,6 +17,7 @@ from cli.named_ports import ports_flag
 from cli.output import echo, note
 from cli.sidecar import envoy, expose, proxy_command, redirect_command
 from cli.sidecar.app_checks import APP_CHECK, app_check, register_check
+from cli.sidecar.host_token import with_host_token
 from cli.sidecar.proxyfile import MAX_WORKERS, ProxyService, read_proxy_file, select_service
 from cli.sidecar.public_address import public_address
 from cli.sidecar.registered import as_proxy_service, fetch_registration, fetch_sidecar, preserved_fields
@@ -29,6 +31,7 @@ from cli.wrapped.relay import survive_app_signals
 from proxy.logs.serving_output import serving_output
 from raftstate.model.address import LOOPBACK, is_ip
 from raftstate.model.catalog import SIDECAR_CHECK
+from raftstate.model.local_sidecars import PortClaim
 
 if TYPE_CHECKING:
     from cli.sidecar.plan import SidecarPlan
@@ -221,7 +224,7 @@ def _metrics_address(text: str) -> tuple[str, int] | None:
 def connect(args: Args) -> int:
     """Run the sidecar of one service instance, or those of several."""
     if shared.is_shared(args):
-        return shared.run(args, _serving_options(args), _plan)
+        return shared.run(args, _serving_options(args), partial(_plan, is_shared=True))
     if args.given("sidecar-for"):
         args = args.with_values({"sidecar-for": args.texts("sidecar-for")[0]})
     if not args.rest:
@@ -232,6 +235,14 @@ def connect(args: Args) -> int:
 
 
 def _connect(args: Args) -> int:
+    name, instance = ("", args.text("sidecar-for")) if args.given("sidecar-for") else _identity_from_args(args)[:2]
+
+    def find_service() -> str:
+        return name or (fetch_registration(RetryingApi.from_args(Api.of(args), args), instance) or {}).get(
+            "Service", ""
+        )
+
+    args = with_host_token(args, instance, find_service)
     api = RetryingApi.from_args(Api.of(args), args)
     plan = replace(_plan(args, api), wait_s=api.retry_for_s)
 
@@ -245,7 +256,7 @@ def _serving_options(args: Args) -> SidecarOptions:
     return replace(serving_options(args, "lictor connect"), metrics_address=metrics_address)
 
 
-def _plan(args: Args, api: Api) -> SidecarPlan:
+def _plan(args: Args, api: Api, *, is_shared: bool = False) -> SidecarPlan:
     """Resolve one sidecar's flags against the agent's registrations."""
     namespace = namespace_settings(args)
     flag_upstreams = parse_upstreams(args.text("upstreams"))
@@ -279,11 +290,17 @@ def _plan(args: Args, api: Api) -> SidecarPlan:
         register_check(api, instance)
 
     from cli.sidecar.plan import SidecarPlan
-    from cli.sidecar.ports import sidecar_ports
+    from cli.sidecar.ports import require_unclaimed, sidecar_ports
 
     app, node_address = _fetch_instance(api, instance)
     host = args.text("public-addr") or entry.public_address or str(app.get("Address") or "")
     public_port = args.number("public-port") or entry.public_port
+    if namespace is None:
+        wanted = [
+            PortClaim(spec.bind_address, spec.bind_port, instance, name, spec.service or spec.name)
+            for spec in upstreams
+        ]
+        require_unclaimed(startup, [PortClaim(host, public_port, instance, name), *wanted], strict=is_shared)
     return SidecarPlan(
         service=name,
         service_id=instance,

@@ -15,6 +15,7 @@ from cli.output import echo, note
 from cli.sidecar.app_checks import register_check
 from cli.sidecar.forward_proxy import FORWARD_PROXY_FLAGS, forward_proxy_from_args
 from cli.sidecar.gateway_bootstrap import read_bootstrap, render_bootstrap
+from cli.sidecar.host_token import with_host_token
 from cli.sidecar.mesh_gateway import (
     EXPOSE_SERVERS_NOTE,
     MeshAddresses,
@@ -148,6 +149,7 @@ def run_gateway(
     from cli.sidecar.process import run_sidecar
     from cli.sidecar.public_address import PublicAddress, public_address
 
+    args = with_host_token(args, instance, lambda: name)
     api = RetryingApi.from_args(Api.of(args), args)
     serving = serving_options(args, "lictor gateway")
     registration = fetch_registration(api, instance)

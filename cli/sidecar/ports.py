@@ -6,8 +6,10 @@ import errno
 import socket
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import product
 from typing import Any
 
+from cli.errors import CliError
 from cli.output import note
 from cli.sidecar.startup import Startup
 from cli.sidecar.upstreams import UpstreamSpec
@@ -15,6 +17,7 @@ from node.host.service_manager import remove_stored_socket, store_socket
 from proxy.errors import PortUnavailable
 from proxy.listeners.socket_store import SocketStore
 from proxy.logs.sidecar_logs import label
+from raftstate.model.local_sidecars import PortClaim
 
 PUBLIC, UPSTREAM = "public", "upstream"
 """Kinds of sockets, as the proxy names them. ``public`` is the inbound mTLS listener, as in Consul."""
@@ -56,6 +59,16 @@ def sidecar_ports(startup: Startup, row: Mapping[str, Any] | None, upstreams: It
     names = {spec.name for spec in upstreams}
     last_run = {(UPSTREAM, name): port for name, port in startup.upstream_ports.items() if name in names}
     return PortChoice(startup.reserved_ports, last_run | registered_ports(row))
+
+
+def require_unclaimed(startup: Startup, wanted: Iterable[PortClaim], *, strict: bool) -> None:
+    """Raise :class:`CliError` if another instance owns one of these ports.
+
+    Unless ``strict``, a sidecar may use the port of one that is down if no app's calls would be misdirected.
+    """
+    for claim, owner in product(wanted, startup.claimed_ports):
+        if owner.overlaps(claim) if strict else startup.is_local and owner.excludes(claim):
+            raise CliError(f"{owner.conflict}. Choose another port, or deregister that instance")
 
 
 def registered_ports(row: Mapping[str, Any] | None) -> dict[tuple[str, str], int]:

@@ -14,6 +14,7 @@ from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown, Rejected
 from cli.flags import Args
 from cli.output import echo, note
 from raftstate.backoff import Backoff
+from raftstate.model.local_sidecars import PortClaim
 from raftstate.model.reason_codes import TOKEN_UNVERIFIED
 from raftstate.model.wire import Wire
 
@@ -72,6 +73,10 @@ class Startup(Wire, frozen=True):
     """By upstream name: the local ports that the sidecar had when it was last deregistered."""
     declared: bool = False
     """Whether the sidecar was registered in advance (as by ``Connect.SidecarService``), not by its own process."""
+    claimed_ports: tuple[PortClaim, ...] = ()
+    """The local ports that other instances' sidecars own, whether or not they are running."""
+    is_local: bool = False
+    """Whether this process is in the agent's network namespace."""
     gateway_kind: str = ""
     """The gateway's kind in its last run."""
     proxy_defaults: dict[str, Any] | None = None

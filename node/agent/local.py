@@ -14,10 +14,13 @@ from typing import Literal
 import msgspec
 
 from node.agent.definitions import CheckDefinition, ServiceDefinition
+from node.agent.port_claims import PortClaims, Ranks
 from raftstate.model.catalog import (
     CRITICAL,
     NODE_WARNING,
     PASSING,
+    TOKEN_CHECK_SUFFIX,
+    TYPE_MAINTENANCE,
     WARNING,
     Check,
     ServiceInstance,
@@ -41,6 +44,10 @@ class SidecarOrigin(msgspec.Struct, frozen=True):
     """Whether someone else registered the sidecar before its process did."""
     namespaced: bool = False
     """Whether the last process ran with ``-transparent``, ``-container`` or ``-netns``."""
+    remote: bool = False
+    """Whether the last process may have run in another network namespace than the agent, as in a container."""
+    shared: bool = False
+    """Whether the last process was a shared proxy."""
 
     @property
     def is_declared(self) -> bool:
@@ -62,6 +69,10 @@ class LocalService:
     origin: SidecarOrigin = NO_ORIGIN
     upstream_ports: dict[str, int] = field(default_factory=dict)
     """By upstream name: the local ports of its last deregistered sidecar, which the app may still be using."""
+    port_ranks: Ranks = field(default_factory=dict)
+    """For a sidecar: when it registered each of its ports."""
+    start_error: str = ""
+    """For a sidecar: why a shared proxy cannot start it with this registration."""
 
 
 @dataclass(slots=True)
@@ -89,6 +100,7 @@ class LocalState:
         self.checks: dict[str, LocalCheck] = {}
         self.ports: Counter[int] = Counter()
         """How many services use each port."""
+        self.claims = PortClaims()
         self._checks_by_service: dict[str, dict[str, LocalCheck]] = {}
         """By service ID. Node checks are stored under the empty string."""
         self._listeners: list[Callable[[Item], None]] = []
@@ -103,13 +115,20 @@ class LocalState:
         for listener in tuple(self._listeners):
             listener(item)
 
-    def put_service(self, definition: ServiceDefinition, token: str = "", origin: SidecarOrigin = NO_ORIGIN) -> None:
+    def put_service(
+        self,
+        definition: ServiceDefinition,
+        token: str = "",
+        origin: SidecarOrigin = NO_ORIGIN,
+        port_ranks: Ranks | None = None,
+    ) -> None:
         """Add or replace a service; the caller adds its checks afterwards."""
         service_id = definition.service_id()
         if (before := self.services.get(service_id)) is not None:
             self.ports.subtract(before.row.port_numbers)
         row = self.with_app_ports(definition.to_row(self.node, self._datacenter))
-        self.services[service_id] = LocalService(definition, row, token, origin)
+        ranks = self.claims.put(row, port_ranks or {}, is_isolated=origin.namespaced or origin.remote)
+        self.services[service_id] = LocalService(definition, row, token, origin, port_ranks=ranks)
         self.ports.update(row.port_numbers)
         self.changed(("service", service_id))
         if row.ports != (before.row.ports if before is not None else msgspec.UNSET):
@@ -136,6 +155,7 @@ class LocalState:
         dropped = self.services.pop(service_id, None)
         if dropped is not None:
             self.ports.subtract(dropped.row.port_numbers)
+            self.claims.drop(service_id)
             self.changed(("service", service_id))
         return dropped
 
@@ -194,7 +214,28 @@ class LocalState:
             check.critical_since = check.pending_since = None
         elif check.critical_since is None:
             check.critical_since = now
+        status_before = check.row.status
+        if status == CRITICAL and self._explain(check):
+            return status_before != CRITICAL
         return self._update_row(check, status, output)
+
+    def set_start_error(self, sidecar: LocalService, error: str) -> None:
+        """Record why a sidecar cannot start. It becomes the output of its critical checks, and changes no status."""
+        sidecar.start_error = error
+        for check in self.checks_of(sidecar.row.id):
+            if check.row.status == CRITICAL:
+                self._explain(check)
+
+    def _explain(self, check: LocalCheck) -> bool:
+        """If it is known why a sidecar cannot start, publish that as its check's failure, and return True."""
+        row, service = check.row, self.services.get(check.row.service_id)
+        if service is None or row.type in ("alias", TYPE_MAINTENANCE) or row.check_id.endswith(TOKEN_CHECK_SUFFIX):
+            return False
+        reason = self.claims.conflict(row.service_id) or service.start_error
+        if reason and (row.status, row.output) != (CRITICAL, reason):
+            check.row = msgspec.structs.replace(row, status=CRITICAL, output=reason)
+            self.changed(("check", row.check_id))
+        return bool(reason)
 
     def set_type(self, check: LocalCheck, check_type: str) -> None:
         """Change the type under which a check appears in the catalog."""

@@ -30,6 +30,7 @@ from node.errors import NodeError, Refused
 from node.host.free_ports import is_free
 from node.queries.server_names import SERVER_SERVICE
 from raftstate.model.catalog import CRITICAL, SIDECAR_SUFFIX, STATUSES, Weights
+from raftstate.model.local_sidecars import SHARED_NOTE
 from raftstate.model.peering import PEERING_PORT_KEY
 from raftstate.model.ports import default_port
 
@@ -162,8 +163,9 @@ class Registrations:
         service_id = definition.service_id()
         async with self._lock(service_id):
             before = self._as_saved(service_id)
+            is_bound = origin is not None
             if origin is None and before is not None:
-                origin = SidecarOrigin(before.origin.digest, overridden=True, namespaced=before.origin.namespaced)
+                origin = msgspec.structs.replace(before.origin, overridden=True, declared=False)
             if definition.proxy is not None and before is not None and before.service.proxy is not None:
                 proxy = definition.proxy.with_ports_of(before.service.proxy)
                 definition = msgspec.structs.replace(definition, proxy=proxy)
@@ -174,11 +176,17 @@ class Registrations:
             checks = {check.check_id: check for check in with_stream_checks.all_checks() or definition.all_checks()}
             if before is not None and not replace_checks:
                 checks = {check.check_id: check for check in before.checks} | checks
+            if origin is not None and origin.shared:  # the advice for a sidecar that is down depends on it
+                checks = {
+                    id: msgspec.structs.replace(item, notes=item.notes or SHARED_NOTE) for id, item in checks.items()
+                }
             without_checks = msgspec.structs.replace(definition, check=None, checks=())
             token = caller_token.get()
             token = "" if token == self._sync.default_token() else token
             ports = before.upstream_ports if before is not None else {}
-            saved = SavedService(without_checks, tuple(checks.values()), token, origin or NO_ORIGIN, ports)
+            row = definition.to_row(self._local.node)
+            ranks = self._local.claims.ranks(row, before.port_ranks if before else {}, is_bound=is_bound)
+            saved = SavedService(without_checks, tuple(checks.values()), token, origin or NO_ORIGIN, ports, ranks)
             self._apply_service(saved)
             # Write to the disk and the catalog at the same time, and wait for both.
             save_task = asyncio.ensure_future(self._store.save(service_id, saved))
@@ -238,7 +246,7 @@ class Registrations:
 
     def _apply_service(self, saved: SavedService) -> None:
         service_id, checks = saved.service.service_id(), saved.checks
-        self._local.put_service(saved.service, saved.token, saved.origin)
+        self._local.put_service(saved.service, saved.token, saved.origin, saved.port_ranks)
         self._local.services[service_id].upstream_ports = saved.upstream_ports
         check_ids = {check.check_id for check in checks}
         for check in self._local.checks_of(service_id):
@@ -259,7 +267,9 @@ class Registrations:
         if service is None:
             return None
         checks = tuple(check.definition for check in self._local.checks_of(service_id) if not check.standalone)
-        return SavedService(service.definition, checks, service.token, service.origin, service.upstream_ports)
+        return SavedService(
+            service.definition, checks, service.token, service.origin, service.upstream_ports, service.port_ranks
+        )
 
     def _roll_back_memory(self, service_id: str, before: SavedService | None) -> None:
         if before is None:

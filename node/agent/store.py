@@ -28,6 +28,8 @@ class SavedService(msgspec.Struct, frozen=True):
     """Who registered it, if it is a sidecar. Existing files store this under the key ``brought``."""
     upstream_ports: dict[str, int] = {}
     """See `LocalService.upstream_ports`."""
+    port_ranks: dict[str, int] = {}
+    """See `LocalService.port_ranks`."""
 
 
 class SavedCheck(msgspec.Struct, frozen=True):

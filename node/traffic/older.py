@@ -11,6 +11,7 @@ from typing import Any
 
 from node.errors import NO_LINK, OTHER_CLUSTER
 from raftstate.chain.flat_plan import UPGRADE
+from raftstate.model.local_sidecars import CANNOT_START, LACKS_TOKEN, PORT_CONFLICT
 from raftstate.model.observations import ABANDONED
 from raftstate.model.traffic import CONNECT_FAILED, INJECTED_FAULT, NO_CAUSE, NO_RESPONSE, SERVER_ERROR, RefusalCause
 from raftstate.model.transparent import NOT_ATTACHED
@@ -36,8 +37,12 @@ _WORDING = (
 _REVOKED = "our own identity is revoked: "
 SIDECAR_HUNG, DETACHED, STILL_SERVING, NEEDS_UPGRADE = "hung", "detached", "still-serving", "needs-upgrade"
 UNKNOWN_TO_REMOTE, CLUSTER_REPLACED, NO_JWT_KEYS = "no-link", "other-cluster", "no-keys"
+PORT_TAKEN, START_FAILED, NO_TOKEN = "port-taken", "start-failed", "no-token"
 DENY_PERMISSION = "deny-permission"
 _STATUS_PHRASES = {
+    PORT_CONFLICT: PORT_TAKEN,
+    CANNOT_START: START_FAILED,
+    LACKS_TOKEN: NO_TOKEN,
     HUNG: SIDECAR_HUNG,
     NOT_ATTACHED: DETACHED,
     KEEPS_SERVING: STILL_SERVING,

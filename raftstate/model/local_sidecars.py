@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from raftstate.model.address import LOOPBACK, host_port
 from raftstate.model.wire import Wire
 
 LOCAL_SIDECARS_PATH = "/v1/agent/connect/sidecars"
 SHARED_NOTE = "Shared proxy"
 """The notes of the stream check of a sidecar that a shared proxy runs."""
+START_ERROR_PATH = "/v1/agent/connect/start-error"
+CANNOT_START, LACKS_TOKEN = "the shared proxy cannot start it", "the shared proxy has no valid ACL token for it"
+PORT_CONFLICT = "which registered it first"
+"""These three appear in the health checks of a sidecar that is down."""
 
 
 class LocalSidecar(Wire, frozen=True):
@@ -20,3 +25,47 @@ class LocalSidecar(Wire, frozen=True):
     """Whether it last ran with ``-transparent``, ``-container`` or ``-netns``."""
     pid: str
     """The process that holds its configuration stream; empty if there is none."""
+
+
+class StartError(Wire, frozen=True):
+    """Why a shared proxy cannot start a sidecar."""
+
+    error: str = ""
+
+
+class PortClaim(Wire, frozen=True):
+    """A local port in a sidecar's registration."""
+
+    address: str
+    """Empty for a mesh listener at the default address."""
+    port: int
+    instance: str
+    service: str
+    upstream: str = ""
+    """The service that it reaches; empty for the mesh listener."""
+
+    @property
+    def key(self) -> str:
+        """The address and port. A mesh listener keeps its key when its sidecar fills in the address."""
+        return host_port(self._host, self.port) if self.upstream else str(self.port)
+
+    @property
+    def _host(self) -> str:
+        return LOOPBACK if self.address == "localhost" else self.address
+
+    @property
+    def conflict(self) -> str:
+        """The error for another sidecar that wants this port."""
+        use = f"upstream {self.upstream}" if self.upstream else "mesh listener"
+        return f"port {self.port} belongs to the {use} of {self.instance or 'another instance'}, {PORT_CONFLICT}"
+
+    def overlaps(self, other: PortClaim) -> bool:
+        """Whether only one of the two can listen."""
+        hosts = {self._host, other._host}
+        is_default = "" in hosts and not (self.upstream or other.upstream)
+        return self.port == other.port and (len(hosts) == 1 or is_default or bool(hosts & {"0.0.0.0", "::"}))
+
+    def excludes(self, other: PortClaim) -> bool:
+        """Whether ``other`` would send this app's calls to another upstream, or send them with another identity."""
+        differs = (self.service, self.upstream) != (other.service, other.upstream)
+        return bool(self.upstream and other.upstream) and differs and self.overlaps(other)

@@ -149,10 +149,12 @@ def test_an_app_or_a_gateway_that_has_exited_is_reported_as_such(project):
 
 
 def test_services_can_share_one_proxy(project):
+    callers = ("zone-1", "own-1", "curl-1", "job-1")
     project.write(
         replicas=2,
         cluster='acl_enabled = true\nacl_token_file = "root.token"',
-        more='[services.curl]\nshared_proxy = true\nupstreams = ["api"]\n'
+        more='[services.zone]\nshared_proxy = true\nupstreams = ["api"]\n[services.own]\nupstreams = ["api"]\n'
+        '[services.curl]\nshared_proxy = true\nupstreams = ["api"]\n'
         '[services.job]\nshared_proxy = true\nupstreams = ["backend=api"]\n'
         'command = ["sh", "-c", "echo $BACKEND_ADDR >address; exec sleep 600"]',
     )
@@ -164,6 +166,8 @@ def test_services_can_share_one_proxy(project):
     assert rows["curl-1"]["pid"] == proxy != rows["api-1"]["pid"]
     assert get(rows["curl-1"]["upstreams"]["api"])
     assert get((project.directory / "address").read_text().strip())
+    ports = [int(address.rpartition(":")[2]) for name in callers for address in rows[name]["upstreams"].values()]
+    assert ports == sorted(ports), "automatic ports follow the file's order"
     assert "its sidecar runs in proxy@client-1" in project.run("cluster", "kill", "curl", code=1).stderr
 
     project.run("cluster", "kill", "proxy@client-1")

@@ -17,6 +17,7 @@ import pytest
 
 from cli.cluster.processes import LICTOR
 from cli.demo.stage import wait_until
+from cli.errors import Rejected
 from cli.setup.units import AGENT_UNIT, Background, Unit
 from tests.e2e.support_dev import running
 from tests.support.apps import serving
@@ -220,6 +221,9 @@ async def test_a_service_that_cannot_start_stops_no_other_and_is_retried(mesh: M
             await asyncio.to_thread(mesh.register, "blocked")
             await until(lambda: re.search(r"ERROR \[blocked\] .*cannot listen on", mesh.log()))
             assert 'lictor_ready{sidecar="blocked"} 0' in await asyncio.to_thread(mesh.metrics)
+            await until(lambda: "cannot start it: cannot listen on" in mesh.server.shell("lictor status || true"))
+            logs = f"LICTOR_HTTP_TOKEN_FILE={mesh.server.directory}/tokens/management lictor logs blocked"
+            assert "cannot listen on" in await asyncio.to_thread(mesh.host.shell, logs)
         await until_works(mesh.upstream("blocked"))
         await asyncio.to_thread(mesh.deregister, "blocked")
 
@@ -363,11 +367,45 @@ def test_services_add_uses_the_shared_proxy_and_never_the_management_token(mesh:
     mesh.register("stranger", server)
     assert wait_until(lambda: re.search(r"ERROR \[stranger\] .*It uses no ACL token", log.read_text()), PATIENCE_S)
     assert not is_listening(mesh.ports["stranger"][0])
+    assert wait_until(lambda: "no valid ACL token for it" in server.shell("lictor status || true"), PATIENCE_S)
+    assert "stranger are starting" not in server.shell("lictor status -json || true")
+    assert "no ACL token for stranger" in server.shell("lictor connect -sidecar-for stranger", status=1)
+    with pytest.raises(Rejected, match="Permission denied"):
+        server.api(server.token("dns")).put("/v1/agent/connect/start-error/stranger-sidecar-proxy", {"Error": "x"})
 
     server.shell("lictor services remove job")
     assert wait_until(lambda: not is_listening(second), PATIENCE_S)
     assert is_listening(public)
     assert (server.directory / "tokens/service/job").exists()
+
+
+def test_a_port_stays_with_its_first_sidecar_while_that_is_down(mesh: Mesh) -> None:
+    host, port = mesh.host, mesh.upstream("excluded")
+    conflict = f"port {port} belongs to the upstream s0 of excluded"
+    assert conflict in host.shell(f"lictor services add late -shared -upstream s5:{port}", status=1)
+    mesh.ports["late"][1] = port
+    mesh.register("late")
+    try:
+        assert wait_until(lambda: conflict in mesh.log(), PATIENCE_S)
+        Background(host.directory).stop(Unit(AGENT_UNIT))
+        mesh.start_agent()
+        mesh.register("excluded")
+        assert conflict in host.shell("lictor connect -sidecar-for late", status=1)
+        assert wait_until(lambda: conflict in mesh.server.shell("lictor why late s0 || true"), PATIENCE_S)
+        assert not is_listening(port)
+
+        mesh.ports["late"] = free_ports(3)
+        mesh.register("late")
+        asyncio.run(until_works(mesh.upstream("late")))
+        mesh.ports["late"][1] = port
+        mesh.register("late")
+        checks = host.api(mesh.root.token)
+        assert wait_until(
+            lambda: f"configuration: {conflict}" in str(checks.get("/v1/agent/checks").json()), PATIENCE_S
+        )
+        assert not is_listening(port)
+    finally:
+        mesh.deregister("late")
 
 
 def test_repeated_sidecar_for_serves_only_those_instances(mesh: Mesh, tmp_path: Path) -> None:

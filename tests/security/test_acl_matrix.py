@@ -244,6 +244,7 @@ ELSEWHERE = {
     "GET /v1/health/ingress/{service}", "PUT /v1/txn", "GET /v1/query/{id}/execute", "GET /v1/mesh/traffic",
     "GET /v1/mesh/status", "PUT /v1/mesh/simulate", "GET /v1/mesh/gateways", "GET /v1/internal/ui/service-kinds",
     "PUT /v1/batch/warnings",  # in test_entry_warnings
+    "PUT /v1/agent/connect/start-error/{id}",  # in test_shared_proxy
 }  # fmt: skip
 """Refused or shown part by part: tried in test_acl_api, test_gateways, test_prepared_queries, test_mesh and
 test_dashboard."""

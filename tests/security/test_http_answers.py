@@ -270,6 +270,7 @@ def test_every_response_matches_the_schema(node: Node) -> None:
 WRITES_ELSEWHERE = {
     ("POST", "/v1/peering/establish"),  # needs another cluster: tests/e2e/test_peering.py
     ("PUT", "/v1/agent/connect/answer/{id}"),  # of a sidecar that holds its stream
+    ("PUT", "/v1/agent/connect/start-error/{id}"),  # tests/e2e/test_shared_proxy.py
     ("PUT", "/v1/agent/connect/dns/{id}"),  # these three: tests/hosts/test_transparent_sidecar.py
     ("PUT", "/v1/agent/connect/upstreams/{id}"),
     ("PUT", "/v1/internal/service-virtual-ip"),

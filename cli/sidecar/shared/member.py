@@ -12,7 +12,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 
-from cli.errors import CliError
+from cli.client import quote
+from cli.errors import CliError, Rejected
 from cli.output import one_line
 from cli.sidecar.ports import AutoPortSockets
 from cli.sidecar.run import Runner
@@ -22,11 +23,13 @@ from cli.sidecar.status_lines import log_status
 from proxy.logs.backlog import LogBacklog
 from proxy.logs.sidecar_logs import log_as
 from raftstate.backoff import Backoff
-from raftstate.model.local_sidecars import LocalSidecar
+from raftstate.model.catalog import SIDECAR_SUFFIX
+from raftstate.model.local_sidecars import START_ERROR_PATH, LocalSidecar
 
 log = logging.getLogger("lictor.proxy")
 
 BACKOFF_MIN_S, BACKOFF_MAX_S = 0.25, 5.0
+REPORT_TIMEOUT_S = 2.0
 OTHER_PROCESS_GRACE_S = 10.0
 """How long a sidecar is left to the process that ran it, which may only be restarting."""
 
@@ -159,10 +162,25 @@ class Member:
                     sockets.forget_all()
         except Exception as error:  # noqa: BLE001 - whatever happens to one sidecar, the others keep serving
             is_expected = isinstance(error, CliError | OSError)
-            text = f"the sidecar is not running, and will be retried: {error}" + (token and f". It uses {token}")
+            text = f"the sidecar is not running, and will be retried: {str(error).rstrip('.')}"
+            text += token and f". It uses {token}"
             self._report(logging.ERROR, text, None if is_expected else error)
             if not (isinstance(error, CliError) and is_temporary(error)):
                 self._close_inherited()
+                await asyncio.to_thread(self._tell_agent, sidecar, str(error) or type(error).__name__)
+
+    def _tell_agent(self, sidecar: LocalSidecar, error: str) -> None:
+        """Report a failure for ``status`` and ``logs``. If the sidecar's token cannot do that, report the token."""
+        tokens, path = self._settings.tokens, f"{START_ERROR_PATH}/{quote(sidecar.instance + SIDECAR_SUFFIX)}"
+        with suppress(CliError):  # the next attempt reports it again
+            with suppress(Rejected):
+                api = tokens.for_sidecar(sidecar.service, sidecar.instance)[0]
+                replace(api, wait_s=REPORT_TIMEOUT_S).put(path, {"Error": error})
+                return
+            for api in tokens.for_listing():
+                with suppress(Rejected):
+                    replace(api, wait_s=REPORT_TIMEOUT_S).put(path, {})
+                    return
 
     def _reason_to_leave(self, sidecar: LocalSidecar) -> str:
         if sidecar.pid or time.monotonic() < self._left_until:

@@ -1,6 +1,6 @@
 """Finds the ACL token of each service of a shared proxy.
 
-Other commands default to the host's best token, which on a server is a management token. The shared proxy never does.
+Other commands default to the host's best token, which on a server is a management token. A proxy never does.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from cli.client import Api
 from cli.connection import setting
 from cli.errors import CliError
 from cli.flags import Args
-from cli.host_defaults import data_dir, is_host_agent
-from node.host.host_tokens import DNS, file_name_problem, instance_token, service_token
+from cli.host_defaults import data_dir, is_host_agent, proxy_token_file
+from node.host.host_tokens import DNS, instance_token, service_token
 
 
 class ServiceTokens:
@@ -34,14 +34,11 @@ class ServiceTokens:
 
     def instance_file(self, instance: str) -> Path | None:
         """Return the token file of an instance, if it has one."""
-        return None if file_name_problem(instance) else self._file(instance_token(instance))
+        return self._file("", instance)
 
     def for_sidecar(self, service: str, instance: str) -> tuple[Api, str]:
         """Return a sidecar's client, and a description of its token. Raises :class:`CliError`."""
-        file = self.instance_file(instance)
-        if file is None and not file_name_problem(service):
-            file = self._file(service_token(service))
-        if file is not None:
+        if (file := self._file(service, instance)) is not None:
             return self._with(file), f"the ACL token in {file}"
         api = self._default()
         token = "the ACL token that was given to the whole process" if api.token else "no ACL token"
@@ -57,8 +54,8 @@ class ServiceTokens:
                     yield self._with(file)
         yield self._anonymous()
 
-    def _file(self, name: str) -> Path | None:
-        return file if self._directory and (file := self._directory / name).exists() else None
+    def _file(self, service: str, instance: str) -> Path | None:
+        return self._directory and proxy_token_file(self._directory, service, instance)
 
     def _with(self, file: Path) -> Api:
         return Api.of(self._args.with_values({"token-file": str(file)}))

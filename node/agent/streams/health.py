@@ -99,7 +99,7 @@ class StreamHealth:
             sidecar.mode = ack.traffic.mode
             self.report_unapplied(sidecar.id, sidecar.config_error)
             self._publish(sidecar.id)
-        problem = ack.error
+        problem = ack.error or self._local.claims.conflict(sidecar.id)
         if text := sidecar.feed.unsupported:
             problem = f"{text}, because this sidecar runs an older release; restart it"
         if problem != sidecar.config_error:

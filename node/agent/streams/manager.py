@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
@@ -24,10 +25,10 @@ from node.errors import NodeError
 from node.proxycfg.feed import SidecarFeed
 from node.tasks import Tasks
 from raftstate.acl import Authorizer
-from raftstate.model.catalog import ENVOY_NOTE
+from raftstate.model.catalog import ENVOY_NOTE, ServiceInstance
 from raftstate.model.local_sidecars import SHARED_NOTE
 from raftstate.model.reason_codes import STREAM_IN_USE
-from raftstate.model.sidecar import SidecarAck
+from raftstate.model.sidecar import LogLine, SidecarAck
 from raftstate.model.sidecar_headers import Capabilities
 from raftstate.model.transparent import NAMESPACE_NOTE, DnsMessage
 
@@ -86,6 +87,7 @@ class SidecarStreams:
         resumes: bool = False,
         namespace: str = "",
         shared: bool = False,
+        is_local: bool = False,
     ) -> AsyncIterator[SidecarFeed]:
         """Register a sidecar and open its configuration stream.
 
@@ -94,6 +96,7 @@ class SidecarStreams:
         PID of the process being replaced, whose stream is closed. The stream of a draining process is closed too.
         ``resumes`` means that an Envoy is reconnecting, so it may still be draining. ``namespace`` has the flags
         that give the app its own network namespace. ``shared``: the process is a shared proxy.
+        ``is_local``: it is known to run in the agent's network namespace.
 
         Raises StreamInUse, BadDefinition, UnknownTarget, Refused.
         """
@@ -103,7 +106,7 @@ class SidecarStreams:
             previous = None
             self._require_free(sidecar_id, definition)
         requested, origin = self.definitions.latest(definition)
-        origin = replace(origin, namespaced=bool(namespace))
+        origin = replace(origin, namespaced=bool(namespace), remote=not (is_local or shared), shared=shared)
         owner = StreamOwner(pid, time.time())
         note = ENVOY_NOTE if owner.is_envoy else SHARED_NOTE if shared else namespace and NAMESPACE_NOTE + namespace
         definition = self.definitions.complete(requested, note=note)
@@ -216,9 +219,27 @@ class SidecarStreams:
         if registered.origin.overridden:
             sidecar.requested = registered.definition
         if (proxy.destination_service_name, proxy.destination_service_id) == (sidecar.service, sidecar.instance):
-            sidecar.feed.update(registered.row, proxy.expose, proxy.gateway_modes())
+            sidecar.feed.update(self._without_lost_upstreams(registered.row), proxy.expose, proxy.gateway_modes())
         else:
             sidecar.feed.close()  # its target changed, so it must reconnect to get another certificate
+
+    def _without_lost_upstreams(self, row: ServiceInstance) -> ServiceInstance:
+        """Omit the upstreams whose ports belong to another sidecar. A running sidecar would listen on them."""
+        lost = {(own.address, own.port) for own, owner in self._local.claims.lost_by(row.id) if owner.excludes(own)}
+        if row.proxy is None or not lost:
+            return row
+        kept = tuple(item for item in row.proxy.upstreams if (item.bind_address, item.local_bind_port) not in lost)
+        return replace(row, proxy=replace(row.proxy, upstreams=kept))
+
+    def report_start_error(self, sidecar_id: str, error: str) -> None:
+        """Show in a sidecar's critical checks and its log why a shared proxy cannot start it."""
+        sidecar = self._local.services.get(sidecar_id)
+        if sidecar is None or (proxy := sidecar.row.proxy) is None or sidecar_id in self._connected:
+            return
+        if error != sidecar.start_error:
+            line = LogLine(time.time(), logging.ERROR, error)
+            self.logs.add(proxy.destination_service_name, proxy.destination_service_id, [line])
+        self._local.set_start_error(sidecar, error)
 
     def refresh(self) -> None:
         """Update all sidecars after the agent's configuration was reloaded."""

@@ -22,6 +22,10 @@ _RESTART = {
     # A frozen Envoy disconnects, but keeps its ports and shares them with a new one.
     "envoy": "if its Envoy process is stopped or hung, kill it first (kill -9); then run on {node}: {restart}",
     "shared": "on {node}: read the log of the shared proxy, and start or restart it if all its sidecars are down",
+    "port-taken": "on {node}: register {id} with another port, or deregister the instance that owns this one",
+    "start-failed": "on {node}: fix that error. The shared proxy retries automatically",
+    "no-token": "on {node}: save a token for {service} as service/{service} in the shared proxy's token directory. "
+    "It retries automatically",
 }
 _REAUTHORIZE = "on {node}: restart it with a valid ACL token, or restore the permissions of the token that it used"
 

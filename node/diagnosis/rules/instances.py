@@ -35,6 +35,7 @@ _NOT_UP_YET = (
     codes.POD_NOT_READY,
 )
 """What an instance looks like while it starts."""
+_CANNOT_START = (older.PORT_TAKEN, older.START_FAILED, older.NO_TOKEN)
 
 
 def cannot_call(instance: InstanceStatus, service: str, *, is_gateway: bool = False) -> Finding | None:
@@ -54,6 +55,8 @@ def cannot_call(instance: InstanceStatus, service: str, *, is_gateway: bool = Fa
     if reason == older.DETACHED:
         case = "netns" if instance.namespace[:1] == ("-netns",) else ""
         return codes.APP_DETACHED(case=case, output=instance.sidecar, **args)
+    if reason in _CANNOT_START:
+        return codes.SIDECAR_DOWN(case=reason, output=instance.sidecar, restart=instance.restart, **args)
     if instance.sidecar and instance.shared:
         return codes.SIDECAR_DOWN(case="shared", output=instance.sidecar, restart=instance.restart, **args)
     is_hung = reason == older.SIDECAR_HUNG
@@ -121,6 +124,7 @@ def unavailable_instances(evidence: Evidence) -> Iterator[Finding]:
             item.key
             for item in down
             if findings[item.key].code in _NOT_UP_YET
+            and older.reason_of(item.sidecar) not in _CANNOT_START
             and reported.get(item.key, bool(item.restart) and item.node in reporting_nodes)
         }
         first = min(down, key=lambda item: item.key in starting)

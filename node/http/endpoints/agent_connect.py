@@ -18,6 +18,7 @@ from node.http.acl.middleware import request_token
 from node.http.acl.registration_permissions import SERVICE_WRITE, registration_permissions
 from node.http.context import BODY, OPEN, Context, Routes, requires_write
 from node.http.endpoints.certificate_authority import roots
+from node.http.endpoints.sidecar_startup import is_local_client
 from node.http.errors import BadRequest, NotFound
 from node.http.options import path_part, read_options
 from node.http.permit import PERMISSIONS, PRINCIPAL, TOKEN_WATCHED, require_permissions
@@ -145,6 +146,7 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
             replaces=replaces,
             namespace=flags,
             shared=SHARED_HEADER in request.headers,
+            is_local=is_local_client(request),
         )
     async with feed_context as feed:
         if ctx.access is not None:

@@ -1,14 +1,22 @@
-"""``GET /v1/agent/connect/startup``: what a sidecar or gateway needs before it registers (Lictor extension)."""
+"""What a sidecar or gateway needs before it registers, and why it could not start (Lictor extensions)."""
 
 from __future__ import annotations
 
 from aiohttp import web
+from msgspec.structs import replace
 
-from node.http.context import Context, Routes, requires_write
+from node.access.permissions import service_write
+from node.http.context import FILTER, Context, Routes, requires_write
+from node.http.errors import NotFound
 from node.http.options import path_part
-from node.http.respond import json_response
+from node.http.permit import require_permissions
+from node.http.respond import empty, json_response
 from node.http.responses.connect import SidecarStartup
+from node.http.writing import body_as
+from raftstate.model.address import is_loopback
 from raftstate.model.catalog import SIDECAR_SUFFIX
+from raftstate.model.local_sidecars import CANNOT_START, LACKS_TOKEN, START_ERROR_PATH, StartError
+from raftstate.model.sidecar import LOG_CHARS_MAX
 
 routes = Routes("agent connect")
 AUTOMATIC_PORTS = range(20000, 23000)
@@ -32,6 +40,14 @@ async def startup(ctx: Context, request: web.Request) -> web.StreamResponse:
             declared |= item.row.id == sidecar_id and item.origin.is_declared
         else:
             reserved |= {item.row.port, *(item.local_bind_port for item in (proxy.upstreams if proxy else ()))}
+    reserved -= {claim.port for claim in agent.local.claims.owned_by(sidecar_id)}
+    readable = ctx.local.services
+    claims = [
+        claim
+        if claim.instance in readable
+        else replace(claim, instance="", service="", upstream=claim.upstream and "(hidden)")
+        for claim in agent.local.claims.closed_to(sidecar_id, instance)
+    ]
     app = agent.local.services.get(instance)
     defaults = agent.cache.rows("config.get", {"kind": "proxy-defaults", "name": "global"})
     own_defaults = agent.cache.rows("config.get", {"kind": "service-defaults", "name": service})
@@ -40,9 +56,34 @@ async def startup(ctx: Context, request: web.Request) -> web.StreamResponse:
             reserved_ports=sorted(port for port in reserved if port in AUTOMATIC_PORTS),
             upstream_ports=app.upstream_ports if app is not None and app.row.service == service else {},
             declared=declared,
+            claimed_ports=claims,
+            is_local=is_local_client(request),
             supports_namespaces=True,
             gateway_kind=agent.cache.gateway_kind(sidecar_id, service),
             proxy_defaults=None if defaults is None else next((row.get("Config") or {} for row in defaults), {}),
             default_entries=None if own_defaults is None or defaults is None else [*own_defaults, *defaults],
         )
     )
+
+
+@routes.add("PUT", START_ERROR_PATH + "/{id:.*}", access=FILTER, body=StartError)
+async def start_error(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Report why a shared proxy cannot start a sidecar. This changes the output of its checks, never their status.
+
+    A token that may only read the service can report only that the sidecar's own token is missing.
+    """
+    sidecar_id, body = request.match_info["id"], await body_as(ctx, request, StartError)
+    sidecar = ctx.local.services.get(sidecar_id)
+    if sidecar is None or sidecar.row.proxy is None:
+        raise NotFound(f"no sidecar {sidecar_id!r} is registered with this agent")
+    if body.error:
+        require_permissions(request, service_write(sidecar.row.proxy.destination_service_name))
+    error = f"{CANNOT_START}: {body.error[:LOG_CHARS_MAX]}" if body.error else LACKS_TOKEN
+    ctx.agent.streams.report_start_error(sidecar_id, error)
+    return empty()
+
+
+def is_local_client(request: web.Request) -> bool:
+    """Whether a request comes from the agent's network namespace. For a Unix socket, that is not known."""
+    own = request.get_extra_info("sockname")
+    return isinstance(own, tuple) and (request.remote == own[0] or is_loopback(request.remote or ""))

@@ -11,6 +11,7 @@ from node.http.responses.common import ResponseBody
 from raftstate.model.certificates import CARoot
 from raftstate.model.intention import HeaderMatch, HTTPMatch
 from raftstate.model.jwt import JwtRequirement
+from raftstate.model.local_sidecars import PortClaim
 
 
 class Authorization(TypedDict):
@@ -29,6 +30,10 @@ class SidecarStartup(ResponseBody, frozen=True, kw_only=True):
     """By upstream name: the local ports that the instance's sidecar had when it was last deregistered."""
     declared: bool
     """Whether the sidecar was registered by something other than its own process."""
+    claimed_ports: list[PortClaim]
+    """The local ports that other instances' sidecars own, whether or not they are running."""
+    is_local: bool
+    """Whether the request came from the agent's network namespace, to which ``ClaimedPorts`` applies."""
     gateway_kind: str
     """The kind that a gateway last ran as; empty if that is not known."""
     proxy_defaults: dict[str, Any] | None
