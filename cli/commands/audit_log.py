@@ -128,7 +128,7 @@ def _shortened(text: str) -> str:
     return (text if len(text) <= DETAIL_CHARS_MAX else text[: DETAIL_CHARS_MAX - 3] + "...") or "-"
 
 
-@commands.add("audit-log verify", JSON_FLAG, *API_FLAGS)
+@commands.add("audit-log verify", JSON_FLAG, *API_FLAGS, example="-json")
 def verify(args: Args) -> int:
     """Check each server's hash chain, and compare the servers' writes.
 

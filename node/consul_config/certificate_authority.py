@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from node.ca.vault_settings import BUILT_IN, VAULT, parse_vault
+from node.config.vault_settings import BUILT_IN, VAULT, parse_vault
 from node.consul_config.keys import OPEN_TABLES
 from node.consul_config.parsed_config import ParsedConfig
 from node.errors import BadRequest

@@ -19,7 +19,7 @@ from node.ca import issuers
 from node.ca.authority import Apply, MeshCa
 from node.ca.key_ring import SealError
 from node.ca.signing import Signed, Signer, load_key, new_key
-from node.ca.vault_settings import VAULT, VaultSettings, from_api, parse_vault
+from node.config.vault_settings import VAULT, VaultSettings, from_api, parse_vault
 from node.errors import NodeError, Refused
 from node.host.x509 import key_pem
 from node.protocol import ca_rpcs

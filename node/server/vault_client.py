@@ -12,7 +12,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 import msgspec
 
-from node.ca.vault_settings import VaultSettings
+from node.config.vault_settings import VaultSettings
 from node.errors import Refused
 from node.login.fetch import BadStatus, checked_url, fetch_json
 from proxy.net.tls_client import context_without_cas, tls_client_context

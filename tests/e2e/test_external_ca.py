@@ -21,7 +21,8 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from cli.client import Api
 from cli.main import main
-from node.ca import issuers, vault_settings
+from node.ca import issuers
+from node.config import vault_settings
 from node.host.x509 import key_pem
 from node.server import external_ca
 from tests.e2e.support_dev import running

@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from node.ca.vault_settings import BUILT_IN, VAULT, fold, parse_vault
 from node.config.settings import LEAF_TTL_S_MAX, LEAF_TTL_S_MIN
+from node.config.vault_settings import BUILT_IN, VAULT, fold, parse_vault
 from node.diagnosis.rules import expiry_date
 from node.errors import NodeError
 from node.http.body import IndexedBody

@@ -10,6 +10,7 @@ import pytest
 from node.config.file import load_config, parse_config
 from node.config.reader import settings_of
 from node.config.settings import (
+    AuditLogSettings,
     ClusterConfig,
     ConsulFallbackSettings,
     DnsSettings,
@@ -59,10 +60,11 @@ def test_the_sample_shows_the_defaults_it_claims_to_show() -> None:
 def test_the_sample_has_every_key() -> None:
     sample = tomllib.loads((ROOT / "cluster.toml").read_text())
     no_keys = {"path", "raft", "limits", "liveness", "dns", "nodes", "renamed", "name", "workloads", "federation"}
-    no_keys.add("consul_fallback")
+    no_keys |= {"consul_fallback", "audit_log"}
     tables = {
         "cluster": ClusterConfig, "raft": RaftTimings, "limits": Limits, "liveness": Liveness, "dns": DnsSettings,
         "federation": FederationSettings, "consul_fallback": ConsulFallbackSettings, "nodes": NodeConfig,
+        "audit_log": AuditLogSettings,
     }  # fmt: skip
     for name, struct in tables.items():
         held = sample[name] if name != "nodes" else sample["nodes"]["server-1"]

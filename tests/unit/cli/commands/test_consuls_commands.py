@@ -136,7 +136,7 @@ def test_consuls_proxy_selects_its_instance_and_log_level() -> None:
     assert entry_from_flags(typed("-service", "web", "-register", "-register-id", "2"))["id"] == "web-2"
     runs: list[Args] = []
     proxy(lambda args: runs.append(args) or 0, typed("-proxy-id", "web-sidecar-proxy", "-log-level", "DEBUG"))
-    assert (runs[0].text("sidecar-for"), runs[0].boolean("verbose")) == ("web", True)
+    assert (runs[0].texts("sidecar-for"), runs[0].boolean("verbose")) == (["web"], True)
     with pytest.raises(UsageError, match="must end in -sidecar-proxy"):
         proxy(lambda args: 0, typed("-proxy-id", "web-proxy"))
 

@@ -10,7 +10,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from node.ca.vault_settings import VaultSettings, from_api, parse_vault
+from node.config.vault_settings import VaultSettings, from_api, parse_vault
 from node.errors import BadRequest, Refused
 from node.server.vault_client import vault_session
 from raftstate.model.input_warnings import WarningsTo
