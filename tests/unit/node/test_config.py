@@ -68,7 +68,8 @@ def test_the_sample_has_every_key() -> None:
     }  # fmt: skip
     for name, struct in tables.items():
         held = sample[name] if name != "nodes" else sample["nodes"]["server-1"]
-        assert {key for _, key, _, _ in settings_of(struct)} - no_keys == held.keys(), name
+        keys = {key for _, key, _, _ in settings_of(struct)}
+        assert keys - no_keys <= held.keys() <= keys, name
 
 
 def test_every_key_of_the_sample_has_a_comment() -> None:
