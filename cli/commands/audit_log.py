@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
+from difflib import SequenceMatcher
 from typing import Any
 
 import msgspec
@@ -20,7 +21,9 @@ from raftstate.clock import utc_now
 from raftstate.model.reason_codes import NOT_FOUND, UNSUPPORTED
 
 PATH = "/v1/operator/audit-log"
-DETAIL_CHARS_MAX, CHANGES_SHOWN = 100, 10
+CHANGES_SHOWN = 10
+LINKS = {"Policies": "/v1/acl/policies", "Roles": "/v1/acl/roles"}
+"""The fields of tokens and roles that hold IDs, and where their names are."""
 JSON_FLAG = Flag("json", "print JSON", switch=True)
 
 commands = Commands()
@@ -59,7 +62,7 @@ def _require_enabled(servers: Sequence[ServerStatus]) -> None:
     "audit-log list",
     Flag("object", "only this object, such as intention/web/api or key/app/limit; may be repeated", "ID", many=True),
     Flag("prefix", "only the objects whose ID starts with this, such as policy/", "TEXT"),
-    Flag("actor", "only this accessor ID, token description, node, address or origin", "TEXT"),
+    Flag("actor", "only this accessor ID, token description, auth method, claim, node, address or origin", "TEXT"),
     Flag("type", f"only one of {', '.join(rpcs.TYPES)}", "TYPE"),
     Flag("outcome", f"only one of {', '.join(rpcs.OUTCOMES)}", "OUTCOME"),
     Flag("since", "only after this time, or within this duration", "TIME", parse=moment),
@@ -78,6 +81,7 @@ def list_records(args: Args) -> None:
     listing = msgspec.convert(result, Listing)
     _require_enabled(listing.servers)
     if not print_if_json(args, result["Records"][::-1]):
+        _name_links(args, [change for record in listing.records for change in record.changes])
         rows = [row for record in reversed(listing.records) for row in _rows(record)]
         print_table(("Time", "Actor", "From", "Action", "Object", "Details"), rows, empty="No record matches.")
     for server in listing.servers:
@@ -89,12 +93,22 @@ def list_records(args: Args) -> None:
         note("Note: older records may match too: use -limit or -until")
 
 
+def _name_links(args: Args, changes: list[Change]) -> None:
+    """Replace the IDs of the policies and roles that still exist with their names."""
+    changes = [change for change in changes if change.object.startswith(("token/", "role/"))]
+    for field, path in LINKS.items():
+        if sides := [side for change in changes for side in (change.before, change.after) if side and field in side]:
+            names = {row["ID"]: row["Name"] for row in Api.of(args).get(path).json()}
+            for side in sides:
+                side[field] = [names.get(id, id) for id in side[field]]
+
+
 def _rows(record: Record) -> Iterator[tuple[object, ...]]:
     actor = record.actor
     time = datetime.fromisoformat(record.time).astimezone().strftime("%Y-%m-%d %H:%M:%S")
     start = time, actor.who if actor else "-", (actor.where if actor else record.server) or "-"
     for change in record.changes[:CHANGES_SHOWN]:
-        yield *start, change.verb, change.object, _shortened(_difference(change))
+        yield *start, change.verb, change.object, _difference(change) or "-"
     if record.changes:
         if more := record.omitted + len(record.changes[CHANGES_SHOWN:]):
             yield *start, record.action, f"and {more} more", "-"
@@ -107,25 +121,57 @@ def _rows(record: Record) -> Iterator[tuple[object, ...]]:
     action = record.action or record.type
     if record.outcome not in ("", rpcs.OK):
         action = Styled(f"{action}: {record.outcome}", "yellow" if record.outcome == rpcs.UNCHANGED else "red")
-    yield *start, action, record.object or "-", _shortened(" ".join(filter(None, details)))
+    for id in record.objects[:CHANGES_SHOWN] or ("(all)" if record.type == rpcs.RESTORE else "-",):
+        yield *start, action, id, " ".join(filter(None, details)) or "-"
+    if others := record.objects[CHANGES_SHOWN:]:
+        yield *start, action, f"and {len(others)} more", "-"
 
 
 def _difference(change: Change) -> str:
     before, after = change.before or {}, change.after or {}
     names = sorted({*before, *after} - {"ID", "AccessorID", "SecretHash", "SealedSecret"})
     if change.verb == "updated":
-        parts = [f"{name}: {_value(before.get(name, '-'))} -> {_value(after.get(name, '-'))}" for name in names]
+        parts = [part for name in names for part in _changed(name, before.get(name), after.get(name))]
     else:
         parts = [f"{name}={_value((after or before)[name])}" for name in names]
     return ", ".join(filter(None, (change.instance, *parts)))
 
 
+def _changed(path: str, old: Any, new: Any) -> Iterator[str]:
+    """Describe the innermost parts of a value that differ. None stands for an absent value."""
+    if isinstance(old, dict) and isinstance(new, dict):
+        for name in sorted({*old, *new}):
+            if old.get(name) != new.get(name):
+                yield from _changed(f"{path}.{name}", old.get(name), new.get(name))
+    elif isinstance(old, list) and isinstance(new, list):
+        texts = [list(map(_value, items)) for items in (old, new)]
+        for _, start, end, new_start, new_end in _edits(*texts):
+            if end - start == new_end - new_start:
+                for index, item in enumerate(new[new_start:new_end]):
+                    yield from _changed(f"{path}[{new_start + index}]", old[start + index], item)
+            else:
+                yield _replacement(path, texts[0][start:end], texts[1][new_start:new_end])
+    elif isinstance(old, str) and isinstance(new, str) and "\n" in old + new:
+        lines = old.split("\n"), new.split("\n")
+        for _, start, end, new_start, new_end in _edits(*lines):
+            yield _replacement(path, lines[0][start:end], lines[1][new_start:new_end])
+    else:
+        yield f"{path}: {_value('-' if old is None else old)} -> {_value('-' if new is None else new)}"
+
+
+def _edits(old: list[str], new: list[str]) -> Iterator[tuple[str, int, int, int, int]]:
+    return (edit for edit in SequenceMatcher(None, old, new).get_opcodes() if edit[0] != "equal")
+
+
+def _replacement(path: str, old: list[str], new: list[str]) -> str:
+    removed, added = " ".join(old), " ".join(new)
+    return f"{path}: " + (
+        f"{removed} -> {added}" if old and new else f"added {added}" if new else f"removed {removed}"
+    )
+
+
 def _value(value: Any) -> str:
     return value if isinstance(value, str) else json.dumps(value, separators=(",", ":"), ensure_ascii=False)
-
-
-def _shortened(text: str) -> str:
-    return (text if len(text) <= DETAIL_CHARS_MAX else text[: DETAIL_CHARS_MAX - 3] + "...") or "-"
 
 
 @commands.add("audit-log verify", JSON_FLAG, *API_FLAGS, example="-json")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from msgspec import json
@@ -14,7 +14,7 @@ from node.config import settings
 from node.protocol.audit_log_rpcs import Actor
 from node.protocol.callers import AGENT, API, REPLICATION, SERVER, Caller, current_caller
 from node.tls.contexts import Peer
-from raftstate.model.acl import ANONYMOUS_ID
+from raftstate.model.acl import ANONYMOUS_ID, LOGIN_IDENTITY
 from raftstate.model.kv import INTERNAL_PREFIX
 from raftstate.state.replication_tables import replication_state
 from raftstate.state.store import Store
@@ -43,11 +43,17 @@ def _bounded(claimed: Caller, node: str, token: str, datacenter: str) -> Caller:
     return Caller(origin, node[:NAME_CHARS_MAX], address, token[: SECRET_CHARS_MAX + 1], datacenter)
 
 
+def identity_text(claims: Mapping[str, str]) -> str:
+    """Return the claims of a login as its token's actor shows them."""
+    text = " ".join(f"{name}={value}" for name, value in claims.items() if value)
+    return public_text(text.encode(errors="replace").decode(), lambda _: "…")[:NAME_CHARS_MAX]
+
+
 class Actors:
     """One server's view of who is calling."""
 
     def __init__(self, store: Callable[[], Store], node: str, *, enabled: bool, has_acls: bool) -> None:
-        self._store, self._enabled, self._has_acls = store, enabled, has_acls
+        self.store, self._enabled, self._has_acls = store, enabled, has_acls
         self._own = Caller(SERVER, node)
         self._encoded: dict[Caller, tuple[str, Any, str]] = {}
         """By caller: the hash of its token, the token's row, and the actor in JSON."""
@@ -55,7 +61,7 @@ class Actors:
     @property
     def is_needed(self) -> bool:
         """Whether any server may have the audit log on."""
-        return self._enabled or KEY in self._store().kv.rows
+        return self._enabled or KEY in self.store().kv.rows
 
     def of_task(self, command: str) -> Caller:
         """Return the caller of a write that the current task makes."""
@@ -75,28 +81,33 @@ class Actors:
     def _token(self, caller: Caller, authorizing: str, command: str) -> str:
         if not authorizing or caller.token in ("", authorizing):
             return authorizing or caller.token
-        is_cause = command in _ANTI_ENTROPY and lookup_key(caller.token) in self._store().tokens.by_secret_hash
+        is_cause = command in _ANTI_ENTROPY and lookup_key(caller.token) in self.store().tokens.by_secret_hash
         return caller.token if is_cause else authorizing
 
     def actor(self, caller: Caller | None) -> Actor:
         """Return a caller with the identity of its token."""
-        caller, store = caller or self._own, self._store()
+        caller, store = caller or self._own, self.store()
         accessor_id, description, datacenter = "", "", caller.datacenter
+        method, identity = "", ""
         if caller.origin == REPLICATION and (state := replication_state(store)) is not None:
             datacenter = state.primary.datacenter
         if self._has_acls and (secret_hash := lookup_key(caller.token)):
             row = store.tokens.by_secret_hash.get(secret_hash)
             accessor_id, description = (row.accessor_id, row.description) if row else ("", "an unknown token")
+            if row and row.auth_method:
+                method, identity = row.auth_method, str(row.document.get(LOGIN_IDENTITY, ""))
         elif self._has_acls and caller.origin == API:
             accessor_id, description = ANONYMOUS_ID, "anonymous"
         description = public_text(description, lambda _: "…")[:DESCRIPTION_CHARS_MAX]
-        return Actor(caller.origin, accessor_id, description, caller.node, caller.address, datacenter)
+        return Actor(
+            caller.origin, accessor_id, description, caller.node, caller.address, datacenter, method, identity
+        )
 
     def for_log(self, caller: Caller | None) -> str:
         """On the leader: return the actor of a write for its envelope; empty if no server would record it."""
         if not self.is_needed:
             return ""
-        caller, tokens = caller or self._own, self._store().tokens.by_secret_hash
+        caller, tokens = caller or self._own, self.store().tokens.by_secret_hash
         cached = self._encoded.get(caller)
         if cached is None or tokens.get(cached[0]) is not cached[1] or caller.origin == REPLICATION:
             if len(self._encoded) >= CACHE_SIZE:

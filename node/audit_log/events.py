@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
 
 from node.audit_log.actors import Actors, from_agent
+from node.audit_log.objects import named, targets
 from node.audit_log.redaction import public_text
 from node.audit_log.refusals import PER_ADDRESS_MAX, SourceLimit
-from node.errors import NodeError, Refused
+from node.errors import BadRequest, NodeError, Refused
 from node.protocol import audit_log_rpcs as types
 from node.protocol import wire
-from node.protocol.audit_log_rpcs import DENIED, FAILED, OK, Record, ReportRefusals
+from node.protocol.audit_log_rpcs import DENIED, FAILED, OK, Record, ReportRefusals, bounded
 from node.protocol.callers import API, Caller, current_caller
 from node.protocol.declarations import RPCS, Callers, spec_of
 from node.protocol.operator_rpcs import Login, LoginCallback, OpenKeys, OpenSecrets
@@ -81,15 +82,24 @@ class Events:
             caller = from_agent(item.caller, request.node or item.caller.node, item.caller.token)
             if self._by_node.admit(Caller(API, caller.node)):
                 fields = {"time": datetime.fromtimestamp(item.time_s, UTC), "omitted": item.omitted}
+                fields["objects"] = self._named(item.objects)
                 self._record(types.REFUSAL, caller, _text(item.action), DENIED, reason=_text(item.reason), **fields)
 
+    def _named(self, objects: tuple[str, ...]) -> tuple[str, ...]:
+        return bounded(_text(named(self.actors.store(), id)) for id in bounded(objects))
+
     @contextmanager
-    def authorizing(self, caller: Caller | None, action: str) -> Iterator[None]:
-        """Record a refusal of another node's RPC."""
+    def authorizing(
+        self, caller: Caller | None, action: str, command: Callable[[], Any] = lambda: None
+    ) -> Iterator[None]:
+        """Record a refusal of another node's RPC. For a write, ``command`` decodes it, or raises BadRequest."""
         try:
             yield
         except Refused as error:
-            self._record_error(types.REFUSAL, caller, action[:TEXT_CHARS_MAX], error)
+            objects: tuple[str, ...] = ()
+            with suppress(BadRequest):
+                objects = self._named(targets(command()))
+            self._record_error(types.REFUSAL, caller, action[:TEXT_CHARS_MAX], error, objects=objects)
             raise
 
     async def run_rpc(self, request: OperatorRequest, run: Callable[[OperatorRequest], Awaitable[bytes]]) -> bytes:
@@ -115,11 +125,17 @@ class Events:
     def logged_in(self, method: str, accessor_id: str, claims: Mapping[str, str]) -> None:
         """Record who has got a token. ``claims``: those that the auth method maps."""
         details = {"Method": method, "Claims": {name: _text(value) for name, value in claims.items() if value}}
-        self._record(types.LOGIN, current_caller(), Login.spec.name, object=f"token/{accessor_id}", details=details)
+        self._record(
+            types.LOGIN, current_caller(), Login.spec.name, objects=(f"token/{accessor_id}",), details=details
+        )
 
     def snapshot_saved(self, caller: Caller | None) -> None:
         """Record the download of a snapshot."""
         self._record(types.SNAPSHOT, caller, wire.SNAPSHOT_SAVE)
+
+    def restore_note(self, caller: Caller | None) -> bytes:
+        """On the leader: return a restore's time and actor for the Raft log, from which every server records it."""
+        return msgspec.json.encode((utc_now().isoformat(), self.actors.for_log(caller)))
 
     @contextmanager
     def restoring(self, caller: Caller | None) -> Iterator[None]:

@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace
 
 from node.access.tokens import SECRET_CHARS_MAX
 from node.backend import Reads
 from node.errors import BadRequest, NodeError, Refused, Unsupported
-from node.protocol.audit_log_rpcs import Refusal, ReportRefusals
+from node.protocol.audit_log_rpcs import Refusal, ReportRefusals, bounded
 from node.protocol.callers import API, Caller
 from node.protocol.declarations import call_operator
 from node.tasks import wait_for_event
@@ -61,11 +61,11 @@ class RefusalReports:
         self._lost = 0
         self._wake = asyncio.Event()
 
-    def add(self, caller: Caller, action: str, reason: str) -> None:
-        """Queue a refusal. Its texts must be free of secrets."""
+    def add(self, caller: Caller, action: str, reason: str, objects: Callable[[], Iterable[str]]) -> None:
+        """Queue a refusal. Its action and reason must be free of secrets."""
         if self._limit.admit(replace(caller, token="")):
             token = caller.token[: SECRET_CHARS_MAX + 1]
-            self._put(Refusal(replace(caller, token=token), time.time(), action, reason))
+            self._put(Refusal(replace(caller, token=token), time.time(), action, reason, 0, bounded(objects())))
 
     def _put(self, refusal: Refusal) -> None:
         if len(self._queue) < QUEUE_MAX:

@@ -15,6 +15,7 @@ from node.protocol.audit_log_rpcs import RESTORE, START, WRITE, Actor, ListAudit
 BYTES_MAX, SEARCH_S, PAUSE_S = 16 * 1024 * 1024, 15.0, 0.001
 DISORDER_S = 600.0
 """How far a record's time may be behind that of an earlier line, because clocks differ and reports are delayed."""
+_RESTORE = f'"Type":"{RESTORE}"'.encode()
 _NEW_CHAIN = f'"Type":"{START}","Reason":"{NEW}"'.encode()
 
 
@@ -35,6 +36,8 @@ def search(view: View, query: ListAuditLog) -> Listing:
     """Return the newest matching records, and close the view. It blocks, and raises OSError."""
     texts = query.objects or (query.prefix or query.actor or query.type or query.outcome,)
     needles = [msgspec.json.encode(text)[1:-1] for text in texts]
+    if query.objects or query.prefix:
+        needles.append(_RESTORE)
     records: list[Record] = []
     size, deadline = 0, time.monotonic() + SEARCH_S
     with closing(view), closing(_blocks(view)) as blocks:
@@ -68,7 +71,7 @@ def _blocks(view: View) -> Generator[bytes, None, None]:
 
 
 def _match(record: Record | None, query: ListAuditLog) -> Record | None:
-    """Return a record that passes the filters, with only the changes that do."""
+    """Return a record that passes the filters, with only the objects that do. A restore affects every object."""
     if record is None or record.type == START or query.type not in ("", record.type):
         return None
     if query.outcome not in ("", record.outcome) or (query.actor and not _is_actor(record.actor, query.actor)):
@@ -80,14 +83,16 @@ def _match(record: Record | None, query: ListAuditLog) -> Record | None:
         return id.startswith(query.prefix) and (not query.objects or id in query.objects)
 
     record.changes, record.previous = [change for change in record.changes if is_wanted(change.object)], ""
-    return record if record.changes or is_wanted(record.object) else None
+    record.objects = tuple(filter(is_wanted, record.objects))
+    return record if record.changes or record.objects or record.type == RESTORE or is_wanted("") else None
 
 
 def _is_actor(actor: Actor | None, text: str) -> bool:
     return actor is not None and (
         actor.accessor_id.startswith(text)
         or text in actor.description
-        or text in (actor.origin, actor.node, actor.address, actor.datacenter)
+        or text in actor.identity
+        or text in (actor.auth_method, actor.origin, actor.node, actor.address, actor.datacenter)
     )
 
 

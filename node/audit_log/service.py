@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from node.audit_log.actors import KEY, Actors
-from node.audit_log.chain import Chain, View, marker
+from node.audit_log.chain import Chain, View
 from node.audit_log.events import Events, numbered
 from node.audit_log.search import merge, search, time_of
 from node.audit_log.verification import check
 from node.audit_log.writer import SNAPSHOT, STALLED_S, Skipped, Writer
-from node.audit_log.writes import WriteRecords
+from node.audit_log.writes import WriteRecords, restore_record
 from node.config.settings import ClusterConfig, NodeConfig
 from node.errors import NodeError
 from node.host.log_files import LogFile
@@ -33,6 +33,7 @@ from node.tasks import Tasks, WorkerThread
 from raftstate.errors import RaftError
 from raftstate.state.commands import Command, KVCas
 from raftstate.state.envelope import Envelope
+from raftstate.state.machine import Backup
 from raftstate.state.refusal import Refusal
 from raftstate.state.store import Store
 
@@ -92,9 +93,9 @@ class AuditLog:
         rows = [(table, key, old, table.rows.get(key)) for table, key, old in store.undo_log]
         self._writes.put((store.index, envelope, value, refusal, rows, store.kv.rows.get(KEY)), size)
 
-    def replaced(self, index: int, *, is_backup: bool) -> None:
+    def replaced(self, index: int, backup: Backup | None) -> None:
         """See Observer.replaced."""
-        self._writes.put(marker(index, RESTORE) if is_backup else Skipped(SNAPSHOT, index))
+        self._writes.put(restore_record(index, backup) if backup else Skipped(SNAPSHOT, index))
 
     def status(self) -> ServerStatus:
         """Return this server's status."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
 from functools import cache, lru_cache
 from operator import attrgetter
 from typing import Any, cast
@@ -12,15 +13,16 @@ from typing import Any, cast
 import msgspec
 
 from node.access.agent_calls import COORDINATES
+from node.audit_log.objects import intention_id, targets
 from node.audit_log.redaction import HIDDEN, Redactor, set_fields
-from node.protocol.audit_log_rpcs import FAILED, OK, UNCHANGED, WRITE, Actor, Change, Record
+from node.protocol.audit_log_rpcs import FAILED, OK, RESTORE, UNCHANGED, WRITE, Actor, Change, Record
 from node.protocol.callers import API, UNKNOWN
 from raftstate.model.equality import is_identical
-from raftstate.model.intention import Intention
 from raftstate.model.kv import KVEntry
 from raftstate.state import commands as c
 from raftstate.state.envelope import Envelope
 from raftstate.state.kv_tables import Entries
+from raftstate.state.machine import Backup
 from raftstate.state.refusal import INTERNAL, Refusal
 from raftstate.state.sealed import SEALED_FIELDS, SealedEntryField
 from raftstate.state.table import Table
@@ -32,12 +34,6 @@ Row = tuple[Table[Any, Any], Any, Any, Any]
 """A table, a key, and its row before and after."""
 Applied = tuple[int, Envelope[Any], Any, Refusal | None, list[Row], KVEntry | None]
 """A command's index, envelope, value, refusal and rows, and the KV entry with the hash key."""
-
-
-def intention_id(row: Intention) -> str:
-    """Return the name of an intention in the audit log."""
-    destination = ":".join(filter(None, (row.destination_service, row.destination_name)))
-    return f"intention/{row.source_reference}/{destination}"
 
 
 @dataclass(frozen=True)
@@ -195,11 +191,11 @@ def _without_changes(
     record: Record, command: Any, value: Any, refusal: Refusal | None, rows: list[Row]
 ) -> Record | None:
     """Complete the record of a command that has no changes to show. A refusal's message may quote the input."""
-    record.object = _target(command)
+    record.objects = targets(command)
     is_request = record.actor is not None and record.actor.origin in (API, UNKNOWN)
     if refusal is not None:
         record.outcome, record.reason = FAILED, refusal.code
-    elif rows or not is_request or _is_routine(command) or record.object.startswith("key/" + COORDINATES):
+    elif rows or not is_request or _is_routine(command):
         return None
     elif isinstance(command, c.Txn) and value["Errors"]:
         record.outcome, record.reason = FAILED, "rolled-back"
@@ -211,27 +207,18 @@ def _without_changes(
 def _is_routine(command: Any) -> bool:
     if isinstance(command, c.Txn):
         return all(op.verb.startswith(("get", "check-")) or isinstance(op, c.TxnCheck) for op in command.ops)
+    if isinstance(command, c.KVSet):
+        return command.key.startswith(COORDINATES)
     return isinstance(command, _ROUTINE)
 
 
-def _target(command: Any) -> str:
-    match command:
-        case c.UpsertIntention():
-            return intention_id(command.intention)
-        case c.DeleteIntention() if command.source:
-            return f"intention/{command.source}/{command.destination}"
-        case c.SetConfigEntry() | c.DeleteConfigEntry():
-            return f"{command.kind}/{command.name}"
-        case c.UpsertToken():
-            return f"token/{command.token.accessor_id}"
-        case c.UpsertPolicy():
-            return f"policy/{command.policy.name}"
-        case c.UpsertRole():
-            return f"role/{command.role.name}"
-        case c.CatalogRegister():
-            return f"service/{command.service.service}" if command.service else f"node/{command.node.node}"
-        case c.KVDeleteTree():
-            return f"key/{command.prefix}"
-        case c.KVSet() | c.KVCas() | c.KVDelete() | c.KVLock() | c.KVUnlock():
-            return f"key/{command.key}"
-    return ""
+def restore_record(index: int, backup: Backup) -> Record:
+    """Return the record of a restore."""
+    # A leader of release 0.4.0 writes no note.
+    time, actor = msgspec.json.decode(backup.note) if backup.note else (_time(backup.replaced_clock_us), "")
+    details = {"SnapshotIndex": backup.index, "SnapshotTime": _time(backup.clock_us)}
+    return Record(index, time, RESTORE, _actor(actor), outcome=OK, details=details)
+
+
+def _time(clock_us: int) -> str:
+    return (datetime.fromtimestamp(0, UTC) + timedelta(microseconds=clock_us)).isoformat()

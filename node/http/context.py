@@ -171,6 +171,8 @@ REQUEST_BODY = web.RequestKey("lictor.body", bytes)
 """The JSON body that a handler has read, for the request log."""
 FAILURE_REASON = web.RequestKey("lictor.failure", str)
 """For the request log: why a request failed, if its response is not plain text."""
+DENIAL = web.RequestKey("lictor.denial", str)
+"""For the audit log: why ACLs denied a request whose status is not 403."""
 REQUEST_CONTEXT = web.RequestKey("lictor.context", Context)
 """The filtered context for a request. If it is absent, the handler gets the application's context."""
 

@@ -7,9 +7,9 @@ import ipaddress
 import logging
 import re
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import lru_cache, partial
-from typing import cast
+from typing import Any, cast
 from urllib.parse import urlsplit
 
 import msgspec
@@ -20,8 +20,9 @@ from node.access.tokens import bearer_token
 from node.agent.definitions import BadDefinition
 from node.errors import Busy, NodeError, NoLeader, TimedOut, UnknownOutcome
 from node.host.logs import escape_unprintable
-from node.http.body import Parked
-from node.http.context import CONTEXT, FAILURE_REASON, LOCAL_NAMES, REQUEST_BODY, Context
+from node.http.body import Body, Parked
+from node.http.context import CONTEXT, DENIAL, FAILURE_REASON, LOCAL_NAMES, REQUEST_BODY, Context
+from node.http.denied_objects import denied_objects
 from node.http.errors import UNKNOWN_PATH, HttpError, OtherDatacenter
 from node.http.options import check_scope
 from node.http.peer_reads import check_peer_request
@@ -31,6 +32,7 @@ from node.http.request_metrics import count_response, path_of
 from node.http.respond import empty
 from node.http.response_formats import apply_format
 from node.http.writing import REQUEST_ID_HEADER
+from node.protocol.audit_log_rpcs import OBJECT_CHARS_MAX
 from node.protocol.callers import API, ActingFor, Caller
 from raftstate.model.filter import load_parser
 from raftstate.model.input_warnings import WARNING_HEADER, WarningsTo
@@ -97,8 +99,22 @@ def _log(request: web.Request, response: web.StreamResponse, warnings: list[str]
     is_text = exchange.failed and isinstance(response, web.Response) and response.content_type == "text/plain"
     reason = cast(web.Response, response).text if is_text else request.get(FAILURE_REASON)
     request.app[CONTEXT].request_log.record(exchange, reason or "", warnings)
-    if response.status == 403 and (refusals := request.app[CONTEXT].options.refusals) is not None:
-        refusals.add(caller, f"{request.method} {loggable_path(exchange)}", sanitized(request.path, reason or ""))
+    denial = (reason or "") if response.status == 403 else request.get(DENIAL)
+    if denial is not None and (refusals := request.app[CONTEXT].options.refusals) is not None:
+        action = f"{request.method} {loggable_path(exchange)}"
+        refusals.add(caller, action, sanitized(request.path, denial), partial(_objects, request, route, caller.node))
+
+
+def _objects(request: web.Request, route: str, node: str) -> Iterator[str]:
+    """Yield the objects of a denied request. It does not wait for a body that is still being sent."""
+    content: Any = request.content
+    body = request.get(REQUEST_BODY, b"")
+    if isinstance(content, Body):
+        body = body or content.read_all()
+    elif not body and content.is_eof() and content.exception() is None:
+        body = content.read_nowait()
+    for id in denied_objects(route, {"node": node, **request.match_info}, request.query, body):
+        yield escape_unprintable(id[:OBJECT_CHARS_MAX])
 
 
 async def _handle(request: web.Request, handler: Next) -> web.StreamResponse:

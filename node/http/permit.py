@@ -7,6 +7,7 @@ from aiohttp import web
 from node.access.permissions import ANY, Permission, denial_message, first_missing
 from node.access.tokens import Principal
 from node.errors import Refused
+from node.http.context import DENIAL
 from raftstate.acl import READ
 
 PRINCIPAL = web.RequestKey("lictor.acl.principal", Principal)
@@ -40,6 +41,11 @@ def require_any_read(request: web.Request, *resources: str) -> None:
     ]
     if len(missing) == len(resources):
         raise Refused(denial_message(principal, missing[0]), http_status=403)
+
+
+def deny_as_missing(request: web.Request) -> None:
+    """Record the denial of a write that will fail as if its object did not exist, because ACLs hide that object."""
+    request[DENIAL] = "Permission denied: the token may not read this object, so it was reported as missing"
 
 
 def require_permissions(request: web.Request, *permissions: Permission) -> None:

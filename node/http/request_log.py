@@ -30,6 +30,7 @@ _REGISTRATIONS = frozenset({"/v1/agent/service/register", "/v1/agent/check/regis
 _TOKEN_PATHS = ("/v1/acl/", "/v1/agent/token/")
 """Path prefixes under which a token's secret may appear in the path or in an error."""
 _UUID_OR_QUOTED = re.compile(r"""[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}|(?<!\w)'[^']*'|"[^"]*\"""")
+_PERMISSION = re.compile(r"'(?:acl|agent|operator):(?:read|write)'")
 _URL_CREDENTIALS = re.compile(r"""(?<=://)[^\s'"]*(?=@)|(?<=\w\?)[^\s'"]+""")
 
 
@@ -134,7 +135,7 @@ def sanitized(path: str, text: str) -> str:
     """Return a message on one line, shortened, and without the parts that may be secret."""
     text = _URL_CREDENTIALS.sub(HIDDEN, without_private_keys(text.strip()[: 4 * TEXT_CHARS_MAX]))
     if path.startswith(_TOKEN_PATHS):
-        text = _UUID_OR_QUOTED.sub(HIDDEN, text)
+        text = _UUID_OR_QUOTED.sub(lambda match: match[0] if _PERMISSION.fullmatch(match[0]) else HIDDEN, text)
     return escape_unprintable(text[:TEXT_CHARS_MAX])
 
 
@@ -144,11 +145,16 @@ def _registered_name(body: bytes) -> str:
         value = msgspec.json.decode(body)
     except (ValueError, RecursionError):
         return ""
-    names = (_field(_field(value, "service"), "service"), _field(value, "name"), _field(value, "node"))
+    names = (
+        json_field(json_field(value, "service"), "service"),
+        json_field(value, "name"),
+        json_field(value, "node"),
+    )
     return next((name for name in names if isinstance(name, str) and name), "")
 
 
-def _field(value: Any, name: str) -> Any:
+def json_field(value: Any, name: str) -> Any:
+    """Return a field of a JSON object, in any case; None if there is none. ``name`` must be in lower case."""
     return (
         next((item for key, item in value.items() if key.lower() == name), None) if isinstance(value, dict) else None
     )

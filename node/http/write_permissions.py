@@ -11,7 +11,7 @@ from node.access.permissions import Permission, denial_message, first_missing, i
 from node.access.readable import visible_txn_outcome
 from node.access.tokens import Principal
 from node.errors import Refused
-from node.http.context import Context
+from node.http.context import DENIAL, Context
 from node.http.permit import COMMAND_AUTHORIZED, PRINCIPAL, require_permissions
 from node.reads.views import canonical
 from raftstate.state import commands as c
@@ -44,6 +44,7 @@ async def denied_operations(ctx: Context, request: web.Request, ops: tuple[c.Txn
             permissions += list_permissions(op)
         if missing := first_missing(principal, permissions):
             errors.append({"OpIndex": number, "What": _denial(principal, op, missing)})
+            request.setdefault(DENIAL, denial_message(principal, missing))
     request[COMMAND_AUTHORIZED] = not errors
     return errors
 

@@ -26,6 +26,14 @@ class Identity:
     prefix: str = "value"
     """The prefix of `values` in binding rules, as in ``value.NAME``."""
     pod: BoundPod | None = None
+    subject: str = field(default="", compare=False)
+    """The ``sub`` claim, for the audit log. Binding rules see it only if it is mapped."""
+
+    @property
+    def claims(self) -> dict[str, str]:
+        """The subject and the values, for the audit log."""
+        is_mapped = self.subject in ("", *self.values.values())
+        return self.values if is_mapped else {"sub": self.subject} | self.values
 
     def selectable(self) -> dict[str, Any]:
         """Return the row that selectors are evaluated against; ``"team" in value`` tests whether the claim exists."""
@@ -59,7 +67,8 @@ def identity_of(claims: dict[str, Any], config: MethodConfig) -> Identity:
         if (value := _claim(claims, claim)) is not None:
             items = value if isinstance(value, list) else [value]  # some providers unwrap single-item lists
             identity.lists[name] = [text for text in (_text(item, claim) for item in items) if text]
-    return Identity(identity.values, identity.lists, frozenset(identity.values.keys() - present))
+    subject = sub if isinstance(sub := claims.get("sub"), str) else ""
+    return Identity(identity.values, identity.lists, frozenset(identity.values.keys() - present), subject=subject)
 
 
 def _claim(claims: Any, name: str) -> Any:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Annotated, Any
 
 import msgspec
@@ -18,8 +19,21 @@ EVENT_TYPES = (REFUSAL, LOGIN, SECRET_READ, SNAPSHOT, OPERATION)
 TYPES = (WRITE, RESTORE, GAP, *EVENT_TYPES)
 OK, UNCHANGED, FAILED, DENIED = OUTCOMES = ("ok", "unchanged", "failed", "denied")
 RECORDS_MAX = 10_000
+OBJECT_CHARS_MAX, OBJECTS_CHARS_MAX = 500, 4000
 LIST_TIMEOUT_S, VERIFY_TIMEOUT_S = 30.0, 300.0
 _READER = Need("operator", READ, also=Need("acl", READ))
+
+
+def bounded(objects: Iterable[str]) -> tuple[str, ...]:
+    """Return as many distinct objects as one record may name."""
+    kept: dict[str, None] = {}
+    size = 0
+    for id in (id[:OBJECT_CHARS_MAX] for id in objects):
+        if id and id not in kept:
+            if (size := size + len(id)) > OBJECTS_CHARS_MAX:
+                break
+            kept[id] = None
+    return tuple(kept)
 
 
 class Actor(Wire, frozen=True, omit_defaults=True):
@@ -32,12 +46,17 @@ class Actor(Wire, frozen=True, omit_defaults=True):
     node: str = ""
     address: str = ""
     datacenter: str = ""
+    auth_method: str = ""
+    identity: str = ""
+    """For the token of a login: its auth method, and the claims of the person or job that logged in."""
 
     @property
     def who(self) -> str:
         """The token, or else the component that acted."""
-        if self.accessor_id:
-            return f"token {self.accessor_id[:8]}" + (f" ({self.description})" if self.description else "")
+        if self.accessor_id:  # in full, because the tokens of one host begin alike
+            login = ": ".join(filter(None, (f"auth method {self.auth_method}", self.identity)))
+            label = login if self.auth_method else self.description
+            return f"token {self.accessor_id}" + (f" ({label})" if label else "")
         return self.description or {API: "an API client", UNKNOWN: "an unknown actor"}.get(self.origin, self.origin)
 
     @property
@@ -74,7 +93,7 @@ class Record(msgspec.Struct, rename=consul_name, omit_defaults=True, gc=False):
     """The command, RPC or HTTP request."""
     outcome: str = ""
     changes: list[Change] = []
-    object: str = ""
+    objects: tuple[str, ...] = ()
     """What an action without changes was aimed at."""
     reason: str = ""
     details: dict[str, Any] = {}
@@ -150,7 +169,7 @@ class ListAuditLog(OperatorRpc[Listing], frozen=True):
     prefix: str = ""
     """Of the object."""
     actor: str = ""
-    """The start of an accessor ID; a part of a token's description; or an origin, node, address or datacenter."""
+    """The start of an accessor ID; a part of a token's description or identity; or another field of the actor."""
     type: str = ""
     outcome: str = ""
     timeout_s: float = 0.0
@@ -187,6 +206,7 @@ class Refusal(Wire, frozen=True):
     action: str = ""
     reason: str = ""
     omitted: int = 0
+    objects: tuple[str, ...] = ()
 
 
 class ReportRefusals(OperatorRpc[None], frozen=True):

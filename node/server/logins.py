@@ -21,6 +21,7 @@ from secrets import token_urlsafe
 import msgspec
 
 from node.access.tokens import NOT_FOUND, hash_secret, using_token
+from node.audit_log.actors import identity_text
 from node.backend import Backend
 from node.errors import BadRequest, Refused
 from node.login.binding import Bindings, bind, check_rule
@@ -40,7 +41,7 @@ from node.protocol.operator_rpcs import (
 )
 from node.server.token_secrets import TokenSecrets
 from raftstate.clock import utc_now
-from raftstate.model.acl import Policy, Role, Token
+from raftstate.model.acl import LOGIN_IDENTITY, Policy, Role, Token
 from raftstate.model.auth_method import GLOBAL, JWT, KUBERNETES, OIDC, AuthMethod, BindingRule
 from raftstate.model.cluster_keys import auth_method_secret_name
 from raftstate.model.reason_codes import TOKEN_NOT_FOUND
@@ -229,6 +230,7 @@ class Logins:
         row = Token(
             accessor_id,
             hash_secret(secret),
+            {LOGIN_IDENTITY: identity_text(identity.claims)},
             expiration_time=expires,
             description=f"{description}: {json.dumps(dict(meta), sort_keys=True)}" if meta else description,
             policies=tuple(bindings.policies),

@@ -267,9 +267,11 @@ class OperatorHandlers:
         used here, or if one of this cluster's servers is too old for its contents.
         """
         with nullcontext() if forwarded else self._events.restoring(caller):
-            await self._restore(chunks, forwarded=forwarded, foreign=foreign)
+            await self._restore(chunks, caller, forwarded=forwarded, foreign=foreign)
 
-    async def _restore(self, chunks: AsyncIterator[bytes], *, forwarded: bool, foreign: bool) -> None:
+    async def _restore(
+        self, chunks: AsyncIterator[bytes], caller: Caller | None, *, forwarded: bool, foreign: bool
+    ) -> None:
         if self._replica.is_leader:
             outdated = await self._level.prepare_restore()
 
@@ -287,12 +289,16 @@ class OperatorHandlers:
                     ) from error
 
             try:
-                await self._replica.restore_snapshot(chunks, admit=admit)
+                await self._replica.restore_snapshot(
+                    chunks, admit=admit, note=lambda: self._events.restore_note(caller)
+                )
             except RaftError as error:
                 raise translate(error) from error
             return
         connection = await self._leader_connection(forwarded)
-        await transfer.upload(connection, wire.SNAPSHOT_RESTORE, encode(RestoreRequest(foreign)), chunks)
+        await transfer.upload(
+            connection, wire.SNAPSHOT_RESTORE, encode(RestoreRequest(foreign, caller=caller)), chunks
+        )
 
     def _reject_foreign_snapshot(self, store: Store) -> None:
         """Raise Refused for another cluster's state: its roots would invalidate every sidecar's certificate."""

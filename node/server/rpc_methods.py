@@ -133,7 +133,7 @@ class ServerRpc:
         """Handle a write."""
         request, name = self._write_request(call)
         result_filter = None
-        with self._events.authorizing(request.caller, name):
+        with self._events.authorizing(request.caller, name, lambda: _command(request.command)):
             self._check_write(call, request.command)
             if (access := self._authorizer_for(call)) is not None:
                 result_filter = await access.write(call.peer.node, request.token, _command(request.command))

@@ -72,6 +72,10 @@ class Role(Wire, frozen=True):
     templated_policies: tuple[TemplatedPolicy, ...] = ()
 
 
+LOGIN_IDENTITY = "LoginIdentity"
+"""The key in `Token.document` that names the person or job that logged in, for the audit log."""
+
+
 class Token(Wire, frozen=True):
     """An ACL token. ``policies`` and ``roles`` hold IDs; the IDs of deleted policies and roles are ignored."""
 
@@ -79,7 +83,7 @@ class Token(Wire, frozen=True):
     secret_hash: str
     """Lower-case hex SHA-256 of the secret; empty for the anonymous token, which has none."""
     document: dict[str, Any] = {}
-    """Present in rows written by an older release; never read."""
+    """Only `LOGIN_IDENTITY` is read. Every release stores this field, so a login needs no feature level."""
     create_time: str = ""
     expiration_time: str = ""
     """RFC 3339; empty if the token never expires."""

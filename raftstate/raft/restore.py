@@ -4,7 +4,7 @@ A restore is a sequence of RESTORE entries in one term: begin, parts, end. Each 
 the old one as it applies the parts, and swaps it in at the end, so no step is slow and reads see the old state until
 then. No snapshot is taken meanwhile, since it would not contain the parts. An abandoned restore is therefore
 cancelled, by an ABORT entry or by a new term. Parts do not identify their restore, because a leader admits only one
-at a time (`raftstate.replica.backup.RestoreGuard`).
+at a time (`raftstate.replica.backup.RestoreGuard`). The end may have a note, which does not affect the state.
 
 Indexes must never decrease, but the restored rows carry the backup's indexes, which may be higher than this log's.
 From then on, the state machine's index is the log index plus `StateMachine.offset`, which is part of its state.
@@ -25,7 +25,7 @@ class StateRestorer(Protocol):
 
     def feed(self, chunk: bytes) -> None: ...
     def check(self) -> None: ...
-    def finish(self, at: int | None = None) -> Any: ...
+    def finish(self, at: int | None = None, note: bytes = b"") -> Any: ...
     def discard(self) -> None: ...
 
 
@@ -65,7 +65,7 @@ class LogRestore:
                 self._chunk.clear()
         elif kind == END:
             restorer, self._restorer = self._restorer, None
-            self._on_replaced(restorer.finish(at=index))
+            self._on_replaced(restorer.finish(at=index, note=bytes(payload[1:])))
             return True
         return False
 

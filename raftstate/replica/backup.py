@@ -67,6 +67,7 @@ async def restore(
     scratch: Callable[[], StateRestorer],
     admit: Callable[[Any], None],
     exclusive: Callable[[], AbstractContextManager[None]],
+    note: Callable[[], bytes],
 ) -> None:
     """Verify a whole backup, then propose it to the log.
 
@@ -88,7 +89,7 @@ async def restore(
         finally:
             await asyncio.to_thread(scratch_state.discard)
         with exclusive():
-            await _propose_all(spool, propose)
+            await _propose_all(spool, propose, note)
 
 
 def _spool(spool: IO[bytes], data: bytes) -> None:
@@ -101,7 +102,9 @@ def _spool(spool: IO[bytes], data: bytes) -> None:
         ) from error
 
 
-async def _propose_all(spool: IO[bytes], propose: Callable[[bytes], Awaitable[object]]) -> None:
+async def _propose_all(
+    spool: IO[bytes], propose: Callable[[bytes], Awaitable[object]], note: Callable[[], bytes]
+) -> None:
     await propose(BEGIN)
     batch: list[bytes] = []
     for chunk in _chunks(spool):
@@ -110,7 +113,7 @@ async def _propose_all(spool: IO[bytes], propose: Callable[[bytes], Awaitable[ob
             if len(batch) == PARTS_IN_FLIGHT:
                 await _propose_batch(propose, batch)
     await _propose_batch(propose, batch)
-    if not await propose(END):
+    if not await propose(END + note()):
         raise UnknownOutcome("another leader took over during the restore, which cancelled it: start it again")
 
 

@@ -387,18 +387,21 @@ class Replica:
         chunks: AsyncIterator[bytes],
         *,
         admit: Callable[[Any], None] = lambda _restorer: None,
+        note: Callable[[], bytes] = bytes,
     ) -> None:
         """Replace the state on every server with a backup, keeping the membership. Leader only, one at a time.
 
         The whole backup is verified before anything changes; `admit` receives the verified state and may raise to
-        reject it. Raises SnapshotDamaged, NotLeader, TooBusy, UnknownOutcome.
+        reject it. `note` returns what each state machine's observer is told about the restore.
+
+        Raises SnapshotDamaged, NotLeader, TooBusy, UnknownOutcome.
         """
         self._running_core().require_leader()
 
         async def propose(step: bytes) -> Any:
             return await self._propose(lambda core, done: core.propose_restore(step, done), RESTORE_TIMEOUT_S)
 
-        await backup.restore(chunks, propose, self.machine.restorer, admit, self._restore_guard.exclusive)
+        await backup.restore(chunks, propose, self.machine.restorer, admit, self._restore_guard.exclusive, note)
 
     def _abandon_restore(self, step: bytes) -> None:
         try:

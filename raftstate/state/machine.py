@@ -52,13 +52,25 @@ class Applied(msgspec.Struct, frozen=True):
     """The watch keys to wake; empty if nothing changed."""
 
 
+class Backup(msgspec.Struct, frozen=True):
+    """A backup that was restored. It is the same on all servers."""
+
+    index: int
+    clock_us: int
+    """The index and time of its last write."""
+    replaced_clock_us: int
+    """The time of the last write before the restore."""
+    note: bytes
+    """From the leader that restored it."""
+
+
 class Observer(Protocol):
     """Is told what happens to the state. It must not block, raise or change anything."""
 
     def applied(self, store: Store, envelope: Envelope[Any], value: Any, refusal: Refusal | None, size: int) -> None:
         """A command of ``size`` bytes has run, and is not a retry. ``store.undo_log`` has what it changed."""
 
-    def replaced(self, index: int, *, is_backup: bool) -> None:
+    def replaced(self, index: int, backup: Backup | None) -> None:
         """A snapshot or a restored backup has replaced the state."""
 
 
@@ -196,9 +208,10 @@ class StateMachine:
         """Start reading a snapshot incrementally. The state is replaced when the restorer finishes."""
         return Restorer(self._install)
 
-    def _install(self, restored: Store, at: int | None) -> Store:
-        old_store = self.store
+    def _install(self, restored: Store, at: int | None, note: bytes) -> Store:
+        old_store, backup = self.store, None
         if at is not None:
+            backup = Backup(restored.index, restored.clock_us, old_store.clock_us, note)
             # A backup may come from a log with higher indexes than ours, and its rows keep those indexes.
             restored.offset = max(old_store.offset, restored.index - at)
             keep_level(restored, old_store)
@@ -211,7 +224,7 @@ class StateMachine:
             restored.undo_log.clear()
         self.store = restored
         if self._observer is not None:
-            self._observer.replaced(restored.index if at is None else at + restored.offset, is_backup=at is not None)
+            self._observer.replaced(restored.index if at is None else at + restored.offset, backup)
         return old_store
 
     def restore(self, chunks: Iterable[bytes]) -> None:

@@ -99,7 +99,7 @@ class Restorer:
     `feed` and `finish` raise SnapshotDamaged.
     """
 
-    def __init__(self, install: Callable[[Store, int | None], Store]) -> None:
+    def __init__(self, install: Callable[[Store, int | None, bytes], Store]) -> None:
         """``install`` receives the complete new store, and returns the old one."""
         self._install, self._restored = install, Store(family_tables())
         self._tables = {table.name: table for table in self._restored.tables()}
@@ -170,19 +170,19 @@ class Restorer:
         self._tables = {}
         free_store(store)
 
-    def finish(self, at: int | None = None) -> Store:
+    def finish(self, at: int | None = None, note: bytes = b"") -> Store:
         """Install the state and return the old one, to be freed by `raftstate.state.free_store`.
 
         The caller must then wake every watcher.
 
         ``at`` is the log index at which a backup replaces the state. Omit it for a snapshot of this cluster's own
-        log.
+        log. ``note`` is for the state machine's observer.
         """
         self.check()
         assert self._header is not None
         restored, header = self._restored, self._header
         restored.index, restored.clock_us, restored.offset = header.index, header.clock_us, header.offset
-        return self._install(restored, at)
+        return self._install(restored, at, note)
 
 
 def trust_domain_of(store: Store) -> str:

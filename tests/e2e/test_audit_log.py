@@ -228,7 +228,7 @@ async def test_refusals_logins_secret_reads_and_snapshots(world: World) -> None:
     denied, succeeded = await world.records("type=login")
     assert (denied["Outcome"], denied["Details"]) == ("denied", {"Method": "ci"})
     assert succeeded["Details"]["Claims"] == {"email": "bob@example.com"}
-    assert (succeeded["Object"], succeeded["Actor"]["Node"]) == (f"token/{bob['AccessorID']}", "client-1")
+    assert (succeeded["Objects"], succeeded["Actor"]["Node"]) == ([f"token/{bob['AccessorID']}"], "client-1")
     (refusal,) = await until(partial(world.records, f"type=refusal&actor={bob['AccessorID']}"))
     assert (refusal["Action"], refusal["Actor"]["Node"]) == ("PUT /v1/kv/denied", "client-1")
     await until(partial(world.records, "type=refusal&actor=an unknown token"))
@@ -240,6 +240,70 @@ async def test_refusals_logins_secret_reads_and_snapshots(world: World) -> None:
     text = "".join(path.read_text() for path in (*files, *file_of(world.secondary, "server-1").parent.iterdir()))
     for secret in (SECRET, "aHVudGVy", primary.token, alice["SecretID"], bob["SecretID"], bearer, forged):
         assert secret not in text
+
+
+async def test_a_denied_write_is_in_its_objects_history_whatever_its_status(world: World) -> None:
+    primary, intentions = world.primary, "/v1/connect/intentions"
+    rules = 'service "other" { policy = "read" }'
+    policy = (await primary.put("/v1/acl/policy", {"Name": "weak", "Rules": rules}))["ID"]
+    weak = await primary.put("/v1/acl/token", {"Policies": [{"Name": "weak"}]})
+    service = {"ID": "vault-1", "Name": "vault", "Check": {"CheckID": "sealed", "TTL": "1h"}}
+    await primary.put("/v1/agent/service/register", service, node="server-1")
+    pair = {"SourceName": "cart", "DestinationName": "db", "Action": "deny"}
+    intention = (await primary.request("POST", intentions, pair)).json()["ID"]
+    txn = [{"KV": {"Verb": "set", "Key": key, "Value": ""}} for key in ("t/first", "t/second")]
+    known = weak["SecretID"]
+    for token, method, path, body, status, id in (
+        (known, "PUT", "/v1/txn", txn, 409, "key/t/second"),
+        (known, "PUT", "/v1/agent/service/deregister/vault-1", None, 404, "service/vault"),
+        (known, "PUT", "/v1/agent/check/pass/sealed", None, 404, "check/server-1/sealed"),
+        (known, "PUT", f"{intentions}/{intention}", pair, 500, "intention/cart/db"),
+        (known, "DELETE", f"/v1/acl/policy/{policy}", None, 403, "policy/weak"),
+        (known, "PUT", "/v1/batch", [{"KV": {"Key": "t/batch"}}], 403, "key/t/batch"),
+        (SECRET, "PUT", f"{intentions}/exact?source=a&destination=b", {"Action": "allow"}, 403, "intention/a/b"),
+        (SECRET, "PUT", "/v1/config", {"kind": "service-defaults", "name": "b"}, 403, "service-defaults/b"),
+        (SECRET, "DELETE", "/v1/kv/t/plain", None, 403, "key/t/plain"),
+    ):
+        assert (await primary.request(method, path, body, node="server-1", token=token)).status == status, path
+        (record,) = await until(partial(world.records, f"object={id}&outcome=denied"))
+        assert (record["Objects"], record["Action"].split()[0]) == ([id], method)
+        assert record["Actor"].get("AccessorID") == (weak["AccessorID"] if token == known else None)
+    await primary.request("DELETE", f"/v1/acl/token/{primary.token}", node="server-1", token=known)
+    (record, *_) = await until(partial(world.records, "type=refusal&limit=1"))
+    assert primary.token not in json.dumps(record), "a secret in place of an accessor ID"
+
+
+async def test_a_login_token_names_its_auth_method_and_its_bearer(world: World) -> None:
+    primary, signer = world.primary, Signer()
+    config = {"JWTValidationPubKeys": [signer.pem()], "ClaimMappings": {"repo": "repo"}}
+    await primary.put("/v1/acl/auth-method", {"Name": "jobs", "Type": "jwt", "Config": config})
+    await primary.put("/v1/acl/binding-rule", {"AuthMethod": "jobs", "BindType": "service", "BindName": "job"})
+    body = {"AuthMethod": "jobs", "BearerToken": signer.token(sub="job-7", repo="shop")}
+    token = (await primary.request("POST", "/v1/acl/login", body, token="")).json()
+    update = {"Description": "edited", "ServiceIdentities": [{"ServiceName": "job"}]}
+    await primary.put(f"/v1/acl/token/{token['AccessorID']}", update)
+    await primary.put("/v1/config", {"Kind": "service-defaults", "Name": "job"}, token=token["SecretID"])
+    _, table = await lictor(primary, "audit-log", "list", "-object", "service-defaults/job", "-actor", "job-7")
+    assert f"token {token['AccessorID']} (auth method jobs: sub=job-7 repo=shop)" in table
+
+
+async def test_the_table_shows_the_part_that_changed_in_full(world: World) -> None:
+    primary, long = world.primary, "/admin" * 30
+    await primary.put("/v1/config", {"Kind": "service-defaults", "Name": "l7", "Protocol": "http"})
+    for prefix in ("/v1", long):
+        body = {"Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": prefix, "Methods": ["GET"]}}]}
+        await primary.put("/v1/connect/intentions/exact?source=web&destination=l7", body)
+    _, table = await lictor(primary, "audit-log", "list", "-object", "intention/web/l7")
+    assert table.endswith(f"  Permissions[0].HTTP.PathPrefix: /v1 -> {long}\n"), table
+    for rules in ('acl = "read"\nmesh = "read"', 'acl = "read"\nmesh = "write"'):
+        stored = await primary.request("GET", "/v1/acl/policy/name/growing")
+        path = f"/v1/acl/policy/{stored.json()['ID']}" if stored.status == 200 else "/v1/acl/policy"
+        await primary.put(path, {"Name": "growing", "Rules": rules})
+    id = (await primary.put("/v1/acl/token", {"Policies": [{"Name": "global-management"}]}))["AccessorID"]
+    await primary.put(f"/v1/acl/token/{id}", {"Policies": [{"Name": "global-management"}, {"Name": "growing"}]})
+    _, table = await lictor(primary, "audit-log", "list", "-object", "policy/growing", "-object", f"token/{id}")
+    assert '  Rules: mesh = "read" -> mesh = "write"\n' in table
+    assert table.endswith("  Policies: added growing\n"), table
 
 
 async def test_reading_needs_both_permissions(world: World) -> None:
@@ -266,7 +330,7 @@ async def test_list_and_why_name_who_changed_an_intention(world: World) -> None:
     path = "/v1/connect/intentions/exact?source=web&destination=api"
     await primary.put(path, {"Action": "allow"})
     await primary.put(path, {"Action": "deny"}, node="client-1", token=world.alice["SecretID"])
-    who = f"token {world.alice['AccessorID'][:8]} (alice)"
+    who = f"token {world.alice['AccessorID']} (alice)"
     _, table = await lictor(primary, "audit-log", "list", "-object", "intention/web/api", "-since", "1h")
     expected = f"{who} 127.0.0.1 via client-1 updated intention/web/api Action: allow -> deny"
     assert " ".join(table.splitlines()[2].split()[2:]) == expected
@@ -282,8 +346,16 @@ async def test_a_restore_and_an_operation_are_recorded(world: World) -> None:
     snapshot = await primary.request("GET", "/v1/snapshot")
     await primary.put("/v1/snapshot", snapshot.body, node="client-1", token=secret)
     await primary.put("/v1/kv/restored", b"x")
-    (write,), (restore,) = await world.records("object=key/restored"), await world.records("type=restore")
-    assert restore["Index"] < write["Index"]
+    write, restore = await world.records("object=key/restored")
+    assert restore["Details"]["SnapshotIndex"] < restore["Index"] < write["Index"]
+    assert restore["Details"]["SnapshotTime"] < restore["Time"]
+    assert (restore["Actor"]["Description"], restore["Actor"]["Node"]) == ("alice", "client-1")
+
+    async def times(server: str) -> list[str]:
+        return [line["Time"] for line in lines_of(primary, server) if line["Type"] == "restore"]
+
+    for server in SERVERS:  # from the Raft log, so whenever a server applies it
+        assert await until(partial(times, server)) == [restore["Time"]]
     assert (await world.records("type=snapshot&actor=alice"))[0]["Action"] == "snapshot.restore"
     await primary.put("/v1/operator/keys/rotate", node="client-1", token=secret)
     assert [record["Action"] for record in await world.records("type=operation&actor=alice")] == ["keys.rotate"]
@@ -313,7 +385,7 @@ async def test_a_full_disk_leaves_a_gap_and_no_outage(world: World) -> None:
     for number in range(3):
         await primary.put(f"/v1/kv/full/{number}", b"x", node=leader)
     assert "No space left on device" in (await until(partial(finding, "audit-log-failing")))["Text"]
-    assert len(await world.records("prefix=key/full/")) == 3, "the other servers have them"
+    assert len(await world.records("prefix=key/full/&type=write")) == 3, "the other servers have them"
     saved.replace(file)
     assert (await until(partial(finding, "audit-log-gap")))["Node"] == leader
     (gap,) = await world.records("type=gap")

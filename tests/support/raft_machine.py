@@ -80,7 +80,7 @@ class RegisterRestorer:
         form = tuple[int, int, str, dict[str, str], dict[str, str]]
         return msgspec.msgpack.decode(self._data, type=form)
 
-    def finish(self, at: int | None = None) -> None:
+    def finish(self, at: int | None = None, note: bytes = b"") -> None:
         machine, before = self._machine, self._machine.offset
         machine.index, machine.offset, machine.chain, machine.registers, machine.requests = self.check()
         if at is not None:

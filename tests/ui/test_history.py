@@ -21,7 +21,8 @@ async def test_the_history_shows_who_changed_what(browser: Browser, tmp_path: Pa
         leader = await datacenter.leader()
         await eventually(lambda: leader.level.current >= 3)
         body = {"Description": MARKUP, "Policies": [{"Name": "global-management"}]}
-        secret = (await datacenter.put("/v1/acl/token", body))["SecretID"]
+        token = await datacenter.put("/v1/acl/token", body)
+        secret, who = token["SecretID"], f"token {token['AccessorID']} ({MARKUP})"
         path = "/v1/connect/intentions/exact?source=web&destination=api"
         await datacenter.put(path, {"Action": "allow"})
         await datacenter.put(path, {"Action": "deny", "Description": "during the incident"}, token=secret)
@@ -35,9 +36,13 @@ async def test_the_history_shows_who_changed_what(browser: Browser, tmp_path: Pa
             await page.goto("/ui/intentions?q=web")
             await page.get_by_role("table", name="Intentions").get_by_role("link", name="web").click()
             await page.get_by_role("button", name="History").click()
-            await expect(changes).to_contain_text([f"by {MARKUP} from 127.0.0.1 via server-1", "Created"])
+            await expect(changes).to_contain_text([f"by {who} from 127.0.0.1 via server-1", "Created"])
             await expect(changes.first.locator("del")).to_have_text("allow")
             await expect(changes.first.locator("ins")).to_have_text(["deny", "during the incident"])
+            await datacenter.put("/v1/snapshot", (await datacenter.request("GET", "/v1/snapshot")).body)
+            await datacenter.request("DELETE", "/v1/kv/app/password", token="")
+            events = datacenter.config.node("server-1").data_dir / "audit-log" / "audit.events.json"
+            await eventually(lambda: "key/app/password" in events.read_text())
             await page.goto("/ui/keys?key=app/password")
             await page.get_by_role("button", name="History").click()
-            await expect(changes).to_contain_text(["hash:"])
+            await expect(changes).to_contain_text(["Denied", "SnapshotIndex", "hash:"])

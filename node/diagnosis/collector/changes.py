@@ -11,7 +11,7 @@ import msgspec
 from node.diagnosis.collector import Collector
 from node.diagnosis.rules import duration
 from node.errors import NodeError
-from node.protocol.audit_log_rpcs import OK, WRITE, Actor, ListAuditLog, Listing
+from node.protocol.audit_log_rpcs import OK, RESTORE, Actor, ListAuditLog, Listing
 from node.protocol.callers import UNKNOWN
 from node.protocol.declarations import call_operator
 
@@ -23,7 +23,7 @@ async def recent_changes(collector: Collector, objects: tuple[str, ...]) -> list
     if not (objects and collector.may_read("operator") and collector.may_read("acl")):
         return []
     now = time.time()
-    query = ListAuditLog(CHANGES_MAX, now - RECENT_S, objects=objects, type=WRITE, outcome=OK, timeout_s=TIMEOUT_S)
+    query = ListAuditLog(CHANGES_MAX, now - RECENT_S, objects=objects, outcome=OK, timeout_s=TIMEOUT_S)
     try:
         async with asyncio.timeout(2 * TIMEOUT_S):
             listing = msgspec.convert(await call_operator(collector.unfiltered, query), Listing)
@@ -34,6 +34,9 @@ async def recent_changes(collector: Collector, objects: tuple[str, ...]) -> list
         age = duration(max(0.0, now - datetime.fromisoformat(record.time).timestamp()))
         actor = record.actor or Actor(UNKNOWN)
         by = f" by {actor.who}" + (f" from {actor.where}" if actor.where else "")
+        if record.type == RESTORE:  # it may have undone the older changes
+            texts[RESTORE] = f"a snapshot was restored {age} ago{by}"
+            break
         for change in record.changes:
             what = f"the instance {change.instance} of {change.object}" if change.instance else change.object
             texts.setdefault(change.object, f"{what} was {change.verb} {age} ago{by}")

@@ -17,7 +17,7 @@ from node.agent.agent import LocalAgent
 from node.agent.definitions import CheckDefinition, ServiceDefinition, sidecar_of
 from node.agent.registrations import unknown_check, unknown_service
 from node.http.context import Context, by_path
-from node.http.permit import may_read, require_any_read
+from node.http.permit import deny_as_missing, may_read, require_any_read
 from raftstate.acl import READ
 from raftstate.model.catalog import KIND_MESH_GATEWAY
 
@@ -84,6 +84,7 @@ def _service_in_path(ctx: Context, request: web.Request) -> Iterable[Permission]
             return (service_write(name),)
     require_any_read(request, "service")
     if existing is not None:
+        deny_as_missing(request)
         raise unknown_service(id)
     return ()
 
@@ -97,6 +98,7 @@ def _check_in_path(ctx: Context, request: web.Request) -> Iterable[Permission]:
             return (service_write(service) if service else node_write(node),)
     require_any_read(request, "service", "node")
     if existing is not None:
+        deny_as_missing(request)
         raise unknown_check(id)
     return ()
 

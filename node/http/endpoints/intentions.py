@@ -13,7 +13,7 @@ from node.access.permissions import Permission, intention_permission
 from node.http.context import COMMAND, FILTER, Context, Routes, by_path
 from node.http.errors import BadRequest, HttpError
 from node.http.ids import new_id, uuid_of
-from node.http.permit import require_any_read
+from node.http.permit import deny_as_missing, require_any_read
 from node.http.reading import ReadResult, filtered, query_response, read
 from node.http.respond import json_response
 from node.http.responses.common import Created
@@ -336,6 +336,8 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
     old = as_written(existing.decode(Intention)) if existing.raw is not None else None
     if old is None:
         require_any_read(request, INTENTION)
+        if existing.filtered:
+            deny_as_missing(request)
         raise HttpError(500, f"Cannot modify non-existent intention: '{intention_id}'")
     if body.destination_name and name_of(body.destination_name, "DestinationName") != old.destination_name:
         raise HttpError(500, "Cannot modify DestinationNS or DestinationName for an intention once it exists.")

@@ -364,6 +364,7 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
         "create_time": old.create_time,
         "auth_method": old.auth_method,
         "pod": old.pod,
+        "document": old.document if old.auth_method else {},
     }
     row = msgspec.structs.replace(row, **immutable)
     is_stored = accessor != ANONYMOUS_ID or old.create_index > 1

@@ -40,7 +40,7 @@ class Log:
         rows = [(table, key, old, table.rows.get(key)) for table, key, old in store.undo_log]
         self.last.append(self._records.record((store.index, envelope, value, refusal, rows, store.kv.rows[KEY]), 0))
 
-    def replaced(self, index: int, *, is_backup: bool) -> None:
+    def replaced(self, index: int, backup: Any) -> None:
         raise AssertionError
 
     def write(self, command: c.Command, request_id: str = "", actor: str = ACTOR) -> Any:
@@ -65,14 +65,15 @@ def test_a_retry_by_another_route_is_neither_a_conflict_nor_a_second_record() ->
     for actor in ("", '{"Origin":"api","Description":"%s"}' % ("é" * 200)):
         assert log.write(c.KVSet("a", b"1"), "request", actor) is None
     reused = log.write(c.KVSet("a", b"2"), "request")
-    assert (reused.outcome, reused.reason, reused.object) == ("failed", "request-id-reused", "key/a")
+    assert (reused.outcome, reused.reason, reused.objects) == ("failed", "request-id-reused", ("key/a",))
 
 
 def test_outcomes_and_noise() -> None:
     log, check = Log(), Check("web-1", "ping", "ping", "passing")
     assert log.write(c.KVCas("a", b"", 7)).outcome == "unchanged"
     assert log.write(c.RegisterService(ServiceInstance("absent", "a", "a"))).reason == "unknown-node"
-    assert log.write(c.Txn((c.TxnKV("set", "a"), c.TxnKV("cas", "b", index=9)))).reason == "rolled-back"
+    failed = log.write(c.Txn((c.TxnKV("set", "a"), c.TxnKV("cas", "b", index=9))))
+    assert (failed.reason, failed.objects) == ("rolled-back", ("key/a", "key/b"))
     assert len(log.write(c.CatalogRegister(NODE, checks=(check,))).changes) == 2
     for command in (
         c.CatalogRegister(NODE, checks=(check,)),

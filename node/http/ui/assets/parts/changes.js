@@ -8,7 +8,7 @@ import { icon } from "./icon.js";
 
 const LIMIT = 50;
 const VERBS = { created: ["Created", "good"], updated: ["Updated", "note"], deleted: ["Deleted", "bad"] };
-const OUTCOMES = { failed: ["Failed", "warn"], unchanged: ["Unchanged", "plain"] };
+const OUTCOMES = { denied: ["Denied", "bad"], failed: ["Failed", "warn"], unchanged: ["Unchanged", "plain"] };
 const ORIGINS = { api: "an API client", agent: "an agent", server: "a server", leader: "the leader", replication: "replication", unknown: "an unknown actor" };
 
 /** Return a button that shows the history of an object. `id` returns its `KIND/NAME` in the audit log. */
@@ -18,7 +18,7 @@ async function show(id) {
   const body = h("div", { class: "changes" }, h("p", { class: "faint" }, "Loading…"));
   dialog("History", () => [h("p", {}, h("code", {}, id)), body], { side: true });
   try {
-    const query = new URLSearchParams({ object: id, type: "write", limit: LIMIT });
+    const query = new URLSearchParams({ object: id, limit: LIMIT });
     const { Records, More, Servers } = await get(`/v1/operator/audit-log?${query}`, { quiet: true });
     const isOff = !Servers.some((server) => server.Enabled || server.Unreachable);
     fill(
@@ -32,15 +32,20 @@ async function show(id) {
   }
 }
 
-function item({ Time, Actor, Outcome, Reason }, change) {
+function actor({ AccessorID, Description, AuthMethod, Identity, Origin }) {
+  const label = AuthMethod ? [`auth method ${AuthMethod}`, Identity].filter(Boolean).join(": ") : Description;
+  return AccessorID ? ["token ", h("code", {}, AccessorID), label && [" (", h("b", { dir: "auto" }, label), ")"]] : label || (ORIGINS[Origin] ?? Origin);
+}
+
+function item({ Time, Type, Actor, Action, Outcome, Reason, Details }, change) {
   const verb = change && (!change.Before ? "created" : !change.After ? "deleted" : "updated");
-  const who = Actor.AccessorID ? h("b", { dir: "auto", title: Actor.AccessorID }, Actor.Description || `token ${Actor.AccessorID.slice(0, 8)}`) : Actor.Description || (ORIGINS[Actor.Origin] ?? Actor.Origin);
+  const label = Type === "restore" ? ["Snapshot restored", "warn"] : (VERBS[verb] ?? OUTCOMES[Outcome] ?? [Action]);
   return h(
     "li",
     {},
-    h("p", { class: "what" }, badge(...(VERBS[verb] ?? OUTCOMES[Outcome] ?? [Outcome])), change?.Instance ?? Reason, ago(Time)),
-    h("p", { class: "faint" }, "by ", who, Actor.Address && ` from ${Actor.Address}`, Actor.Node && ` via ${Actor.Node}`, Actor.Datacenter && ` in ${Actor.Datacenter}`),
-    change && fields(change),
+    h("p", { class: "what" }, badge(...label), change?.Instance ?? Reason, ago(Time)),
+    h("p", { class: "faint" }, "by ", actor(Actor), Actor.Address && ` from ${Actor.Address}`, Actor.Node && ` via ${Actor.Node}`, Actor.Datacenter && ` in ${Actor.Datacenter}`),
+    change ? fields(change) : Details && fields({ After: Details }),
   );
 }
 

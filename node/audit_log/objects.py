@@ -1,0 +1,75 @@
+"""The names of objects in the audit log: ``KIND/NAME``."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from node.protocol.audit_log_rpcs import bounded
+from raftstate.model.intention import Intention
+from raftstate.state import commands as c
+from raftstate.state.prepared_queries import PreparedQueries
+from raftstate.state.store import Store
+
+
+def intention_id(row: Intention) -> str:
+    """Return the name of an intention."""
+    destination = ":".join(filter(None, (row.destination_service, row.destination_name)))
+    return f"intention/{row.source_reference}/{destination}"
+
+
+def named(store: Store, id: str) -> str:
+    """Return the name of an object that a request identified by its ID; empty if that ID may be a secret."""
+    kind, _, key = id.partition("/")
+    match kind:
+        case "intention" if intention := store.intentions.by_id.get(key):
+            return intention_id(intention)
+        case "policy" if policy := store.acl_policies.rows.get(key):
+            return f"policy/{policy.name}"
+        case "role" if role := store.acl_roles.rows.get(key):
+            return f"role/{role.name}"
+        case "instance":
+            node, _, key = key.partition("/")
+            instance = store.services.rows.get((node, key))
+            return f"service/{instance.service if instance else key}"
+        case "prepared-query" if query := store.of(PreparedQueries).rows.get(key.lower()):
+            return f"prepared-query/{query.name or query.id[:8]}"
+        case "token" if key not in store.tokens.rows:
+            return ""
+    return id
+
+
+def targets(command: Any) -> tuple[str, ...]:
+    """Return the objects that a command names."""
+    match command:
+        case c.Txn():
+            return bounded(map(_target, command.ops))
+        case c.Batch():
+            return bounded(_target(change.command) for change in command.changes)
+    return bounded([_target(command)])
+
+
+def _target(command: Any) -> str:
+    match command:
+        case c.UpsertIntention():
+            return intention_id(command.intention)
+        case c.DeleteIntention() if command.source:
+            return f"intention/{command.source}/{command.destination}"
+        case c.SetConfigEntry() | c.DeleteConfigEntry():
+            return f"{command.kind}/{command.name}"
+        case c.UpsertToken():
+            return f"token/{command.token.accessor_id}"
+        case c.UpsertPolicy():
+            return f"policy/{command.policy.name}"
+        case c.UpsertRole():
+            return f"role/{command.role.name}"
+        case c.CatalogRegister() | c.RegisterService() | c.TxnService() if command.service:
+            return f"service/{command.service.service or command.service.id}"
+        case c.CatalogRegister() | c.RegisterNode() | c.TxnNode():
+            return f"node/{command.node.node}"
+        case c.RegisterCheck() | c.TxnCheck():
+            return f"check/{command.check.node}/{command.check.check_id}"
+        case c.KVDeleteTree():
+            return f"key/{command.prefix}"
+        case c.KVSet() | c.KVCas() | c.KVDelete() | c.KVLock() | c.KVUnlock() | c.TxnKV():
+            return f"key/{command.key}"
+    return ""
