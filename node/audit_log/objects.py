@@ -10,6 +10,8 @@ from raftstate.state import commands as c
 from raftstate.state.prepared_queries import PreparedQueries
 from raftstate.state.store import Store
 
+_KEY_COMMANDS = frozenset({c.KVSet, c.KVCas, c.KVDelete, c.KVLock, c.KVUnlock, c.TxnKV})
+
 
 def intention_id(row: Intention) -> str:
     """Return the name of an intention."""
@@ -40,11 +42,13 @@ def named(store: Store, id: str) -> str:
 
 def targets(command: Any) -> tuple[str, ...]:
     """Return the objects that a command names."""
+    if type(command) in _KEY_COMMANDS:
+        return ("key/" + command.key,)
     match command:
         case c.Txn():
-            return bounded(map(_target, command.ops))
+            return bounded(id for op in command.ops for id in targets(op))
         case c.Batch():
-            return bounded(_target(change.command) for change in command.changes)
+            return bounded(id for change in command.changes for id in targets(change.command))
     return bounded([_target(command)])
 
 
@@ -70,6 +74,4 @@ def _target(command: Any) -> str:
             return f"check/{command.check.node}/{command.check.check_id}"
         case c.KVDeleteTree():
             return f"key/{command.prefix}"
-        case c.KVSet() | c.KVCas() | c.KVDelete() | c.KVLock() | c.KVUnlock() | c.TxnKV():
-            return f"key/{command.key}"
     return ""

@@ -71,7 +71,9 @@ _KINDS: dict[str, _Kind] = {
 _BOOKKEEPING = frozenset({"requests", "changes", "floors", "kv-tombstones", "lock-delays", "virtual-addresses"})
 """The tables that derive from other changes."""
 _STAMPS = frozenset({"CreateIndex", "ModifyIndex", "CreatedAt", "UpdatedAt", "CreateTime"})
-_ROUTINE = (c.SessionRenew, c.ForgetRequests, c.CatalogRegister, c.RegisterNode, c.RegisterService, c.RegisterCheck)
+_ROUTINE = frozenset(
+    {c.SessionRenew, c.ForgetRequests, c.CatalogRegister, c.RegisterNode, c.RegisterService, c.RegisterCheck}
+)
 """The commands that are repeated all the time, and are recorded only if they change something or fail."""
 
 
@@ -97,7 +99,7 @@ class WriteRecords:
 
     def record(self, applied: Applied | Record, last_index: int) -> Record | None:
         """Return a command's record; None if it is noise, or is only being replayed after ``last_index``."""
-        if isinstance(applied, Record):  # of a restore
+        if not isinstance(applied, tuple):  # the record of a restore
             return applied if applied.index > last_index else None
         index, envelope, value, refusal, rows, key_entry = applied
         if index <= last_index:
@@ -111,7 +113,7 @@ class WriteRecords:
             if len(rows) == 1 and type(rows[0][0]) is Entries:  # the most frequent write
                 change = self._key_change(*rows[0])
                 record.changes = [change] if change is not None else []
-            else:
+            elif rows:
                 self._add_changes(record, command, rows)
             return record if record.changes else _without_changes(record, command, value, refusal, rows)
         except Exception:  # a row that cannot be rendered must not hide its write, or those after it
@@ -197,7 +199,7 @@ def _without_changes(
         record.outcome, record.reason = FAILED, refusal.code
     elif rows or not is_request or _is_routine(command):
         return None
-    elif isinstance(command, c.Txn) and value["Errors"]:
+    elif type(command) is c.Txn and value["Errors"]:
         record.outcome, record.reason = FAILED, "rolled-back"
     else:
         record.outcome = UNCHANGED
@@ -205,11 +207,11 @@ def _without_changes(
 
 
 def _is_routine(command: Any) -> bool:
-    if isinstance(command, c.Txn):
+    if type(command) is c.Txn:
         return all(op.verb.startswith(("get", "check-")) or isinstance(op, c.TxnCheck) for op in command.ops)
-    if isinstance(command, c.KVSet):
+    if type(command) is c.KVSet:
         return command.key.startswith(COORDINATES)
-    return isinstance(command, _ROUTINE)
+    return type(command) in _ROUTINE
 
 
 def restore_record(index: int, backup: Backup) -> Record:
