@@ -269,8 +269,12 @@ async def test_a_denied_write_is_in_its_objects_history_whatever_its_status(worl
         assert (record["Objects"], record["Action"].split()[0]) == ([id], method)
         assert record["Actor"].get("AccessorID") == (weak["AccessorID"] if token == known else None)
     await primary.request("DELETE", f"/v1/acl/token/{primary.token}", node="server-1", token=known)
-    (record, *_) = await until(partial(world.records, "type=refusal&limit=1"))
-    assert primary.token not in json.dumps(record), "a secret in place of an accessor ID"
+
+    async def deletions() -> list[Any]:
+        records = await world.records(f"type=refusal&actor={weak['AccessorID']}")
+        return [record for record in records if record["Action"] == "DELETE /v1/acl/token/{id}"]
+
+    assert primary.token not in json.dumps(await until(deletions)), "a secret in place of an accessor ID"
 
 
 async def test_a_login_token_names_its_auth_method_and_its_bearer(world: World) -> None:

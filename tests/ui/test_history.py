@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Browser, expect
 
+from node.audit_log.actors import KEY
 from tests.support.federation import federation
 from tests.support.rpc import eventually
 
@@ -19,7 +20,7 @@ async def test_the_history_shows_who_changed_what(browser: Browser, tmp_path: Pa
     async with federation(tmp_path, datacenters=1, acl=True, settings=settings) as fed:
         datacenter = fed["dc1"]
         leader = await datacenter.leader()
-        await eventually(lambda: leader.level.current >= 3)
+        await eventually(lambda: leader.level.current >= 3 and KEY in leader.backend.replica.machine.store.kv.rows)
         body = {"Description": MARKUP, "Policies": [{"Name": "global-management"}]}
         token = await datacenter.put("/v1/acl/token", body)
         secret, who = token["SecretID"], f"token {token['AccessorID']} ({MARKUP})"
