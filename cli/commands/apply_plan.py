@@ -106,6 +106,8 @@ def _operation(change: Change) -> dict[str, Any]:
     if after is None:
         return {"Verb": "delete", "Index": index, **batch_operation(change.row, deleted=True)}
     row = after if before is None else dataclasses.replace(after, id=before.id)
+    if row.kind == INTENTION and before is not None and "Ports" in before.fields:  # omitted ones would be kept
+        row = dataclasses.replace(row, fields={"Ports": [], **row.fields})
     return {"Verb": "set", "Index": index, **batch_operation(row)}
 
 

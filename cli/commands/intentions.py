@@ -11,6 +11,7 @@ from typing import Any
 
 from cli.client import API_FLAGS, READ_FLAGS, Api, quote
 from cli.commands import intentions_seen
+from cli.commands.entry_warnings import print_warnings
 from cli.commands.files import lower_keys, read_object
 from cli.commands.rows import print_if_json
 from cli.errors import EXIT_USAGE, CliError, Rejected, UsageError
@@ -41,6 +42,7 @@ _DEFINITION_FLAGS = (
     *_SOURCE_DESTINATION_FLAGS,
     Flag("verb", "allow only HTTP: http for any method, or a list such as GET,POST", "VERBS"),
     Flag("port", "allow or deny only these named ports; may be repeated", "NAME", many=True),
+    Flag("all-ports", "with -replace: remove the intention's named ports, which are otherwise kept", switch=True),
     Flag("allow", "allow (the default)", switch=True),
     Flag("deny", "deny", switch=True),
     Flag("description", "description", "TEXT"),
@@ -90,7 +92,9 @@ def body_from_flags(args: Args) -> dict[str, Any]:
             raise UsageError(f"lictor intentions create: -verb: {error}") from None
         if permissions:
             body = {"Permissions": msgspec.to_builtins(permissions)}
-    if args.given("port"):
+    if args.boolean("all-ports") and args.given("port"):
+        raise UsageError("lictor intentions create: -port and -all-ports are mutually exclusive")
+    if args.given("port") or args.boolean("all-ports"):
         body["Ports"] = [name.strip() for text in args.texts("port") for name in text.split(",")]
     if args.given("description"):
         body["Description"] = args.text("description")
@@ -147,8 +151,18 @@ def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, re
                 ) from None
             raise
     action = body.get("Action") or body.get("action") or "allow"
-    echo(f"Created: {source} => {destination} ({action}{_on_ports(body.get('Ports') or body.get('ports'))})")
-    _note_unknown_services(api, source, destination)
+    ports, row = body.get("Ports", body.get("ports")), None
+    try:
+        row = _find(api, source, destination)
+    finally:  # it is written, even if it cannot be read
+        kept = row.get("Ports") if row is not None and ports is None else None
+        echo(f"Created: {source} => {destination} ({action}{_on_ports(ports or kept)})")
+    if kept:
+        note("Note: the intention keeps its ports; -port changes them, and -all-ports removes them.")
+    if row is not None:
+        _note_unknown_services(api, row, source, destination)
+        if row.get("Ports"):
+            print_warnings(api, [{"Intention": row}])
 
 
 def _replace(api: Api, source: str, destination: str, body: dict[str, Any]) -> None:
@@ -181,10 +195,8 @@ def _find(api: Api, source: str, destination: str) -> dict[str, Any] | None:
     return response.json() if response.status == 200 else None
 
 
-def _note_unknown_services(api: Api, source: str, destination: str) -> None:
+def _note_unknown_services(api: Api, row: dict[str, Any], source: str, destination: str) -> None:
     """Print a note for each name that is not a registered service, since it may be a misspelt instance id."""
-    if (row := _find(api, source, destination)) is None:
-        return
     services = api.get("/v1/catalog/services").json()
     for side, argument in (("Source", source), ("Destination", destination)):
         name = row.get(f"{side}Name", argument)

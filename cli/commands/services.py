@@ -15,7 +15,7 @@ from cli.commands.overview import problem_lines
 from cli.commands.rows import print_if_json
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, port
-from cli.named_ports import ports_flag
+from cli.named_ports import ports_flag, warn_about_upstream_ports
 from cli.output import Styled, echo, note, one_line, print_json, print_table
 
 _DEFINITION_FLAGS = (
@@ -121,6 +121,7 @@ def register(args: Args) -> None:
         client = replace(api, token=token) if token else api
         client.put("/v1/agent/service/register", definition)
         echo(f"Registered service: {service_name(definition)}")
+        warn_about_upstream_ports(client, definition)
 
 
 @commands.add(

@@ -21,6 +21,7 @@ from cli.from_consul.rows import (
 )
 from raftstate.chain import stored_kinds
 from raftstate.model.equality import is_identical
+from raftstate.model.intention import DENY, keeps_ports
 
 PRUNED_KINDS = (KEY, INTENTION, QUERY, *stored_kinds())
 """Kinds that ``-prune`` deletes. Tokens and policies are not among them: this cluster may need its own."""
@@ -93,6 +94,9 @@ def without(changes: Iterable[Change], skipped: Iterable[Skipped]) -> list[Chang
 def _with_local_fields(row: Row, existing: Row) -> Row:
     if row.kind == NODE:
         return with_check_results(row, existing)
+    if row.kind == INTENTION and "Ports" in existing.fields:  # Consul's intentions have none
+        keeps = keeps_ports(denied=existing.fields.get("Action") == DENY, denies=row.fields.get("Action") == DENY)
+        return replace(row, fields={"Ports": existing.fields["Ports"], **row.fields}) if keeps else row
     return with_stored_expiration(row, existing) if row.kind == TOKEN else row
 
 

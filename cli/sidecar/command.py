@@ -13,7 +13,7 @@ import msgspec
 from cli.client import API_FLAGS, Api, quote
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, port
-from cli.named_ports import ports_flag
+from cli.named_ports import ports_flag, warn_about_upstream_ports
 from cli.output import echo, note
 from cli.sidecar import envoy, expose, proxy_command, redirect_command
 from cli.sidecar.app_checks import APP_CHECK, app_check, register_check
@@ -282,6 +282,7 @@ def _plan(args: Args, api: Api, *, is_shared: bool = False) -> SidecarPlan:
             if from_file is None:
                 entry, app_port = declared, declared.port or app_port
         _warn_removed_upstreams(row, upstreams)
+    warn_about_upstream_ports(api, [spec.registration(0) for spec in upstreams])
 
     if namespace is not None and not startup.supports_namespaces:
         raise CliError("the agent runs a release without the transparent proxy: upgrade it, or declare upstreams")

@@ -424,6 +424,11 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "calls from <callers> cannot reach any instance of {{ $labels.service }}: <reason>", action: "lictor status shows the details; lictor why <source> {{ $labels.service }}"}
+      - alert: LictorFindingDialedInstanceDown
+        expr: 'lictor_finding{code="dialed-instance-down", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "calls from <callers> to one instance of {{ $labels.service }} fail: <reason>", action: "lictor status shows the details; start that instance with its sidecar, or remove its address from the callers"}
       - alert: LictorFindingTimeoutExceeded
         expr: 'lictor_finding{code="timeout-exceeded", severity="problem"}'
         for: 1m

@@ -23,6 +23,7 @@ from node.traffic.snapshot import ProxyState, Traffic
 from proxy.authz import Policy, compile_policy
 from proxy.message.local_reply import APP
 from raftstate.chain.certificate_status import CertificateStatus
+from raftstate.chain.port_uses import PortNames, PortUse, port_uses
 from raftstate.model.catalog import Check, InstanceHealth
 from raftstate.model.exposed_key import ExposedKey
 from raftstate.model.identity import Identity
@@ -103,6 +104,8 @@ class Evidence:
     sync_nodes: Sequence[str] = ()
     """The external nodes that hold the synced Services of Kubernetes clusters."""
     intentions: Sequence[Intention] = ()
+    port_names: PortNames = field(default_factory=dict)
+    """For the services in `port_uses`."""
     default_allow: bool = False
     decisions: Mapping[tuple[str, str], Decision] = field(default_factory=dict)
     orders: Sequence[CertificateStatus] = ()
@@ -149,6 +152,17 @@ class Evidence:
     def policy(self) -> Policy:
         """The intentions."""
         return compile_policy(self.intentions, self.default_allow, port=ANY_PORT)
+
+    @cached_property
+    def port_uses(self) -> Sequence[PortUse]:
+        """The named ports in intentions, entries and declared upstreams."""
+        upstreams = (
+            PortUse(f"an upstream of {proxy.service}", item.service, item.port, is_call=True)
+            for proxy in self.traffic.proxies
+            for item in proxy.needs.upstreams
+            if item.port and not item.on_demand
+        )
+        return [*port_uses(self.entries, self.intentions), *upstreams]
 
     def allows(self, source: str, target: str) -> bool:
         """Whether any instance of ``source`` may call any instance of ``target``, or the target does not exist."""

@@ -96,21 +96,21 @@ class IngressInquiry:
         """Return what blocks each route, and the gates on it."""
         pairs = list(
             dict.fromkeys(
-                (item.gateway, name) for item in routes for name in (item.service, item.auth_service) if name
+                (item.gateway, name) for item in routes for name in (item.backend, item.auth_service) if name
             )
         )
         answers = dict(zip(pairs, await asyncio.gather(*(self.behind(*pair) for pair in pairs)), strict=True))
         orders = await certificate_statuses_of(self.collector.unfiltered, entries)
         not_issued = {order.name: order for order in orders if not order.is_served}
         results = {}
-        keys = [(item.gateway, item.listener, item.route, item.service, item.auth_service) for item in routes]
+        keys = [(item.gateway, item.listener, item.route, item.backend, item.auth_service) for item in routes]
         for key, route in dict(zip(keys, routes, strict=True)).items():
-            backend, auth = answers[route.gateway, route.service], answers.get((route.gateway, route.auth_service))
+            backend, auth = answers[route.gateway, route.backend], answers.get((route.gateway, route.auth_service))
             reason = next(
                 self._route_faults(route, entries, not_issued, backend.reason, auth.reason if auth else None),
                 backend.reason,
             )
-            results[key] = reason, (*ingress.route_gates(entries, *key[:4]), *backend.gates)
+            results[key] = reason, (*ingress.route_gates(entries, *key[:3], route.service), *backend.gates)
         return [results[key] for key in keys]
 
     def _route_faults(

@@ -56,6 +56,8 @@ class Path(Wire, frozen=True):
     """Names in the catalog."""
     port: str = ""
     """The destination's named port, unless it is the default one."""
+    requested_port: str = ""
+    """The named port in the question, even if it is the default one."""
     port_names: tuple[str, ...] | None = None
     """The named ports of the local targets' sidecars; None if there are no such sidecars."""
     callers: tuple[InstanceStatus, ...] = ()

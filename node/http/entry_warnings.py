@@ -12,9 +12,11 @@ import msgspec
 from node.access.commands import config_permission
 from node.http.context import Context
 from node.http.shared_datacenters import shared_services
+from node.queries.ports import declared_port_names
 from raftstate.acl import READ
 from raftstate.chain import INTENTIONS
 from raftstate.chain.lint import ClusterView, warnings_about
+from raftstate.chain.port_uses import port_uses, undeclared
 from raftstate.state import commands as c
 
 
@@ -32,22 +34,25 @@ async def warnings_of(ctx: Context, commands: Iterable[Any]) -> list[str]:
                 entries[INTENTIONS, command.service] = {"JWT": msgspec.to_builtins(command.jwt)}
             case c.UpsertIntention():
                 intentions.append(command.intention)
-    stored = (await ctx.backend.query("config.list", {})).value
+    stored = {(row["Kind"], row["Name"]): row for row in (await ctx.backend.query("config.list", {})).value}
     services = (await ctx.backend.query("catalog.services", {})).value
 
     async def warnings_with(names: set[str]) -> list[str]:
-        view = ClusterView({(row["Kind"], row["Name"]): row for row in stored}, names, partial(_may_read, ctx))
+        view = ClusterView(stored, names, partial(_may_read, ctx))
         return await asyncio.to_thread(warnings_about, view, entries, intentions)
 
+    uses = list(port_uses(entries, intentions))
+    declared = await declared_port_names(ctx.backend, uses)
+    about_ports = [use.warning(declared[use.service]) for use in undeclared(uses, declared, stored | entries)]
     warnings = await warnings_with(set(services))
     if not warnings:
-        return []
+        return about_ports
     shared = await shared_services(ctx)  # a replicated entry may refer to a service of another datacenter
     if shared.results:
         warnings = await warnings_with(set(services).union(*shared.results.values()))
     if warnings and shared.unchecked:
         warnings.append(f"the services of datacenter {', '.join(shared.unchecked)} could not be checked")
-    return warnings
+    return [*about_ports, *warnings]
 
 
 def _may_read(ctx: Context, kind: str, name: str) -> bool:

@@ -16,6 +16,7 @@ from operator import attrgetter
 from typing import Any
 
 import msgspec
+from msgspec import UNSET
 
 from node.config.agent_options import AgentOptions
 from node.proxycfg.builder import ConfigBuilder, ProxyState
@@ -136,8 +137,8 @@ class SidecarFeed:
         transparent = self.builder.transparent
         return Dependencies(
             tuple(
-                UpstreamState(upstream.name, upstream.destination, upstream.error, on_demand=upstream.on_demand)
-                for upstream in upstreams
+                UpstreamState(item.name, item.destination, item.error, item.on_demand, item.port_name or UNSET)
+                for item in upstreams
             ),
             {item.name: item.problem for item in self.sent.by_name.get("jwt_providers", ())},
             self.builder.providers.refresh_errors(),

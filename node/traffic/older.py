@@ -14,7 +14,7 @@ from raftstate.chain.flat_plan import UPGRADE
 from raftstate.model.local_sidecars import CANNOT_START, LACKS_TOKEN, PORT_CONFLICT
 from raftstate.model.observations import ABANDONED
 from raftstate.model.traffic import CONNECT_FAILED, INJECTED_FAULT, NO_CAUSE, NO_RESPONSE, SERVER_ERROR, RefusalCause
-from raftstate.model.transparent import NOT_ATTACHED
+from raftstate.model.transparent import DIALED_WITHOUT_SIDECAR, NOT_ATTACHED
 from raftstate.model.wording import HUNG, KEEPS_SERVING
 
 Entries = Mapping[tuple[str, str], Mapping[str, Any]]
@@ -52,10 +52,11 @@ _STATUS_PHRASES = {
     "keys are unavailable": NO_JWT_KEYS,
     **dict.fromkeys(("a permission that denies", "a permission denies"), DENY_PERMISSION),
 }
-DENIED = "denied"
+DENIED, DIALED_INSTANCE = "denied", "dialed-instance"
 _REJECTION_PHRASES = {
     " refused: denied: ": DENIED,
     " refused: app-down: ": "app-down",
+    DIALED_WITHOUT_SIDECAR: DIALED_INSTANCE,
     " has no instance": "no-instance",
     " has no healthy instance": "unhealthy",
     " cannot be reached: Connection refused": "refused",
@@ -75,6 +76,11 @@ def reason_of(text: str) -> str:
 def is_exact_denial(text: str, source: str, service: str) -> bool:
     """Whether a sidecar's reason for a denial, which has Consul's format, names an intention for just this pair."""
     return f"DENY {source} => {service} (" in text
+
+
+def is_denial_by_ports(text: str) -> bool:
+    """Whether a sidecar's reason for a denial is the ``Ports`` of an intention."""
+    return any(f"): it {verb} port" in text for verb in ("allows only", "denies"))
 
 
 def failure_reason(text: str) -> str:

@@ -40,6 +40,7 @@ from proxy.telemetry.upstream import UpstreamTelemetry
 from raftstate.model.observations import APP_CLIENT_ERROR, APP_REGRESSION
 from raftstate.model.plan import HTTP_PROTOCOLS
 from raftstate.model.sidecar import SidecarUpstream
+from raftstate.model.transparent import DIALED_WITHOUT_SIDECAR, parse_upstream_name
 
 log = logging.getLogger("lictor.proxy.outbound")
 
@@ -132,6 +133,9 @@ class Upstream:
         router = self.router
         routing, router.routing = router.routing, None
         router.error = spec.error if spec is not None else "its instances are not known yet"
+        instance = parse_upstream_name(spec.name)[1] if spec is not None and spec.on_demand else ""
+        if instance and not router.error and not self.cluster.keys:
+            router.error = f"the instance {instance} {DIALED_WITHOUT_SIDECAR}"
         router.protocol = spec.protocol if spec is not None else "tcp"
         if spec is not None and spec.plan is not None and not spec.loopback_port:
             try:

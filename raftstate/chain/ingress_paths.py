@@ -12,6 +12,7 @@ from raftstate.chain.ingress import INGRESS, translate_ingress
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
 from raftstate.chain.kinds.http_route import HttpRouteEntry, RouteMatch, Rule
 from raftstate.chain.kinds.tcp_route import TcpRouteEntry
+from raftstate.model.ports import port_reference
 from raftstate.model.wire import Wire
 
 MISSING_MAX = 16
@@ -42,6 +43,13 @@ class IngressPath(Wire, frozen=True):
     """Certificates that the listener refers to but that do not exist."""
     auth_service: str = ""
     """The authorization service in the rule's ``ForwardAuth``, if any."""
+    service_port: str | msgspec.UnsetType = msgspec.UNSET
+    """The service's named port, if the route selects one."""
+
+    @property
+    def backend(self) -> str:
+        """The service with its port."""
+        return port_reference(self.service, self.service_port or "")
 
 
 def gateways(entries: Entries) -> list[str]:
@@ -103,7 +111,7 @@ def _listener_paths(
         )
         if isinstance(route, TcpRouteEntry):
             yield from (
-                msgspec.structs.replace(path, service=service.name)
+                msgspec.structs.replace(path, service=service.name, service_port=service.port or msgspec.UNSET)
                 for service in route.services
                 if destinations is None or service.name in destinations
             )
@@ -130,17 +138,18 @@ def _http_paths(
 
 def _rule_paths(path: IngressPath, rule: Rule, destinations: Container[str] | None) -> Iterator[IngressPath]:
     has_weights = any(item.weight for item in rule.services)
-    backends = dict.fromkeys(item.name for item in rule.services if item.weight or not has_weights)
-    services = [name for name in backends if destinations is None or name in destinations]
+    backends = dict.fromkeys((item.name, item.port) for item in rule.services if item.weight or not has_weights)
+    services = [(name, port) for name, port in backends if destinations is None or name in destinations]
     matches = rule.matches or (RouteMatch(),)
     listed_matches = matches if len(services) <= 1 or len(matches) * len(services) <= PATHS_MAX else matches[:1]
     note = _omitted_note(len(matches) - len(listed_matches), "matches")
     auth = rule.filters.forward_auth if rule.filters is not None else None
     for match in listed_matches:
-        for service in services:
+        for service, port in services:
             yield msgspec.structs.replace(
                 path,
                 service=service,
+                service_port=port or msgspec.UNSET,
                 path=_path(match),
                 conditions=_joined(_conditions(match), note, rule.name and f"rule {rule.name}"),
                 auth_service=auth.service if auth is not None else "",

@@ -116,7 +116,10 @@ class Intention(Wire, frozen=True):
     source_peer: str = ""
     """The peer that the source is in. If empty, the source is in this or a federated datacenter."""
     ports: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
-    """The named ports that it applies to; unset for all. See `for_port`."""
+    """The named ports that it applies to; unset for all. See `for_port`.
+
+    In a command, unset leaves them unspecified (see `keeps_ports`), and empty clears them.
+    """
     port_action: str | msgspec.UnsetType = msgspec.UNSET
     """The ``action`` that was written, in the stored form of an intention that allows only some ports."""
 
@@ -185,6 +188,14 @@ def as_written(row: Intention) -> Intention:
     if row.port_action is msgspec.UNSET:
         return row
     return msgspec.structs.replace(row, action=row.port_action, port_action=msgspec.UNSET)
+
+
+def keeps_ports(*, denied: bool, denies: bool) -> bool:
+    """Whether a write without ``Ports`` keeps the stored ones, given whether the stored and the new action deny.
+
+    It must open no port. An allow denies the unlisted ports, so a deny that replaces it applies to all of them.
+    """
+    return denied or not denies
 
 
 def for_port(rows: Iterable[Intention], port: str) -> Iterator[Intention]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from raftstate.model.endpoints import endpoint_of, first_segment
 from raftstate.model.wire import Wire
@@ -205,6 +206,8 @@ class UpstreamState(Wire, frozen=True):
     error: str = ""
     on_demand: bool = False
     """The upstream exists because the app has recently called its service through the transparent proxy."""
+    port: str | UnsetType = UNSET
+    """The named port that it calls, unless that is the default one."""
 
 
 ANY_SERVICE = "*"

@@ -334,6 +334,12 @@ class SidecarUpstream(Wire, frozen=True):
         return min(clusters) if len(clusters) == 1 else ""
 
     @property
+    def port_name(self) -> str:
+        """The named port that it calls; empty for the default port, and for a gateway's listener."""
+        targets = self.plan.targets.values() if self.plan is not None and self.listener is None else ()
+        return next((target.port for target in targets if target.port), "")
+
+    @property
     def destination(self) -> str:
         """The destination's name in metrics and reports: ``api``, or ``api@dc2``."""
         if self.plan is None or not (cluster := self.cluster):

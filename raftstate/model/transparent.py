@@ -29,6 +29,8 @@ NAMESPACE_NOTE = "Started with "
 """In the notes of a sidecar's stream check, this precedes the flags that put its app in a network namespace."""
 NOT_ATTACHED = "the sidecar is not attached to "
 """The prefix of that check's output while the container or namespace does not exist."""
+DIALED_WITHOUT_SIDECAR = "was dialed directly, and has no sidecar"
+"""Ends the error of an upstream for one instance."""
 ON_DEMAND_MAX = 1000
 """The maximum number of on-demand upstreams of one sidecar."""
 _SUFFIX = ".virtual"

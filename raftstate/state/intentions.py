@@ -26,6 +26,7 @@ from raftstate.model.intention import (
     Permission,
     as_stored,
     as_written,
+    keeps_ports,
     precedence,
     split_peer_reference,
     with_jwt,
@@ -55,6 +56,8 @@ Side = tuple[str, str]
 def upsert(step: Step, command: UpsertIntention, *, within_batch: bool = False) -> Any:
     """Create or change an intention."""
     intention = resolve_intention(step.store, command.intention, resolve=command.resolve)
+    if command.intention.ports is msgspec.UNSET:
+        intention = _with_stored_ports(step.store, intention)
     intention = with_jwt(intention, _jwt_of(step.store, intention, within_batch=within_batch))
     entry_jwt.preserve(step, intention)
     stored = to_plain(put(step, command, intention))
@@ -98,6 +101,17 @@ def put(step: Step, command: UpsertIntention, intention: Intention) -> Intention
     return stamped_row
 
 
+def _replaced_by(store: Store, intention: Intention) -> Intention | None:
+    return store.intentions.by_id.get(intention.id) or store.intentions.rows.get(intention_key(intention))
+
+
+def _with_stored_ports(store: Store, intention: Intention) -> Intention:
+    old = _replaced_by(store, intention)
+    if old is None or not keeps_ports(denied=old.denies, denies=intention.denies):
+        return intention
+    return msgspec.structs.replace(intention, ports=old.ports)
+
+
 def _jwt_of(store: Store, intention: Intention, *, within_batch: bool) -> JwtRequirement | None:
     """Return the JWT that an intention requires.
 
@@ -111,8 +125,7 @@ def _jwt_of(store: Store, intention: Intention, *, within_batch: bool) -> JwtReq
             return intention.jwt
         inherits = recorded and within_batch and not intention.destination_service
         return entry_jwt.displayed_jwt(store, service) if inherits else None
-    key = intention_key(intention)
-    old = store.intentions.by_id.get(intention.id) or store.intentions.rows.get(key)
+    key, old = intention_key(intention), _replaced_by(store, intention)
     entry_requirement = entry_jwt.stored_jwt(store, service) if recorded else None
     if old is not None:
         return old.jwt or (entry_requirement if old.denies else None)

@@ -212,6 +212,19 @@ async def test_routing_and_diagnosis(tmp_path: Path) -> None:
         await wait_until(partial(grpc_versions, web_port), {b"one grpc"})
         await wait_until(partial(ask, tcp_port), "one db")
 
+        # Each route is diagnosed at its own port.
+        await allow(eu, "*", "api", Ports=["grpc", "db", "admn"])
+        await wait_until(partial(texts, web_port), {"403"})
+
+        async def causes() -> dict[str, str]:
+            return {row.get("ServicePort", ""): row["Cause"] for row in await eu.get("/v1/mesh/outside/api")}
+
+        await wait_until(causes, {"": "denied", "grpc": "nothing", "db": "nothing"})
+        await Workload(stack, eu, "typo").start("api:grcp")
+        await poll(
+            lambda: eu.get("/v1/mesh/status"), lambda body: "port admn" in str(body) and "port grcp" in str(body)
+        )
+
 
 def start_released_sidecar(stack: AsyncExitStack, cluster: Datacenter, instance: str, log: Path) -> None:
     flags = "-sidecar-for", instance, "-http-addr", address_of(cluster), "-drain", "0s"

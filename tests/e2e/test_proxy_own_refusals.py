@@ -48,6 +48,19 @@ async def test_calls_that_no_intention_allows_are_reported(mesh: Mesh, protocol:
     assert found.refused_by.text.endswith("backend resolves by port to api, but no intention allows web to call it.")
 
 
+@with_mesh
+async def test_a_missing_instance_that_was_dialed_directly_is_named(mesh: Mesh) -> None:
+    name = "redis.virtual:bus/redis-3"
+    client = await mesh.member("web", "web-1", upstreams=(name,))
+    await client.route(name, service="redis", on_demand=True)
+    (upstream,) = client.sidecar.upstreams.describe()
+    assert upstream["error"] == "the instance redis-3 was dialed directly, and has no sidecar"
+    await client.route(
+        name, Endpoint("node", "127.0.0.1", (await mesh.app()).port, "redis", "redis-3"), on_demand=True
+    )
+    assert not client.sidecar.upstreams.describe()[0]["error"]
+
+
 @pytest.mark.parametrize("protocol", ["tcp", "http", "http2"])
 @with_mesh
 async def test_missing_and_unreachable_instances_are_reported(mesh: Mesh, protocol: str) -> None:

@@ -46,8 +46,7 @@ ALLOW_CASES = {
     "exact": REPLACE,
     "permissions": "to allow these calls, add a permission to the intention that applies: lictor intentions match "
     "{service!q}",
-    "ports": "to allow these calls, change the Ports of the intention that applies: lictor intentions match "
-    "{service!q}",
+    "ports": "to allow these calls, change the Ports of the intention that applies: lictor intentions match {name!q}",
     "deny-permission": "if that is not intended, change the permission: lictor intentions match {service!q}",
     "from-peer": "to allow these calls, export {service} to {peer} and run: lictor intentions create {arguments!q}",
     "to-peer": "the operator of peer {peer} must allow {source} from this cluster, in the intentions of {name}",
@@ -74,9 +73,10 @@ START_PROXY = (
     "registers (for a mesh gateway, -address or -wan-address)"
 )
 _STATED = {
-    **{case: ALLOW_CASES[case] for case in ("to-peer", "to-datacenter")},
+    **{case: ALLOW_CASES[case] for case in ("to-peer", "to-datacenter", "ports")},
     "app-down": "start the application of {service}, and check that it listens on its registered port",
     "no-instance": "start an instance, or correct the route or its subset's Filter: lictor config chain {service!q}",
+    "dialed-instance": "start that instance with its sidecar, or remove its address from the callers",
     "unhealthy": "fix the instances of {service}, or their health checks",
     "refused": START_PROXY,
 }
@@ -150,7 +150,12 @@ NO_INSTANCE_REACHED = Code(
     "calls from {callers} cannot reach any instance of {service}: {reason}",
     cases=_STATED, explained_by=_NO_INSTANCE, next_step=WHY, is_vague=True,
 )
-_REJECTIONS = [CALLS_NOT_ACCEPTED, NO_INSTANCE_REACHED, CIRCUIT_BREAKER]
+DIALED_INSTANCE_DOWN = Code(
+    "dialed-instance-down", "sidecar", DEGRADED,
+    "calls from {callers} to one instance of {service} fail: {reason}",
+    _STATED["dialed-instance"], explained_by=_NO_INSTANCE,
+)
+_REJECTIONS = [CALLS_NOT_ACCEPTED, DIALED_INSTANCE_DOWN, NO_INSTANCE_REACHED, CIRCUIT_BREAKER]
 
 TIMEOUT = Code(
     "timeout-exceeded", "timeout", STOPPED,
@@ -265,6 +270,10 @@ PORT_UNDECLARED = Code(
     "port-undeclared", "port", REFUSED,
     "connections from {dialers} to {service} are refused at port numbers that it does not declare: {numbers}",
     "add them to the Ports of its registration, or correct the callers; see docs/tasks/named-ports.md",
+)
+PORT_NAME_UNKNOWN = Code(
+    "port-name-unknown", "port", WARNING,
+    "{problem}", "{suggestion}correct the name, or add the port to the Ports of the service's registration",
 )
 PORTS_MERGED = Code(
     "ports-merged", "port", WARNING,

@@ -12,7 +12,7 @@ from node.diagnosis.findings import REFUSED, STOPPED, UNVERIFIED, Code
 LOCAL_ONLY = "its sidecar or agent runs an older release, which rejects calls between clusters"
 _CHAIN = "lictor config chain {chain!q}"
 _REGISTER = "on its host: lictor services register -name {service!q} -port PORT"
-_CREATE = "lictor intentions create -from {caller!q} -to {service!q}"
+_CREATE = "lictor intentions create -from {caller!q} -to {target!q}"
 _NOT_ACCEPTED = "{instance} does not accept the call: {error}"
 _OPEN_PORT = "allow traffic to {address} from the hosts of {source}, and check that no other process listens there"
 _BY_CLOCK = [(NODE, [CLOCK_SKEW])]
@@ -215,7 +215,7 @@ PROBE_EXTERNAL_INVALID = Code(
 )
 PROBE_DENIED = Code(
     "probe-denied", "denied", REFUSED, "denied by {instance}: {error}", "lictor intentions match {service!q}",
-    {case: ALLOW_CASES[case] for case in ("to-peer", "to-datacenter")},
+    {case: ALLOW_CASES[case] for case in ("to-peer", "to-datacenter", "ports")},
 )
 PROBE_FAILED = Code("probe-failed", "unclear", STOPPED, _NOT_ACCEPTED, "check the log of its sidecar", is_vague=True)
 

@@ -29,6 +29,7 @@ from node.protocol.operator_rpcs import GetAutopilotHealth, GetFederation, GetRe
 from node.protocol.peering_rpcs import peer_links
 from node.protocol.replication_rpcs import ReplicationStatus, replication_status
 from node.queries.gateways import certificate_statuses_of, entries_with_indexes
+from node.queries.ports import declared_port_names
 from node.queries.server_names import SERVER_SERVICE
 from node.traffic.pairs import Pair
 from node.traffic.snapshot import ProxyState, Traffic
@@ -332,12 +333,13 @@ async def _declared(collector: Collector, evidence: Evidence) -> Evidence:
         collector.unfiltered.query("intentions.list", {}, mode="stale"),
     )
     trusted = await collector.linked_trust() if any("@" in name for name in unreported) else ()
+    evidence = replace(evidence, intentions=intentions.decode(list[Intention]))
     return replace(
         evidence,
         is_complete=True,
         instances={**evidence.instances, **instances},
         endpoints={**evidence.endpoints, **endpoints},
-        intentions=intentions.decode(list[Intention]),
+        port_names=await declared_port_names(collector.unfiltered, evidence.port_uses),
         trusted_clusters=frozenset(row.cluster for row in trusted),
         route_traffic=await collector.route_traffic() if server_errors(evidence.streaks) else {},
     )

@@ -209,6 +209,7 @@ class PathCollector:
             qualified_name(destination, cluster if routed_to else only_cluster),
             services=tuple(names),
             port=self._port,
+            requested_port=self._destination.port,
             port_names=self._port_names(),
             callers=tuple(callers),
             is_gateway=is_gateway,

@@ -75,14 +75,15 @@ def other_port(instances: Iterable[InstanceStatus]) -> dict[str, Any]:
     return {}
 
 
-def how_to_allow(source: str, destination: str, decision: Decision | None) -> dict[str, Any]:
+def how_to_allow(source: str, destination: str, decision: Decision | None, port: str = "") -> dict[str, Any]:
     """Return the case and the arguments of the remedy that allows calls. The destination's cluster decides."""
     (name, cluster), caller = split_qualified_name(destination), Identity.named(source)
-    flags = ("-replace",) if decision is Decision.DENIED_EXACTLY else ()
+    is_exact = decision is Decision.DENIED_EXACTLY
+    flags = ("-replace",) * is_exact + ("-port", port) * bool(port)
     if decision in (Decision.PER_REQUEST, Decision.PER_REQUEST_WITH_DENY):
         return {"case": "permissions"}
-    if decision is Decision.PER_PORT:
-        return {"case": "ports"}
+    if decision is Decision.PER_PORT and not peer_of(cluster):
+        return {"case": "ports", "name": name}
     if peer := peer_of(cluster):
         return {"case": "to-peer", "peer": peer, "name": name}
     if cluster:
@@ -92,13 +93,21 @@ def how_to_allow(source: str, destination: str, decision: Decision | None) -> di
         return {"case": "from-peer", "peer": caller.peer, "arguments": arguments}
     if caller.cluster:
         return {"case": "to-datacenter", "arguments": (*flags, caller.service, destination)}
-    return {"case": "exact" if flags else ""}
+    return {"case": "exact" if is_exact else ""}
+
+
+def stated_decision(source: str, service: str, error: str) -> Decision | None:
+    """Return the decision that a sidecar in another cluster states in a denial, if it affects the remedy."""
+    if older.is_denial_by_ports(error):
+        return Decision.PER_PORT
+    return Decision.DENIED_EXACTLY if older.is_exact_denial(error, source, service) else None
 
 
 def stated_cause(source: str, service: str, error: str) -> dict[str, Any]:
     """Return the case and the arguments for the cause that a proxy's error states, if it states one."""
     case = older.rejection_reason(error)
-    return how_to_allow(source, service, None) if case == older.DENIED else {"case": case}
+    decision = Decision.PER_PORT if older.is_denial_by_ports(error) else None
+    return how_to_allow(source, service, decision) if case == older.DENIED else {"case": case}
 
 
 def _is_gateway(evidence: Evidence, service: str) -> bool:
@@ -179,6 +188,8 @@ def rejection(evidence: Evidence, pair: Pair) -> Finding | None:
     args |= {"reason": detail, "related": with_gateways(evidence, (service, *evidence.routing.targets(service)))}
     args |= stated_cause(source, service, detail)
     args["other_nodes"] = evidence.nodes_of(source, service, *args["related"])
+    if args["case"] == older.DIALED_INSTANCE:
+        return codes.DIALED_INSTANCE_DOWN(rate=rate, **args)
     if (share := pair.rejected_share) < 1:
         return codes.CALLS_NOT_ACCEPTED(severity_of(share), rate=rate, share=percent(share), **args)
     if outcome := _failover(evidence, pair):

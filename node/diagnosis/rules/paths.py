@@ -9,12 +9,20 @@ from typing import Any
 
 from node.diagnosis.catalog import configuration
 from node.diagnosis.catalog import paths as codes
-from node.diagnosis.evidence import Decision, Evidence
+from node.diagnosis.evidence import Evidence
 from node.diagnosis.findings import Finding, first_of
 from node.diagnosis.instances import InstanceStatus
 from node.diagnosis.path import Path
 from node.diagnosis.rules import suggestion
-from node.diagnosis.rules.calls import ERRORS_MIN, RECENT_S, call_errors, how_to_allow, other_port, rejection
+from node.diagnosis.rules.calls import (
+    ERRORS_MIN,
+    RECENT_S,
+    call_errors,
+    how_to_allow,
+    other_port,
+    rejection,
+    stated_decision,
+)
 from node.diagnosis.rules.configuration import envoy_rejection, unusable_upstream
 from node.diagnosis.rules.instances import cannot_call, exhaustion, unhealthy, wrong_redirection
 from node.traffic import older
@@ -192,8 +200,9 @@ def denial(path: Path) -> Finding:
     service, intention = verdict.service or path.service, verdict.intention
     if path.is_unexported:
         return codes.NOT_EXPORTED(service=service, peer=caller.peer)
+    target = (service, "-port", path.requested_port) if path.requested_port else (service,)
     if not intention:
-        return codes.NO_INTENTION(caller=source, service=service)
+        return codes.NO_INTENTION(caller=source, service=service, target=target)
     port = f"port {verdict.port} of {service}" if verdict.port else service
     if verdict.by_ports:
         return codes.DENIED_BY_PORTS(
@@ -211,7 +220,7 @@ def denial(path: Path) -> Finding:
             pair=intention.split(" => "),
         )
     case = "exact" if intention == f"{source} => {service}" else ""
-    return codes.DENIED_BY_INTENTION(case=case, intention=intention, caller=source, service=service)
+    return codes.DENIED_BY_INTENTION(case=case, intention=intention, caller=source, service=service, target=target)
 
 
 def skipped_instances(path: Path) -> Iterator[tuple[InstanceStatus, ProbeResult]]:
@@ -245,8 +254,8 @@ def _probe_finding(path: Path, callee: InstanceStatus, probe: ProbeResult, note:
         args |= other_port([callee])
     if probe.cause == "denied" and callee.cluster:
         service = callee.service or split_qualified_name(path.service)[0]
-        decision = Decision.DENIED_EXACTLY if older.is_exact_denial(probe.text, path.source, service) else None
-        args |= how_to_allow(path.source, qualified_name(service, callee.cluster), decision)
+        decision = stated_decision(path.source, service, probe.text)
+        args |= how_to_allow(path.source, qualified_name(service, callee.cluster), decision, path.requested_port)
     return code(
         source=path.source,
         service=path.service,

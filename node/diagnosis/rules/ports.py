@@ -1,4 +1,4 @@
-"""The rule for the port numbers that transparent apps dial, and that their services do not declare."""
+"""The rules for the port numbers and names that are used, and that their services do not declare."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from node.diagnosis.catalog import calls as codes
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.findings import Finding
-from node.diagnosis.rules import rule
+from node.diagnosis.rules import complete_rule, rule, suggestion
+from raftstate.chain.port_uses import undeclared
 
 
 @rule
@@ -23,3 +24,11 @@ def undeclared_ports(evidence: Evidence) -> Iterator[Finding]:
             yield (codes.PORT_UNDECLARED if refused else codes.PORTS_MERGED)(
                 service=service, related=sources, dialers=", ".join(sources), numbers=", ".join(map(str, numbers))
             )
+
+
+@complete_rule
+def unknown_port_names(evidence: Evidence) -> Iterator[Finding]:
+    """The port names in intentions, entries and upstreams that no instance of their service declares."""
+    for use in undeclared(evidence.port_uses, evidence.port_names, evidence.entries):
+        hint = suggestion(use.port, evidence.port_names[use.service])
+        yield codes.PORT_NAME_UNKNOWN(service=use.service, problem=use.problem, suggestion=hint)

@@ -114,13 +114,15 @@ def _remote_denial(evidence: Evidence, streak: FailureStreak) -> Finding | None:
     is_exact = older.is_exact_denial(streak.sample, source, name) or (
         row is not None and (row.source_name, row.destination_name, row.action) == (source, name, DENY)
     )
-    return (codes.CALLS_DENIED_BY_RULE if is_exact else codes.CALLS_DENIED)(
+    by_ports = older.is_denial_by_ports(streak.sample)
+    decision = Decision.PER_PORT if by_ports else Decision.DENIED_EXACTLY if is_exact else None
+    return (codes.CALLS_DENIED_BY_RULE if decision else codes.CALLS_DENIED)(
         rate=round(streak.rate, 3),
         streak=streak,
         source=source,
         service=service,
         reason=streak.sample,
-        **how_to_allow(source, service, Decision.DENIED_EXACTLY if is_exact else None),
+        **how_to_allow(source, service, decision),
     )
 
 

@@ -135,7 +135,6 @@ def prepare_intention(body: Intention, **changes: Any) -> Intention:
         source_ns=body.source_ns or "default",
         destination_ns=body.destination_ns or "default",
         source_type=body.source_type or "consul",
-        ports=body.ports or UNSET,
         precedence=0,
         position=0,
         created_at="",
@@ -352,7 +351,6 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
         destination_service=body.destination_service
         or (old.destination_service if not body.destination_name else ""),
         action=body.action or ("" if body.permissions else old.action or ALLOW),
-        ports=old.ports if body.ports is UNSET else body.ports,  # nor one that does not know Ports open all of them
     )
     stored = await write(ctx, request, commands.UpsertIntention(row))
     return json_response({"ID": stored["ID"]})

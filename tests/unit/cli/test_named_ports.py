@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from cli.errors import UsageError
-from cli.from_consul.rows import node_row, node_writes
+from cli.from_consul.plan import History, compare
+from cli.from_consul.rows import Content, intention_row, node_row, node_writes
 from cli.main import main
 from cli.sidecar.proxyfile import parse_proxy_file
 from cli.sidecar.registered import as_proxy_service
@@ -88,3 +89,81 @@ async def test_an_intention_keeps_its_ports(tmp_path: Path, capsys: pytest.Captu
         await node.put(by_id, {"Ports": []})
         assert "Ports" not in await node.get(exact)
         await node.put(by_id, {"Action": "deny", "PortAction": "allow"}, status=400)
+
+
+EXACT = "/v1/connect/intentions/exact?source=web&destination=api"
+PAIR = {"SourceName": "web", "DestinationName": "api"}
+
+
+@pytest.mark.parametrize("route", ["exact", "id", "batch"])
+async def test_a_write_without_ports_never_opens_one(tmp_path: Path, route: str) -> None:
+    async with serving(tmp_path) as node:
+
+        async def write(**fields: object) -> tuple[str, object]:
+            if route == "batch":
+                await node.put("/v1/batch", [{"Intention": PAIR | fields}])
+            else:
+                await node.put(EXACT if route == "exact" else f"/v1/connect/intentions/{id}", fields)
+            row = await node.get(EXACT)
+            return row["Action"], row.get("Ports")
+
+        await node.put(EXACT, {"Action": "allow", "Ports": ["admin"]})
+        id = (await node.get(EXACT))["ID"]
+        assert await write(Action="allow", Description="x") == ("allow", ["admin"])
+        assert await write(Action="deny") == ("deny", None), "a deny of admin alone would open the other ports"
+        assert await write(Action="deny", Ports=["admin"]) == ("deny", ["admin"])
+        assert await write(Action="deny", Description="x") == ("deny", ["admin"])
+        assert await write(Action="allow") == ("allow", ["admin"])
+        assert await write(Action="allow", Ports=[]) == ("allow", None)
+
+
+async def test_commands_clear_ports_only_on_request(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    path, create = tmp_path / "api.json", ("intentions", "create", "-replace", "-from", "web", "-to", "api")
+    path.write_text(json.dumps({"Intentions": [{"Source": "web", "Destination": "api", "Action": "allow"}]}))
+    async with serving(tmp_path) as node:
+        for clear in ((*create, "-all-ports"), ("apply", "-f", str(path))):
+            assert await lictor(node, *create, "-port", "admin") == 0
+            capsys.readouterr()
+            assert await lictor(node, *create, "-description", "hi") == 0
+            assert "(allow on port admin)" in capsys.readouterr().out
+            assert await lictor(node, *clear) == 0
+            assert "Ports" not in await node.get(EXACT)
+        assert await lictor(node, *create, "-all-ports", "-port", "admin") == 2
+
+
+@pytest.mark.parametrize(
+    ("here", "there", "ports"), [("allow", "allow", ["admin"]), ("deny", "deny", ["admin"]), ("allow", "deny", [])]
+)
+def test_an_import_keeps_the_ports_that_consul_cannot_have(here: str, there: str, ports: list[str]) -> None:
+    stored = PAIR | {"ID": "", "ModifyIndex": 1}
+    ours = intention_row(stored | {"Action": here, "Ports": ["admin"]})
+    theirs = intention_row(stored | {"Action": there, "Description": "edited"})
+    source, destination = (Content([row], kinds={row.kind}) for row in (theirs, ours))
+    (change,), _ = compare(source, destination, History(), ())
+    assert list(change.row.fields.get("Ports", ())) == ports
+
+
+async def test_a_write_warns_of_a_port_that_no_instance_declares(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    path = tmp_path / "input.json"
+    async with serving(tmp_path) as node:
+        await node.put(
+            "/v1/agent/service/register", {"Name": "api", "Ports": PORTS, "Connect": {"SidecarService": {}}}
+        )
+        for port in ("grpc", "grcp"):
+            upstream = {"destination_name": "api", "destination_port": port, "local_bind_port": 1234}
+            source = {"Name": "db", "Action": "deny", "Ports": [port]}
+            for words, content in (
+                (("intentions", "create", "-replace", "-deny", "-port", port, "-from", "web", "-to", "api"), None),
+                (("intentions", "create", "-replace", "-deny", "-port", port, "-from", "web", "-to", "*"), None),
+                (("config", "write"), {"Kind": "service-defaults", "Name": "api", "Ports": [{"Name": port}]}),
+                (("apply", "-f"), {"Kind": "service-intentions", "Name": "api", "Sources": [source]}),
+                (
+                    ("services", "register"),
+                    {"name": "web", "port": 80, "connect": {"sidecar_service": {"proxy": {"upstreams": [upstream]}}}},
+                ),
+            ):
+                path.write_text(json.dumps(content))
+                assert await lictor(node, *words, *([str(path)] if content else [])) == 0
+                assert ("did you mean grpc?" in capsys.readouterr().err) == (port == "grcp"), words
