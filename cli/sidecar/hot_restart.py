@@ -10,13 +10,13 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from cli.errors import CliError
+from cli.sidecar.keeper import Keeper
 from cli.sidecar.reload import SUCCEEDED, ReloadReport, reload_report
 from cli.sidecar.status_lines import log_status
 from cli.sidecar.successor import Predecessor, start_successor
 from node.host.service_manager import inherited_sockets, notify, notify_ready
 
 if TYPE_CHECKING:
-    from cli.sidecar.keeper import Keeper
     from cli.sidecar.run import Runner
 
 REPLACED_DRAIN_S = 600.0
@@ -63,8 +63,6 @@ class HotRestart:
 
     async def hand_over(self, runners: Sequence[Runner], sockets: Mapping[str, socket.socket]) -> bool:
         """Start a new process, and hand over the sockets and configuration streams. Return whether that succeeded."""
-        from cli.sidecar.keeper import Keeper  # psutil is slow to import
-
         keeper = Keeper() if self._runs_app or not os.environ.get("NOTIFY_SOCKET") else None
         variables = (keeper.environment if keeper else {}) | ({WRAPPED_VARIABLE: "1"} if self._runs_app else {})
         for runner in runners:
@@ -81,7 +79,7 @@ class HotRestart:
             for runner in runners:
                 runner.stream.no_takeover_pending.set()
         if keeper is not None:
-            keeper.follow(successor.pid)
+            keeper.pid = successor.pid
             self.keeper = keeper
         else:
             notify(f"MAINPID={successor.pid}")

@@ -2,6 +2,9 @@
 
 The original process stays alive if it is the app's parent, or if a shell is waiting for it. It then acts as the
 service manager of the replacement sidecars, using systemd's protocol (sd_notify(3)).
+
+A running 0.4.0 sidecar imports this module when it reloads, even after pip has replaced its code. So it may import
+only names that 0.4.0 has, and must keep the interface that 0.4.0 uses.
 """
 
 from __future__ import annotations
@@ -13,12 +16,13 @@ import socket
 import tempfile
 from contextlib import suppress
 from pathlib import Path
-
-import psutil
+from typing import TYPE_CHECKING
 
 from cli.sidecar.app_process import wait_for_exit
-from cli.wrapped.relay import has_reached
 from node.host.service_manager import notify
+
+if TYPE_CHECKING:
+    import psutil
 
 MESSAGE_MAX = 4096
 
@@ -27,10 +31,9 @@ class Keeper:
     """Tracks a sidecar's main process across replacements."""
 
     def __init__(self) -> None:
-        self.pid = 0
-        """The sidecar's current process; 0 before the first replacement."""
+        self._pid = 0
         self._process: psutil.Process | None = None
-        """That process, which psutil does not confuse with a later one that has its ID."""
+        """The current process, which psutil does not confuse with a later one that has its ID."""
         self.stop_requested = False
         self._directory = Path(tempfile.mkdtemp(prefix="lictor-sidecar-"))
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -55,22 +58,31 @@ class Keeper:
         for line in lines:
             name, _, value = line.partition("=")
             if name == "MAINPID" and value.isdigit():
-                self.follow(int(value))
+                self.pid = int(value)
         if lines and lines[0].startswith("FDSTORE"):  # pass them on to our own service manager
             notify(*lines, sock=sockets[0] if sockets else None)
         for sock in sockets:
             sock.close()
 
-    def follow(self, pid: int) -> None:
-        """Track a new main process."""
-        self.pid, self._process = pid, None
+    @property
+    def pid(self) -> int:
+        """The sidecar's current process; 0 before the first replacement."""
+        return self._pid
+
+    @pid.setter
+    def pid(self, pid: int) -> None:
+        import psutil  # slow to import
+
+        self._pid, self._process = pid, None
         with suppress(psutil.NoSuchProcess):
             self._process = psutil.Process(pid)
 
-    def send_signal(self, number: int, *, is_for_group: bool = False) -> None:
-        """Send a signal to the sidecar, unless it has got it through its process group."""
+    def send_signal(self, number: int, *, has_reached: bool = False) -> None:
+        """Send a signal to the sidecar, unless it ``has_reached`` it through its process group."""
+        import psutil
+
         self.stop_requested |= number in (signal.SIGTERM, signal.SIGINT)
-        if self._process is not None and not has_reached(self.pid, is_for_group=is_for_group):
+        if self._process is not None and not has_reached:
             with suppress(psutil.NoSuchProcess):
                 self._process.send_signal(number)
 

@@ -10,12 +10,12 @@ import signal
 import subprocess
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 import proxy.net.light_aiohttp  # noqa: F401 - before the other modules import aiohttp
 from cli.client import Api
 from cli.errors import CliError
 from cli.sidecar.hot_restart import WRAPPED_VARIABLE, HotRestart
+from cli.sidecar.keeper import Keeper
 from cli.sidecar.plan import SidecarPlan
 from cli.sidecar.ports import AutoPortSockets
 from cli.sidecar.reload import reload_report
@@ -36,9 +36,6 @@ from proxy.logs.serving_output import log_handler
 from proxy.net.descriptors import lower_limit, raise_limit
 from proxy.net.event_loop import SidecarLoop
 from proxy.net.signals import APP_SIGNALS
-
-if TYPE_CHECKING:
-    from cli.sidecar.keeper import Keeper
 
 
 class SidecarProcess:
@@ -168,8 +165,9 @@ class SidecarProcess:
     def _on_signal(self, number: signal.Signals) -> None:
         is_for_group = self._is_for_group(number)
         reopens_log = number == signal.SIGHUP and bool(self._plan.serving.access_log)
-        if self._restart.keeper is not None and (number == signal.SIGTERM or reopens_log or not self._plan.command):
-            self._restart.keeper.send_signal(number, is_for_group=is_for_group)
+        keeper = self._restart.keeper
+        if keeper is not None and (number == signal.SIGTERM or reopens_log or not self._plan.command):
+            keeper.send_signal(number, has_reached=has_reached(keeper.pid, is_for_group=is_for_group))
         if reopens_log:
             self.runner.sidecar.reopen_log()
         if self._child is not None:

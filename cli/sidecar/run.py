@@ -17,6 +17,7 @@ from cli.client import Api, quote
 from cli.errors import CliError, Rejected
 from cli.sidecar.agent_stream import agent_endpoint, open_stream, run_check
 from cli.sidecar.app_checks import keep_passing
+from cli.sidecar.app_process import wait_for_app_exit
 from cli.sidecar.plan import SidecarPlan
 from cli.sidecar.ports import AutoPortSockets
 from cli.sidecar.status_lines import StatusLines, log_status
@@ -315,8 +316,6 @@ class Runner:
 
         This works only if the sidecar can see the app's processes.
         """
-        from cli.sidecar.app_process import wait_for_app_exit  # psutil is slow to import
-
         if self._namespace is not None:
             return  # a process on the host with the same port is not the app
         if self.plan.app_port and await wait_for_app_exit(self.plan.app_port, self.sidecar.live_calls):
