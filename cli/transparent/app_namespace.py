@@ -91,13 +91,25 @@ class AppNamespace:
 
                 passed, dns_port = self.settings.pass_tcp, self.settings.dns_port
                 listeners = listen(socket.SOCK_STREAM, OUTBOUND_PORT, *passed)
-                listeners += map(cleanup.enter_context, self.link.packet_sockets())
+                listeners += map(cleanup.enter_context, self._packet_sockets())
                 dns = listen(socket.SOCK_DGRAM, dns_port) + listen(socket.SOCK_STREAM, dns_port)
                 self._intercept(InterceptedSockets(listeners=listeners, dns=dns, host_ports=frozenset(passed)))
             for port in self.settings.pass_udp:
                 self._relays += map(UdpRelay, self._listen(socket.SOCK_DGRAM, port))
         except OSError as error:
             log.warning("cannot listen in the app's network namespace: %s", error.strerror)
+
+    def _packet_sockets(self) -> list[socket.socket]:
+        sockets = self.link.packet_sockets()
+        if self.settings.is_private and not sockets:
+            is_older = self._keeper is None and self.link.app_addresses() is None
+            log.warning(
+                "connections are accepted before their destination is checked, and dropped UDP is not counted: %s",
+                "0.4.0 has created the app's namespace, which a reload keeps; restart this sidecar"
+                if is_older
+                else "the kernel lacks one of the modules nft_tproxy, nft_socket, nft_log and nfnetlink_log",
+            )
+        return sockets
 
     def _listen(self, kind: int, port: int) -> list[socket.socket]:
         sockets = [self.link.listen(kind, LOOPBACK, port)]

@@ -5,11 +5,12 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import re
 import socket
 import struct
 from contextlib import suppress
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 from pathlib import Path
 
 from cli.redirect import nft
@@ -40,6 +41,15 @@ def has_ipv6_route() -> bool:
     except OSError:
         return False
     return any(route[1] == "00" and route[-1] != "lo" for route in routes)
+
+
+def ipv4_addresses() -> list[bytes]:
+    """Return the packed IPv4 addresses of this network namespace."""
+    try:
+        routes = Path("/proc/net/fib_trie").read_text()
+    except OSError:
+        return []
+    return [socket.inet_aton(found) for found in re.findall(r"-- (\S+)\n(?: +/.*\n)*? +/32 host LOCAL", routes)]
 
 
 def ipv6_addresses() -> list[bytes]:
@@ -87,15 +97,16 @@ class Intercepted:
     """Empty unless the rules are the complete ones of :func:`tproxy.render`."""
 
 
-def intercept_private(pass_tcp: tuple[int, ...]) -> Intercepted:
+def intercept_private(pass_tcp: tuple[int, ...], host_addresses: list[bytes]) -> Intercepted:
     """Send all traffic of a new namespace to the sidecar. Raises OSError and RedirectError."""
+    own = {PLACEHOLDER_V4, PLACEHOLDER_V6, *map(ip_address, host_addresses)}
     linux.pass_on_net_admin()
     with suppress(OSError, nft.RedirectError):  # the kernel may lack nfnetlink_log, nft_log or nft_socket
         sockets = inspection.packet_sockets()
-        nft.load(tproxy.render(OUTBOUND_PORT, pass_tcp, complete=True))
+        nft.load(tproxy.render(OUTBOUND_PORT, pass_tcp, own, complete=True))
         return Intercepted(uses_tproxy=True, packet_sockets=tuple(sockets))
     try:
-        nft.load(tproxy.render(OUTBOUND_PORT, pass_tcp, complete=False))
+        nft.load(tproxy.render(OUTBOUND_PORT, pass_tcp, own, complete=False))
     except nft.RedirectError:  # the kernel may lack the module nft_tproxy; any other cause fails again
         redirect(tproxy.DNS_PORT)
         return Intercepted()

@@ -21,7 +21,7 @@ def create(pass_tcp: tuple[int, ...]) -> network.Intercepted:
     """Move this process into new user, network and mount namespaces, and configure them. Raises CliError."""
     if os.path.realpath("/proc/self") != f"/proc/{os.getpid()}":  # processes are later found and killed through it
         raise CliError("-transparent needs /proc to be mounted for the sidecar's PID namespace")
-    ipv6, host_addresses = network.has_ipv6_route(), network.ipv6_addresses()
+    ipv6, host_v4, host_v6 = network.has_ipv6_route(), network.ipv4_addresses(), network.ipv6_addresses()
     try:
         user_namespace.create()
         linux.unshare(linux.CLONE_NEWNET | linux.CLONE_NEWNS)
@@ -29,9 +29,9 @@ def create(pass_tcp: tuple[int, ...]) -> network.Intercepted:
         raise CliError(f"cannot create a user namespace: {why_forbidden(error)}. {ALTERNATIVE}") from None
     try:
         network.enable_loopback()
-        intercepted = network.intercept_private(pass_tcp)
+        intercepted = network.intercept_private(pass_tcp, host_v4 + host_v6)
         network.add_routes(ipv6=ipv6)
-        network.add_ipv6_addresses(host_addresses)
+        network.add_ipv6_addresses(host_v6)
         network.allow_low_ports()
         resolver_files.install()
     except OSError as error:

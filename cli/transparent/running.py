@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -9,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cli.errors import CliError
+from cli.transparent.settings import NamespaceSettings
 
 KEEPER_MODULE = "cli.transparent.keeper"
 
@@ -18,6 +20,7 @@ class RunningApp:
     """An instance that runs under ``lictor connect -transparent``. Any user can claim any name."""
 
     service: str
+    """Like the ID, it is empty if 0.4.0 has started the app."""
     service_id: str
     keeper_pid: int
     sidecar_pid: int
@@ -29,9 +32,12 @@ class RunningApp:
 def running_apps() -> Iterator[RunningApp]:
     """Yield the instances of all users."""
     for pid in filter(str.isdigit, os.listdir("/proc")):
-        with suppress(OSError):  # it has exited
+        with suppress(OSError, ValueError, TypeError):  # it has exited, or only looks like a keeper
             match os.fsdecode(Path("/proc", pid, "cmdline").read_bytes()).split("\0"):
-                case [_, "-P", "-m", module, _, _, service, service_id, ""] if module == KEEPER_MODULE:
+                case [_, "-P", "-m", module, _, settings, *names, ""] if module == KEEPER_MODULE:
+                    if not NamespaceSettings(**json.loads(settings)).is_private:
+                        continue
+                    service, service_id = names or ("", "")
                     lines = Path("/proc", pid, "status").read_text(errors="replace").split("\n")
                     status = {key: value.split() for key, _, value in (line.partition(":") for line in lines)}
                     parent, uid, gid = (int(status[key][0]) for key in ("PPid", "Uid", "Gid"))
@@ -41,14 +47,21 @@ def running_apps() -> Iterator[RunningApp]:
 
 def select(apps: Sequence[RunningApp], name: str, uid: int, sidecar_pid: int = 0) -> RunningApp:
     """Return the one instance with this ID, or else of this service, that a user may enter. Raises CliError."""
+    unnamed = ", ".join(str(app.sidecar_pid) for app in apps if not app.service_id and uid in (0, app.uid))
+    apps = [app for app in apps if app.service_id]
     named = [app for app in apps if name == app.service_id or name.lower() == app.service.lower()]
     named = [app for app in named if sidecar_pid in (0, app.sidecar_pid)]
     if not named:
         others = ", ".join(sorted({repr(app.service_id) for app in apps if uid in (0, app.uid)}))
+        wanted = f"{name!r}{f' with -pid {sidecar_pid}' * bool(sidecar_pid)}"
+        if unnamed:
+            raise CliError(
+                f"cannot find {wanted}{f' among {others}' * bool(others)}. If it is an app that 0.4.0 has started "
+                f"(pid {unnamed}), restart its sidecar; a reload is not enough"
+            )
         raise CliError(
-            f"no instance of {name!r}{f' with -pid {sidecar_pid}' * bool(sidecar_pid)} runs on this host under "
-            f"lictor connect -transparent{f'; these do: {others}' * bool(others)}. For a container, use its engine's "
-            "exec command"
+            f"no instance of {wanted} runs on this host under lictor connect -transparent"
+            f"{f'; these do: {others}' * bool(others)}. For a container, use its engine's exec command"
         )
     allowed = [app for app in named if uid in (0, app.uid)]
     if not allowed:

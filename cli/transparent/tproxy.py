@@ -7,6 +7,9 @@ because the namespace has no other interface, and the app has no capability to a
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from ipaddress import IPv4Address, IPv6Address
+
 from cli.redirect.rules import TABLE_PREFIX
 from raftstate.model.transparent import VIRTUAL_V4, VIRTUAL_V6
 
@@ -21,13 +24,15 @@ OPEN_S = 1
 HEARTBEAT_TIMEOUT_S = 5
 DATAGRAMS_PER_S_MAX = 1000
 """How many dropped datagrams are logged to the sidecar."""
+Addresses = Collection[IPv4Address | IPv6Address]
 
 
-def render(outbound_port: int, pass_tcp: tuple[int, ...], *, complete: bool) -> str:
+def render(outbound_port: int, pass_tcp: tuple[int, ...], own: Addresses, *, complete: bool) -> str:
     """Return a script that creates the table. The two most frequent kinds of packet match the first two verdicts.
 
     ``complete`` rules need more kernel modules. They hold handshakes, log dropped datagrams, and deliver to an app
-    that is bound to another address than loopback.
+    that is bound to another address than loopback. They let a wildcard socket receive at the ``own`` addresses, which
+    must include both IP versions, and at no other unicast address.
     """
     dns = f"meta l4proto {{ tcp, udp }} th dport {DNS_PORT}"
     statements = (
@@ -44,18 +49,20 @@ def render(outbound_port: int, pass_tcp: tuple[int, ...], *, complete: bool) -> 
         "tcp flags & (syn | ack) == syn reject with tcp reset",
         f"ip daddr {VIRTUAL_V4} ip daddr != 255.255.255.255 reject",
         f"ip6 daddr {VIRTUAL_V6} reject",
+        *(("meta l4proto udp jump datagram",) if complete else ()),
     )
-    blocks = {**(_complete(pass_tcp) if complete else {}), "chain intercept": statements}
+    blocks = {**(_complete(pass_tcp, own) if complete else {}), "chain intercept": statements}
     lines = [f"table inet {TABLE_PREFIX}sidecar {{"]
     for name, block in blocks.items():
         lines += [f"  {name} {{", *(f"    {statement};" for statement in block), "  }"]
     return "\n".join([*lines, "}\n"])
 
 
-def _complete(pass_tcp: tuple[int, ...]) -> dict[str, tuple[str, ...]]:
+def _complete(pass_tcp: tuple[int, ...], own: Addresses) -> dict[str, tuple[str, ...]]:
     released, expiring = f"meta mark {RELEASED_MARK}", ("size 65535", "flags dynamic, timeout")
     passed = f"tcp dport {{ {', '.join(map(str, pass_tcp))} }} goto hold"
     log_error = f"limit rate {DATAGRAMS_PER_S_MAX}/second burst {DATAGRAMS_PER_S_MAX} packets log group {LOG_GROUP}"
+    own4, own6 = (", ".join(sorted(str(item) for item in own if item.version == version)) for version in (4, 6))
     return {
         "set open4": ("type ipv4_addr . inet_service", *expiring, f"timeout {OPEN_S}s"),
         "set open6": ("type ipv6_addr . inet_service", *expiring, f"timeout {OPEN_S}s"),
@@ -75,7 +82,14 @@ def _complete(pass_tcp: tuple[int, ...]) -> dict[str, tuple[str, ...]]:
             "ip6 daddr ::1 return",
             f"tcp dport {DNS_PORT} return",
             "socket wildcard 0 accept",  # the app calls an address that it has bound
+            f"ip daddr {{ {own4} }} socket wildcard 1 accept",
+            f"ip6 daddr {{ {own6} }} socket wildcard 1 accept",
             "goto hold",
+        ),
+        "chain datagram": (
+            f"ip daddr {{ {own4}, 224.0.0.0/4, 255.255.255.255 }} return",
+            f"ip6 daddr {{ {own6}, ff00::/8 }} return",
+            "socket wildcard 1 reject",
         ),
         "chain other": (
             f"{released} update @heartbeat {{ iif }} drop",

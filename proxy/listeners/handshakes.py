@@ -25,7 +25,7 @@ Accepts = Callable[[bytes, int], Awaitable[bool | None]]
 
 
 class Handshakes:
-    """Serves the packets that are logged in one namespace. The workers of a sidecar share the sockets."""
+    """Serves the packets that are logged in one namespace."""
 
     def __init__(
         self,

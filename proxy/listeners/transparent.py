@@ -30,6 +30,8 @@ from raftstate.model.transparent import (
 UPSTREAM_WAIT_S = 10.0
 """How long a connection waits for its upstream to be created. This covers a restart of the agent."""
 WAITING_MAX = 4096
+OTHER_FAMILY_S = 1.0
+"""How soon after a check a client is expected to try the same service over the other IP version."""
 OnUse = Callable[[Collection[str]], None]
 """Receives the names of on-demand upstreams that are needed."""
 
@@ -49,6 +51,8 @@ class TransparentListener:
         """By upstream, the connections that wait for it, each with its deadline, dialed host and port number."""
         self.dialed_ports = DialedPorts()
         self._upstreams_changed = asyncio.Event()
+        self._checks: dict[tuple[str, int], tuple[int, asyncio.Task[bool]]] = {}
+        """By upstream and port, the latest check that only one IP version has used, with its address length."""
 
     @property
     def live_calls(self) -> int:
@@ -82,10 +86,28 @@ class TransparentListener:
         return self.egress.names.upstream_of(destination[0], self._upstreams), "", destination[1]
 
     async def would_accept(self, packed: bytes, port: int) -> bool | None:
-        """See `proxy.listeners.handshakes.Accepts`. A failure is counted like that of an accepted connection."""
+        """See `proxy.listeners.handshakes.Accepts`. A failure is counted like that of an accepted connection.
+
+        A client tries both addresses of a service for one call. They share a check, so that its failure counts once.
+        """
         name, _, number = self._upstream_at((packed, port))
         if name is None:
             return await self.egress.would_accept(packed, port)
+        key = name, port
+        if (earlier := self._checks.pop(key, None)) is not None and earlier[0] != len(packed):
+            return await earlier[1]
+        entry = self._checks[key] = len(packed), asyncio.create_task(self._check(name, number))
+
+        def forget() -> None:
+            if self._checks.get(key) is entry:
+                del self._checks[key]
+
+        try:
+            return await entry[1]
+        finally:
+            asyncio.get_running_loop().call_later(OTHER_FAMILY_S, forget)
+
+    async def _check(self, name: str, number: int) -> bool:
         try:
             upstream = await self._await_upstream(name)
             if not (selected := self._select_port(upstream, number) if number else name):

@@ -63,7 +63,7 @@ class TransparentRole(Role):
             self._handshakes = None
         if sockets:
             self._handshakes = Handshakes(sockets, self.listener.would_accept, self._on_dropped, self._context.tasks)
-            if self._stopped:
+            if self._stopped or self._context.options.worker:  # one worker must see both handshakes of a call
                 self._replace_handshakes(())
 
     def _on_dropped(self, datagram: DroppedDatagram) -> None:

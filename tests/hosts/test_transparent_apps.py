@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pty
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -14,13 +15,16 @@ from pathlib import Path
 
 import pytest
 
+from cli.redirect.nft import find
 from tests.e2e.support_e2e import need
-from tests.hosts.cluster import LICTOR, host_cluster, wait_until
+from tests.hosts.cluster import LICTOR, ROOT, host_cluster, wait_until
 from tests.hosts.users import NOBODY, SHELL, Sidecar, User
+from tests.support.released import V0_4, released
 
 PYTHON = f"{sys.executable} -S"
 HOST_V6, ALIVE, DEAD, SILENT = "2001:db8::7", "192.0.2.201", "192.0.2.202", "192.0.2.203"
 """Further addresses of the test's host."""
+ELSEWHERE = "192.0.2.204"
 SERVER = """
 import socket, sys
 family = socket.AF_INET6 if ":" in sys.argv[1] else socket.AF_INET
@@ -295,6 +299,72 @@ def test_dropped_datagrams_are_counted_and_reported(mesh: Mesh, queue: Sidecar) 
 
     wait_until(lambda: is_reported("status"))
     wait_until(lambda: is_reported("why", "web", "queue"))
+
+
+def test_a_refused_call_counts_once_although_both_families_are_tried(mesh: Mesh) -> None:
+    mesh.operator.register("denying", 6200)
+    Sidecar(mesh.operator, "denying", "-admin-port", "19001").wait_for()
+    mesh.operator.wait_healthy("denying")
+    count = "import socket; print(len({item[0] for item in socket.getaddrinfo('denying.service.consul', 1)}))"
+    wait_until(lambda: mesh.web.run(python(count)) == (0, "2"))
+
+    def refused() -> float:
+        metrics = mesh.alice.host.run("curl", "-s", "127.0.0.1:19001/metrics").stdout.split("\n")
+        return sum(float(line.split()[-1]) for line in metrics if line.startswith("lictor_refused_total"))
+
+    wait_until(lambda: mesh.call("denying.service.consul", 6200) == REFUSED and refused() > 0)
+    before = refused()
+    assert [mesh.call("denying.service.consul", 6200) for _ in range(5)] == [REFUSED] * 5
+    assert refused() == before + 5
+
+
+def test_a_wildcard_listener_is_reached_at_the_hosts_addresses_only(mesh: Mesh, queue: Sidecar) -> None:
+    for wildcard, address in (("0.0.0.0", mesh.alice.host.address), ("::", HOST_V6)):
+        stop = serve(queue, wildcard, 6300)
+        assert queue.run(f"{python(CLIENT)} {address} 6300 30")[1] == "1"
+        assert queue.run(f"{python(CLIENT)} 240.0.0.77 6300 30")[1] == REFUSED
+        queue.run(stop)
+    script = f"""
+import socket
+sock = socket.socket(type=socket.SOCK_DGRAM)
+sock.bind(("0.0.0.0", 6300))
+for host in ("{ELSEWHERE}", "{mesh.alice.host.address}"):
+    sock.sendto(host.encode(), (host, 6300))
+print(sock.recv(99).decode())
+"""
+    assert queue.run(python(script)) == (0, mesh.alice.host.address)
+    queue.wait_for(f"dropped a UDP datagram to {ELSEWHERE}:6300")
+
+
+def test_a_kernel_without_the_log_and_socket_expressions_gets_a_warning(mesh: Mesh) -> None:
+    user = User(mesh.alice.cluster, "server-1", 61002)
+    nft = user.home / "nft"
+    nft.write_text(f'#!/bin/sh\ncase $* in *" log "* | *" socket "*) exit 1;; esac\nexec {find()} "$@"\n')
+    nft.chmod(0o755)
+    user.environment["PATH"] = f"{user.home}:{user.environment['PATH']}"
+    user.register("plain")
+    sidecar = Sidecar(user, "plain", "-transparent", "--", *SHELL).wait_for().wait_for("the kernel lacks")
+    server = mesh.on_host(SERVER, ALIVE, "7005")
+    assert sidecar.run(f"{python(CLIENT)} {ALIVE} 7005 30")[1] == "1"
+    server.kill()
+
+
+def test_a_sidecar_that_is_reloaded_from_0_4_asks_for_a_restart(mesh: Mesh) -> None:
+    user = User(mesh.alice.cluster, "server-1", 61003)
+    code = user.home / "code"
+    shutil.copytree(released(V0_4), code)
+    user.environment["PYTHONPATH"] = str(code)
+    user.register("older")
+    sidecar = Sidecar(user, "older", "-transparent", "--", *SHELL).wait_for()
+    code.rename(user.home / "replaced")
+    code.symlink_to(ROOT)
+    sidecar.process.send_signal(signal.SIGUSR2)
+    sidecar.wait_for("is the sidecar now").wait_for("restart this sidecar")
+    server = mesh.on_host(SERVER, ALIVE, "7006")
+    assert sidecar.run(f"{python(CLIENT)} {ALIVE} 7006 30")[1] == "1"
+    server.kill()
+    error = user.run(*LICTOR, "exec", "older", "--", "true", check=False).stderr
+    assert f"0.4.0 has started (pid {sidecar.process.pid})" in " ".join(error.split())
 
 
 def test_refusals_and_exec_survive_a_reload(mesh: Mesh) -> None:
