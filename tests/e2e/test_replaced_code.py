@@ -95,7 +95,11 @@ def late_imports(directory: Path, arguments: list[str], ready: str, reload: tupl
 
 @pytest.mark.parametrize(
     ("flags", "reloads"),
-    [("-register -proxy proxy.json", False), (f"-register -name two {' '.join(APP)}", True), ("-all", True)],
+    [
+        ("-register -proxy proxy.json -upstreams api", False),
+        (f"-register -name two {' '.join(APP)}", True),
+        ("-all", True),
+    ],
 )
 def test_a_proxy_imports_nothing_to_reload_or_stop(agent: str, tmp_path: Path, flags: str, *, reloads: bool) -> None:
     (tmp_path / "proxy.json").write_text(json.dumps({"services": [{"name": "one", "port": free_ports(1)[0]}]}))
