@@ -227,6 +227,11 @@ def _instance_key(key: Key) -> Key:
     return Key(*key[:-1])
 
 
+def _key_order(key: Key) -> tuple[object, ...]:
+    """Return a sort key. An unset port name cannot be compared with a name."""
+    return *key[:-1], key[-1] or ""
+
+
 class Departures:
     """Tracks the instances that one upstream no longer routes to, and records which of them are deregistered.
 
@@ -271,7 +276,7 @@ class Departures:
         """
         before, self._routed_to = self._routed_to, routed_to
         departed = before.keys() - routed_to.keys() if before is not routed_to else set()
-        unrouted = self._unrouted | {key: before[key] for key in sorted(departed)}
+        unrouted = self._unrouted | {key: before[key] for key in sorted(departed, key=_key_order)}
         self._unrouted = {}
         if not unrouted and not self._deregistered:
             return

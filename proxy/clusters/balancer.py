@@ -349,7 +349,10 @@ class Balancer:
         table_options = (options.policy, options.ring_size_min, options.ring_size_max)
         if self._table is None or self._table_options != table_options:
             self._table_options = table_options
-            members = [(i, "|".join(map(str, i.key)), max(1, i.endpoint.weight)) for i in self.instances.values()]
+            # Without the port's name, so that all ports and all releases place an instance alike.
+            members = [
+                (i, "|".join(map(str, i.key[:-1])), max(1, i.endpoint.weight)) for i in self.instances.values()
+            ]
             members.sort(key=lambda member: member[1])
             if options.policy == RING_HASH:
                 self._table = Ring(members, options.ring_size_min, options.ring_size_max)

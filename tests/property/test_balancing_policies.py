@@ -64,6 +64,14 @@ def test_a_new_instance_gets_its_share_and_remaps_few_other_keys(policy: str, co
     assert sum(before[key] != after[key] != f"s-{count}" for key in KEYS) / len(KEYS) <= moved_max
 
 
+@pytest.mark.parametrize("fields", [{}, {"port_name": "admin"}])
+def test_the_ring_is_the_same_as_in_release_0_4_0(fields: dict[str, str]) -> None:
+    made = balancer(endpoints(4, **fields), policy=RING_HASH)
+    members = [(f"s-{i}", f"127.0.0.1|{20000 + i}|s|s-{i}||", 1) for i in range(4)]
+    ring = Ring(members, made.options.ring_size_min, made.options.ring_size_max)
+    assert places(made) == {key: ring.find(key, lambda _: True) for key in KEYS}
+
+
 @pytest.mark.parametrize("asked", [(1, 1), (1024, 1024), (1024, 8_388_608), (8_388_608, 8_388_608)])
 def test_ring_size_stays_within_its_limit(asked: tuple[int, int]) -> None:
     for count in (1, 2, 100, 300):

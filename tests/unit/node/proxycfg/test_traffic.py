@@ -267,6 +267,14 @@ async def test_a_sidecar_that_supports_deltas_gets_only_deltas(tmp_path: Path) -
         assert seen[True] == seen[False]
 
 
+def test_an_instance_can_depart_with_its_default_port_and_a_named_one() -> None:
+    departures, default = Departures(), Endpoint("n", "10.0.0.1", 1, "api", "api-1")
+    named = Endpoint("n", "10.0.0.1", 1, "api", "api-1", port_name="admin")
+    departures.update(by_key([named, default]), {"api": by_key([default])})
+    departures.update({}, {"api": {}})
+    assert departures.deregistered == (default, named)
+
+
 def test_the_former_targets_that_a_sidecar_may_name_are_limited() -> None:
     departures = Departures()
     led_to = Endpoint("n", "10.0.0.1", 1, "web", "web-1")
