@@ -21,7 +21,7 @@ EXIT_CANNOT_RUN, EXIT_NOT_FOUND = 126, 127
 
 @commands.add(
     "exec",
-    Flag("pid", "the process ID of lictor connect, if several instances have the same ID", "PID", parse=whole_number),
+    Flag("pid", "the process ID of lictor connect, if SERVICE matches several instances", "PID", parse=whole_number),
     arguments="SERVICE",
     rest=True,
     program_after=1,

@@ -46,7 +46,7 @@ def running_apps() -> Iterator[RunningApp]:
 
 
 def select(apps: Sequence[RunningApp], name: str, uid: int, sidecar_pid: int = 0) -> RunningApp:
-    """Return the one instance with this ID, or else of this service, that a user may enter. Raises CliError."""
+    """Return the one instance with this ID or service name that a user may enter. Raises CliError."""
     unnamed = ", ".join(str(app.sidecar_pid) for app in apps if not app.service_id and uid in (0, app.uid))
     apps = [app for app in apps if app.service_id]
     named = [app for app in apps if name == app.service_id or name.lower() == app.service.lower()]
@@ -66,8 +66,9 @@ def select(apps: Sequence[RunningApp], name: str, uid: int, sidecar_pid: int = 0
     allowed = [app for app in named if uid in (0, app.uid)]
     if not allowed:
         raise CliError(f"{name} belongs to user {named[0].uid}: run lictor exec as that user, or as root")
-    found = [app for app in allowed if app.service_id == name] or allowed
-    if len(found) > 1:
-        listed = ", ".join(sorted(f"{app.service_id!r} (user {app.uid}, -pid {app.sidecar_pid})" for app in found))
-        raise CliError(f"{name} has several instances on this host; give the ID of one, or its -pid: {listed}")
-    return found[0]
+    if len(allowed) > 1:
+        listed = sorted(
+            f"{app.service_id!r} of {app.service!r} (user {app.uid}, -pid {app.sidecar_pid})" for app in allowed
+        )
+        raise CliError(f"{name} matches several instances on this host; select one with -pid: {', '.join(listed)}")
+    return allowed[0]

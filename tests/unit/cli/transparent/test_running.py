@@ -15,13 +15,15 @@ APPS = [
         ("db", "db-1", 30, 1001),
         ("web", "web", 40, 1000),
         ("web", "web-2", 50, 1000),
+        ("shop", "front", 60, 1000),
+        ("front", "front-1", 70, 1000),
     )
 ]
 
 
 @pytest.mark.parametrize(
     ("name", "uid", "pid", "expected"),
-    [("db-1", 1000, 0, 10), ("DB", 1001, 0, 30), ("db-2", 0, 0, 20), ("db-1", 0, 30, 30), ("web", 1000, 0, 40)],
+    [("db-1", 1000, 0, 10), ("DB", 1001, 0, 30), ("db-2", 0, 0, 20), ("db-1", 0, 30, 30), ("web", 1000, 40, 40)],
 )
 def test_an_instance_is_selected_by_id_name_user_or_pid(name: str, uid: int, pid: int, expected: int) -> None:
     assert select(APPS, name, uid, pid).sidecar_pid == expected
@@ -30,7 +32,9 @@ def test_an_instance_is_selected_by_id_name_user_or_pid(name: str, uid: int, pid
 @pytest.mark.parametrize(
     ("name", "uid", "message"),
     [
-        ("db", 1000, r"several instances.*'db-1' \(user 1000, -pid 10\), 'db-2' \(user 1000, -pid 20\)$"),
+        ("db", 1000, r"several instances.*'db-1' of 'db' \(user 1000, -pid 10\), 'db-2' .*-pid 20\)$"),
+        ("web", 1000, "several instances.*-pid 40.*-pid 50"),
+        ("front", 1000, "several instances.*'front' of 'shop'.*-pid 60.*'front-1' of 'front'.*-pid 70"),
         ("db-1", 0, "several instances.*user 1000.*user 1001"),
         ("web", 1001, "belongs to user 1000"),
         ("cache", 1001, "no instance of 'cache'.*these do: 'db-1'. For"),
