@@ -218,7 +218,7 @@ def test_a_second_sidecar_is_refused_and_names_the_first(shell: Shell) -> None:
         ("lictor connect -proxy bad.json -register", 2, "services[0].prt: unknown key. Did you mean 'port'?"),
         ("lictor connect -proxy p.json -register -service-id echo-server-1", 1, "specifies port 7"),
         ("lictor connect -proxy p.json -register -service-id wrong-name", 1, "specifies the name echo-server"),
-        ("lictor connect -proxy p.json -register -upstreams a:b", 2, "'b' is not a port"),
+        ("lictor connect -proxy p.json -register -upstreams a:70000", 2, "'70000' is not a port"),
         ("lictor connect -registre", 2, "Did you mean '-register'?"),
     ],
 )

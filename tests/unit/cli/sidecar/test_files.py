@@ -24,6 +24,7 @@ from proxy.roles.options import BoundPorts
         ("backend", [UpstreamSpec("backend")]),
         ("db=postgres", [UpstreamSpec("db", "postgres")]),
         ("db=postgres:5432, cache:6379", [UpstreamSpec("db", "postgres", 5432), UpstreamSpec("cache", port=6379)]),
+        ("db=postgres:admin", [UpstreamSpec("db", "postgres", port_name="admin")]),
         ("", []),
     ],
 )
@@ -31,7 +32,7 @@ def test_upstreams(text: str, specs: list[UpstreamSpec]) -> None:
     assert list(parse_upstreams(text)) == specs
 
 
-@pytest.mark.parametrize("text", ["a:b", "a:0", "a:70000", "=x", "a=:1", ":80", "a b", "a=b=c", "a:1:2", "-a"])
+@pytest.mark.parametrize("text", ["a:B!", "a:0", "a:70000", "=x", "a=:1", ":80", "a b", "a=b=c", "a:1:2", "-a"])
 def test_errors_name_the_invalid_upstream(text: str) -> None:
     with pytest.raises(UsageError) as error:
         parse_upstreams(text)
