@@ -230,7 +230,7 @@ class LocalAgent:
         views = self.cache.views_for(row.id, proxy.destination_service_name, kind)
         state = ProxyState(row, capabilities, kind, proxy.expose, proxy.gateway_modes(), namespaced)
         services, instance = self.local.services, proxy.destination_service_id
-        state.registered_port = lambda: services[instance].row.port if instance in services else 0
+        state.app = lambda: services[instance].row if instance in services else None
         return SidecarFeed(state, self.options, views, self.leaves, self.key_sets)
 
     async def _register_sidecar(self, definition: ServiceDefinition, origin: SidecarOrigin) -> None:

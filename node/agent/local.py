@@ -121,8 +121,8 @@ class LocalState:
         token: str = "",
         origin: SidecarOrigin = NO_ORIGIN,
         port_ranks: Ranks | None = None,
-    ) -> None:
-        """Add or replace a service; the caller adds its checks afterwards."""
+    ) -> list[str]:
+        """Add or replace a service, and return the IDs of the changed rows. The caller adds its checks afterwards."""
         service_id = definition.service_id()
         if (before := self.services.get(service_id)) is not None:
             self.ports.subtract(before.row.port_numbers)
@@ -131,8 +131,8 @@ class LocalState:
         self.services[service_id] = LocalService(definition, row, token, origin, port_ranks=ranks)
         self.ports.update(row.port_numbers)
         self.changed(("service", service_id))
-        if row.ports != (before.row.ports if before is not None else msgspec.UNSET):
-            self._update_sidecars(service_id)
+        has_new_ports = row.ports != (before.row.ports if before is not None else msgspec.UNSET)
+        return [service_id, *(self._update_sidecars(service_id) if has_new_ports else ())]
 
     def with_app_ports(self, row: ServiceInstance) -> ServiceInstance:
         """Return a sidecar's row with the ports of its app. Its definition has only those registered for it."""
@@ -143,12 +143,15 @@ class LocalState:
         proxy = msgspec.structs.replace(proxy, local_service_port=default_port(ports), local_service_ports=ports)
         return msgspec.structs.replace(row, proxy=proxy)
 
-    def _update_sidecars(self, instance: str) -> None:
+    def _update_sidecars(self, instance: str) -> list[str]:
+        updated = []
         for id, sidecar in list(self.services.items()):
             if sidecar.row.proxy is not None and sidecar.row.proxy.destination_service_id == instance:
                 proxy = self.with_app_ports(sidecar.definition.to_row(self.node, self._datacenter)).proxy
                 sidecar.row = msgspec.structs.replace(sidecar.row, proxy=proxy)
                 self.changed(("service", id))
+                updated.append(id)
+        return updated
 
     def drop_service(self, service_id: str) -> LocalService | None:
         """Remove a service; the caller removes its checks first."""

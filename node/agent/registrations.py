@@ -246,7 +246,7 @@ class Registrations:
 
     def _apply_service(self, saved: SavedService) -> None:
         service_id, checks = saved.service.service_id(), saved.checks
-        self._local.put_service(saved.service, saved.token, saved.origin, saved.port_ranks)
+        changed_ids = self._local.put_service(saved.service, saved.token, saved.origin, saved.port_ranks)
         self._local.services[service_id].upstream_ports = saved.upstream_ports
         check_ids = {check.check_id for check in checks}
         for check in self._local.checks_of(service_id):
@@ -254,7 +254,8 @@ class Registrations:
                 self._drop_check(check.definition.check_id)
         for item in checks:
             self._checks.add(self._local.put_check(item))
-        self._streams.update_registration(service_id)
+        for id in changed_ids:
+            self._streams.update_registration(id)
 
     def _remove_service(self, service_id: str) -> None:
         self._streams.end(service_id)

@@ -28,7 +28,14 @@ from raftstate.model.catalog import Check, InstanceHealth
 from raftstate.model.exposed_key import ExposedKey
 from raftstate.model.identity import Identity
 from raftstate.model.intention import ANY_PORT, AUDIT, Intention
-from raftstate.model.observations import APP_CLIENT_ERROR, APP_REGRESSION, INBOUND, FailureStreak, merged_streaks
+from raftstate.model.observations import (
+    APP_CLIENT_ERROR,
+    APP_REGRESSION,
+    INBOUND,
+    DialedPort,
+    FailureStreak,
+    merged_streaks,
+)
 from raftstate.model.sidecar import ProbeResult
 
 SUSTAINED_COUNT, SUSTAINED_S = 3, 2.0
@@ -99,6 +106,8 @@ class Evidence:
     """The instances of each gateway, each unhealthy or refusing service, and each needed one without a sidecar."""
     endpoints: Mapping[str, Sequence[InstanceHealth]] = field(default_factory=dict)
     """The sidecars or terminating gateways of the same services."""
+    registered_endpoints: frozenset[tuple[str, int]] = frozenset()
+    """The addresses and ports of the instances on the numbers that apps dial at another instance's address."""
     unchecked_nodes: Sequence[str] = ()
     """The external nodes whose health checks no agent runs."""
     sync_nodes: Sequence[str] = ()
@@ -163,6 +172,16 @@ class Evidence:
             if item.port and not item.on_demand
         )
         return [*port_uses(self.entries, self.intentions), *upstreams]
+
+    @cached_property
+    def dialed_ports(self) -> Sequence[tuple[str, DialedPort]]:
+        """The undeclared numbers that apps dial, each with its caller, unless another service is registered there."""
+        return [
+            (proxy.service, item)
+            for proxy in self.traffic.proxies
+            for item in proxy.observed.dialed_ports
+            if (item.address, item.port) not in self.registered_endpoints
+        ]
 
     def allows(self, source: str, target: str) -> bool:
         """Whether any instance of ``source`` may call any instance of ``target``, or the target does not exist."""

@@ -21,7 +21,7 @@ from node.proxycfg.caller_trust import CallerTrustFeed
 from node.proxycfg.jwt_providers import JwtProviders, required_by_intentions
 from node.proxycfg.key_sets import KeySets
 from node.proxycfg.leaf import LeafEntry, LeafManager
-from node.proxycfg.named_ports import app_ports
+from node.proxycfg.named_ports import app_ports, with_plaintext_ports
 from node.proxycfg.older_proxies import (
     remote_targets,
     without_gateways,
@@ -81,8 +81,8 @@ class ProxyState:
     gateway_modes: RegisteredModes = field(default_factory=RegisteredModes)
     namespaced: bool = False
     """Whether the app has its own network namespace. This implies transparent mode and ``Expose.Checks``."""
-    registered_port: Callable[[], int] = int
-    """Returns the port in the app's own registration; 0 if there is none."""
+    app: Callable[[], ServiceInstance | None] = lambda: None
+    """Returns the app's own registration."""
     authorizer: Callable[[], Authorizer] = lambda: ALLOW_ALL
     """Returns the current permissions of its ACL token."""
 
@@ -261,6 +261,8 @@ class ConfigBuilder(ABC):
             app_ports(proxy.local_service_ports, defaults, protocol),
             default_port_name(proxy.local_service_ports),
         )
+        if plaintext_port := self._plaintext_port():
+            ports = with_plaintext_ports(ports, self.proxy.app())
         return SidecarSelf(
             proxy_id=row.id,
             service=proxy.destination_service_name,
@@ -278,7 +280,7 @@ class ConfigBuilder(ABC):
             listen_address=listen_address(config, row.address, self._options.address_for_proxies),
             exposed=exposed_paths(self.proxy.exposed.paths, defaults, proxy_defaults),
             normalization=normalization_of(self._mesh.row),
-            plaintext_port=self._plaintext_port(),
+            plaintext_port=plaintext_port,
             ports=ports,
             port_name=port_name,
         )

@@ -35,6 +35,7 @@ from raftstate.model.external import ExternalService
 from raftstate.model.intention import ENFORCE
 from raftstate.model.mesh_gateway import RegisteredModes
 from raftstate.model.observations import ConfigError, Dependencies, UpstreamState
+from raftstate.model.ports import default_port_name
 from raftstate.model.request_limits import LimitShare, RequestLimits
 from raftstate.model.request_tests import RequestTests
 from raftstate.model.sidecar import (
@@ -146,6 +147,7 @@ class SidecarFeed:
             local_only=not self.proxy.capabilities.clusters and bool(self.sent.by_name),
             narrow_token=transparent is not None and transparent.has_narrow_token,
             config_errors=self.config_errors(),
+            default_port=default_port_name(self.proxy.settings.local_service_ports),
         )
 
     @property

@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
+from msgspec.structs import replace
+
 from raftstate.chain.kinds.service_defaults import port_protocols
+from raftstate.model.catalog import ServiceInstance
 from raftstate.model.plan import Target
 from raftstate.model.ports import WEB_PORT, Ports, ServicePort, default_port_name
 from raftstate.model.sidecar import AppPort, Endpoint
@@ -21,6 +24,12 @@ def app_ports(ports: Ports, defaults: Mapping[str, Any] | None, protocol: str) -
         AppPort(item.name, item.port, own.get(item.name, protocol), own.get(item.name) == "tcp")
         for item in ports or ()
     )
+
+
+def with_plaintext_ports(ports: Iterable[AppPort], app: ServiceInstance | None) -> tuple[AppPort, ...]:
+    """Add the numbers at which plaintext callers dial the ports: those in the app's own registration."""
+    registered = {item.name: item.port for item in app.ports or ()} if app is not None else {}
+    return tuple(replace(item, plaintext_port=registered.get(item.name, item.port)) for item in ports)
 
 
 def port_lists(endpoints: Iterable[Endpoint]) -> PortLists:

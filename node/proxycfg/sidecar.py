@@ -53,4 +53,5 @@ class SidecarBuilder(ConfigBuilder):
         port = self.proxy.settings.local_service_port
         if not (port and is_permissive(self._defaults.row, self._proxy_defaults.row)):
             return 0
-        return self.proxy.registered_port() or port
+        app = self.proxy.app()
+        return (app.port if app is not None else 0) or port

@@ -32,6 +32,8 @@ class Destinations:
         """Virtual addresses, which match every port."""
         self.by_endpoint: dict[tuple[bytes, int], str] = {}
         """The IP addresses of external services, and instances that are dialed directly."""
+        self.declaring_services: dict[bytes, list[str]] = {}
+        """By address: the services with named ports that have a directly dialed instance there."""
         self.dialed: dict[tuple[bytes, int], str] = {}
         """The IP addresses of external services as ``HOST:PORT``, which tells the gateway where a call must go."""
         self.hosts_by_port: dict[int, dict[str, str]] = {}
@@ -67,6 +69,8 @@ class Destinations:
             with suppress(ValueError):  # registered with a hostname
                 endpoint = ip_address(instance.address).packed, instance.port
                 self.by_endpoint[endpoint] = upstream_name(service.name, instance.id, instance.port_name)
+                if service.ports and service.name not in self.declaring_services.get(endpoint[0], ()):
+                    self.declaring_services.setdefault(endpoint[0], []).append(service.name)
 
     def is_restricted(self, name: str, port: int = 0) -> bool:
         """Whether a service's key, a hostname or an address belongs to a service that the token may not read."""

@@ -1,6 +1,6 @@
 """Permissive mTLS: passes plaintext connections to the app, and counts them by source address.
 
-They arrive at the app's registered port, if the sidecar can listen there, or at the mesh port through redirection.
+They arrive at the app's registered ports, if the sidecar can listen there, or at the mesh port through redirection.
 Their callers have no identity, so intentions do not apply.
 """
 
@@ -11,9 +11,10 @@ import logging
 import os
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from proxy.admission.http import AppHttp
 from proxy.admission.service import AppService
@@ -47,17 +48,55 @@ _KIND = "plaintext"
 _PLAINTEXT = Decision(True, None, "intentions do not apply to plaintext")
 
 
-def _host(me: SidecarSelf) -> str:
+class _Route(NamedTuple):
+    """Where plaintext callers dial one of the app's ports, and the number at which the app listens."""
+
+    host: str
+    port: int
+    local_port: int
+
+    @property
+    def name(self) -> str:
+        return host_port(self.host, self.port)
+
+
+def _routes(me: SidecarSelf) -> list[_Route]:
     """Return where to listen in the app's place. A wildcard would conflict with an app on the same loopback port."""
-    return me.listen_address if me.listen_address and me.plaintext_port != me.local_port else me.public_address
+    pairs = [(me.plaintext_port, me.local_port)]
+    pairs += [(item.plaintext_port, item.port) for item in me.ports if item.name != me.port_name]
+    taken = {local for _, local in pairs}
+    return [
+        _Route(me.listen_address if me.listen_address and port not in taken else me.public_address, port, local)
+        for port, local in pairs
+        if port
+    ]
+
+
+@dataclass
+class _Port:
+    """The listening socket for one route."""
+
+    service: AppService
+    sock: socket.socket | None = None
+    acceptor: Acceptor | None = None
+    opening: asyncio.Task[None] | None = None
+    note: str = ""
+    """Why it is not open."""
+
+    def close(self) -> None:
+        if self.opening is not None:
+            self.opening.cancel()
+        if self.acceptor is not None:
+            self.acceptor.close()
+        self.opening = self.acceptor = None
 
 
 class _Connection(SocketChannel):
     """A connection from a plaintext caller."""
 
-    def __init__(self, listener: PlaintextListener, address: str) -> None:
+    def __init__(self, listener: PlaintextListener, address: str, service: AppService) -> None:
         super().__init__()
-        self.listener, self.address = listener, address
+        self.listener, self.address, self.service = listener, address, service
 
     def on_closed(self) -> None:
         self.listener.forget(self)
@@ -73,11 +112,8 @@ class PlaintextListener:
         self.connections: set[_Connection] = set()
         self._config, self._service, self._sockets, self._metrics = config, service, sockets, metrics
         self._shared = shared
-        self._address: tuple[str, int] | None = None
-        """Where to listen; None while the service is strict."""
-        self._acceptor: Acceptor | None = None
-        self._opening: asyncio.Task[None] | None = None
-        self._note = ""
+        self._ports: dict[_Route, _Port] = {}
+        """The default port comes first. Empty while the service is strict."""
         self._callers = PlaintextCallers()
         self._http = AppHttp(ConnectionManager(HttpOptions(), memory=service.memory))
         self.service_at: Callable[[int], AppService | None] = lambda port: None
@@ -88,21 +124,24 @@ class PlaintextListener:
     # Configuration
 
     def update(self) -> None:
-        """Open or close the port to match the configuration."""
+        """Open or close ports to match the configuration."""
         config, me = self._config, self._config.self
-        address = (_host(me), me.plaintext_port) if me and me.plaintext_port and config.registered else None
-        if address != self._address:
-            self._address, self._note = address, ""
-            self._close_port()
-            self._sockets.keep(_KIND, {})
-            if address is None:
-                self._cut_connections()
-            elif not self._draining:
-                if (inherited := self._sockets.take_inherited(_KIND, host_port(*address), *address)) is not None:
-                    self._listen_on(inherited, address)
-                self.retry()
-        self._update_other_family()
-        if me is not None and address is not None:
+        routes = _routes(me) if me and me.plaintext_port and config.registered else []
+        before, self._ports = self._ports, {}
+        for route in routes:
+            port = self._ports[route] = before.pop(route) if route in before else _Port(self._service)
+            port.service = self.service_at(route.local_port) or self._service
+        for port in before.values():
+            port.close()
+        if before:
+            self._keep_sockets()
+            self._cut_connections([port.service for port in self._ports.values()])
+        for route, port in self._ports.items():
+            is_new = port.sock is None and port.opening is None and not self._draining
+            if is_new and (inherited := self._sockets.take_inherited(_KIND, route.name, route.host, route.port)):
+                self._listen_on(inherited, route, port)
+        self.retry()
+        if me is not None and routes:
             timeouts = self._service.request_timeout_s, self._service.connect_timeout_s
             self._http.configure(HttpOptions(me.service, response_timeout_s=timeouts[0], dial_timeout_s=timeouts[1]))
             self._http.use_app_address((me.local_address, me.local_port))
@@ -111,54 +150,55 @@ class PlaintextListener:
             )
 
     def retry(self) -> None:
-        """Try to open the port, if it should be open. Called every second."""
+        """Try to open the ports that should be open. Called every second."""
         self._update_other_family()
-        is_wanted = self._acceptor is None and not self._draining and (self._opening is None or self._opening.done())
-        if is_wanted and self._address is not None:
-            self._opening = self._service.tasks.spawn(self._open(self._address))
+        for route, port in self._ports.items():
+            if port.acceptor is None and not self._draining and (port.opening is None or port.opening.done()):
+                port.opening = self._service.tasks.spawn(self._open(route, port))
 
     def _update_other_family(self) -> None:
         me, address = self._config.self, None
-        is_wanted = self._address is not None and bool(self._config.destinations.config.outbound_port)
+        is_wanted = bool(self._ports and self._config.destinations.config.outbound_port)
         if is_wanted and me is not None and me.other_family_address and me.listen_address != "::":  # :: has both
             address = me.other_family_address, me.bind_port
         if not self._draining:
             self._other_family.listen(address)
 
-    async def _open(self, address: tuple[str, int]) -> None:
+    async def _open(self, route: _Route, port: _Port) -> None:
         # Wait for the app. If it listens on all addresses, taking its port first would keep it from starting.
-        me = self._config.self
-        if me is not None and me.local_port == address[1]:
+        if route.local_port == route.port:
             try:
                 async with asyncio.timeout(PROBE_TIMEOUT_S):
-                    await self._service.cluster.probe()
+                    await port.service.cluster.probe()
             except OSError:
-                self._note = f"port {address[1]} opens once the app accepts connections"
+                port.note = f"port {route.port} opens once the app accepts connections"
                 return
         try:
-            self._listen_on(self._sockets.bind(_KIND, host_port(*address), *address, shared=self._shared), address)
+            sock = self._sockets.bind(_KIND, route.name, route.host, route.port, shared=self._shared)
+            self._listen_on(sock, route, port)
         except PortUnavailable as error:
-            self._note = (
+            port.note = (
                 f"{str(error).removesuffix('; choose another port')}. If the app listens there itself, only "
                 "redirected callers are counted: bind it to loopback, or use lictor connect redirect-traffic"
             )
 
-    def _listen_on(self, sock: socket.socket, address: tuple[str, int]) -> None:
-        self._note = ""
-        self._sockets.keep(_KIND, {host_port(*address): sock})
-        self._acceptor = Acceptor(self._service.poller, sock, self._accept)
-        self._acceptor.start()
-        log.warning("permissive mTLS: %s accepts plaintext, and intentions do not apply to it", host_port(*address))
+    def _listen_on(self, sock: socket.socket, route: _Route, port: _Port) -> None:
+        port.note, port.sock = "", sock
+        self._keep_sockets()
+        port.acceptor = Acceptor(self._service.poller, sock, lambda fd, peer: self._accept(fd, peer, port.service))
+        port.acceptor.start()
+        log.warning("permissive mTLS: %s accepts plaintext, and intentions do not apply to it", route.name)
 
-    def _close_port(self) -> None:
-        if self._opening is not None:
-            self._opening.cancel()
-        if self._acceptor is not None:
-            self._acceptor.close()
-        self._opening = self._acceptor = None
+    def _keep_sockets(self) -> None:
+        self._sockets.keep(_KIND, {route.name: port.sock for route, port in self._ports.items() if port.sock})
 
-    def _cut_connections(self) -> None:
-        connections, self.connections, self._callers = self.connections, set(), PlaintextCallers()
+    def _cut_connections(self, kept: Collection[AppService] = ()) -> None:
+        """Close the connections to all ports but those of the ``kept`` services."""
+        connections = [item for item in self.connections if item.service not in kept]
+        for connection in connections:
+            self.forget(connection)
+        if not kept:
+            self._callers = PlaintextCallers()
         if connections:
             self._metrics.count("lictor_cut_total", len(connections), direction="inbound", reason="plaintext")
             log.warning("closed %d plaintext connections", len(connections))
@@ -172,27 +212,28 @@ class PlaintextListener:
     def take_redirected(self, fd: int, address: tuple[Any, ...]) -> bool:
         """Take a connection to the mesh port if it was addressed to the app's port. Return whether it was taken."""
         me = self._config.self
-        if self._address is None or me is None:
+        if not self._ports or me is None:
             return False
-        port = original_destination(fd, address)[1]
-        service = self._service if port in (me.plaintext_port, me.local_port) else self.service_at(port)
-        if port == me.bind_port or service is None:
+        number = original_destination(fd, address)[1]
+        dialed = [port for route, port in self._ports.items() if number == route.port]
+        dialed += [port for route, port in self._ports.items() if number == route.local_port]
+        if number == me.bind_port or not dialed:
             return False
-        self._accept(fd, address, service)
+        self._accept(fd, address, dialed[0].service)
         return True
 
-    def _accept(self, fd: int, address: tuple[Any, ...], service: AppService | None = None) -> None:
+    def _accept(self, fd: int, address: tuple[Any, ...], service: AppService) -> None:
         if len(self.connections) >= CONNECTIONS_MAX:
             self._metrics.count("lictor_refused_total", direction="inbound", reason="too-many-connections")
             os.close(fd)
             return
-        connection = _Connection(self, normalize_address(address[0]))
+        connection = _Connection(self, normalize_address(address[0]), service)
         early = connection.peer = EarlyBuffer(connection)
         TcpTransport(self._service.poller, connection).accepted(fd, address)
         self.connections.add(connection)
         self._callers.record(connection.address, time.time(), opened=1, active=1)
         self._metrics.count("lictor_plaintext_connections_total")
-        self._service.tasks.spawn(self._serve(service or self._service, connection, early))
+        self._service.tasks.spawn(self._serve(service, connection, early))
 
     async def _serve(self, service: AppService, connection: _Connection, early: EarlyBuffer) -> None:
         dial = partial(self._dial, service)
@@ -229,18 +270,20 @@ class PlaintextListener:
 
     def report(self, *, is_redirected: bool) -> PlaintextReport | None:
         """Return the callers; None while the service is strict."""
-        if self._address is None:
+        if not self._ports:
             return None
         # With redirection, callers do not depend on the sidecar having the app's port.
-        note = self._other_family.error or ("" if is_redirected else self._note)
-        return PlaintextReport(self._address[1], self._callers.all(), note)
+        notes = (port.note for port in self._ports.values() if port.note and not is_redirected)
+        note = self._other_family.error or next(notes, "")
+        return PlaintextReport(next(iter(self._ports)).port, self._callers.all(), note)
 
     # Shutdown
 
     def drain(self) -> None:
         """Stop accepting connections, and close the idle HTTP ones."""
         self._draining = True
-        self._close_port()
+        for port in self._ports.values():
+            port.close()
         self._other_family.close()
         self._http.drain()
 

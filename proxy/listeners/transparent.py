@@ -19,7 +19,8 @@ from proxy.listeners.upstream import Upstream
 from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import TcpTransport
-from proxy.telemetry.dialed_ports import DialedPorts
+from proxy.telemetry.dialed_ports import DialedPorts, InstanceAddressPorts
+from raftstate.model.observations import DialedPort
 from raftstate.model.transparent import (
     NO_UPSTREAM,
     UNDECLARED_PORT,
@@ -49,7 +50,10 @@ class TransparentListener:
         """The upstreams that have received a connection since the last call of ``on_use``."""
         self._waiting: dict[str, list[tuple[float, AcceptedSocket, str, int]]] = {}
         """By upstream, the connections that wait for it, each with its deadline, dialed host and port number."""
-        self.dialed_ports = DialedPorts()
+        self._dialed_ports, self._address_ports = DialedPorts(), InstanceAddressPorts()
+        self.egress.telemetry.on_outcome = lambda host, port, ok: self._address_ports.record(
+            host, port, ok, time.time()
+        )
         self._upstreams_changed = asyncio.Event()
         self._checks: dict[tuple[str, int], tuple[int, asyncio.Task[bool]]] = {}
         """By upstream and port, the latest check that only one IP version has used, with its address length."""
@@ -156,7 +160,7 @@ class TransparentListener:
         """Return the upstream for the port that a number selects; empty if the service does not declare it."""
         name, spec = upstream.name, upstream.spec
         if spec is None or (port := spec.ports.get(number)) is None:
-            self.dialed_ports.new.add((name, number))
+            self._dialed_ports.new.add((name, number))
             return "" if spec is not None and spec.ports else name
         return upstream_name(*parse_upstream_name(name), port) if port else name
 
@@ -176,7 +180,7 @@ class TransparentListener:
                 self.egress.block(waiting.pop(0)[1], name, 0, NO_UPSTREAM)
             if not waiting:
                 del self._waiting[name]
-        self.dialed_ports.tick(time.time())
+        self._dialed_ports.tick(time.time())
         used, self._used = self._used | self._waiting.keys(), set()
         if sweep:
             self.egress.count_silent()
@@ -187,6 +191,15 @@ class TransparentListener:
             )
         if used:
             self.on_use(used)
+
+    def undeclared_ports(self) -> tuple[DialedPort, ...]:
+        """Return the numbers that the app has recently dialed, and that their services do not declare."""
+        config, now = self._config, time.time()
+        names, service = self.egress.names.by_address, config.self.service if config.self else ""
+        return (
+            *self._dialed_ports.report(now, config.upstreams),
+            *self._address_ports.report(now, config.destinations, names, service),
+        )
 
     def close(self) -> None:
         """Close the connections that no upstream has. Idempotent."""

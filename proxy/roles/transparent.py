@@ -109,7 +109,7 @@ class TransparentRole(Role):
         egress = self.listener.egress
         observations = ProxyObservations(
             failing_targets=(*egress.failing_targets(), *self._datagrams.failing.report(time.time())),
-            dialed_ports=tuple(self.listener.dialed_ports.report(time.time(), self._context.config.upstreams)),
+            dialed_ports=self.listener.undeclared_ports(),
         )
         return ProxyReport(egress=egress.report(), observations=observations, redirection=self._redirection.state)
 

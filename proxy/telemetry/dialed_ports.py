@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
+from ipaddress import ip_address
 
+from proxy.config.destinations import Destinations
 from raftstate.model.observations import DIALED_PORTS_MAX, DialedPort
 from raftstate.model.ports import WEB_PORT
 from raftstate.model.sidecar import SidecarUpstream
-from raftstate.model.transparent import port_of_upstream
+from raftstate.model.transparent import EGRESS_MAX, port_of_upstream
 
 REFUSED_S, DELIVERED_S = 60.0, 300.0
 """How long after its last connection a number is reported."""
@@ -41,3 +43,35 @@ class DialedPorts:
                 REFUSED_S if spec.ports else DELIVERED_S
             ):
                 yield DialedPort(spec.destination, number, refused=bool(spec.ports))
+
+
+class InstanceAddressPorts:
+    """Finds the connections that leave the mesh for an undeclared number at a directly dialed instance's address.
+
+    They are not blocked, because the caller cannot know whether the instance or another program listens there.
+    """
+
+    def __init__(self) -> None:
+        self._outcomes: dict[tuple[str, int], tuple[float, bool, bool]] = {}
+        """By host and port: when it was last dialed, and whether it accepted a connection then, and ever."""
+
+    def record(self, host: str, port: int, is_connected: bool, now: float) -> None:
+        """Record an attempt to connect to any destination outside the mesh."""
+        _, _, was_connected = self._outcomes.pop((host, port), (now, False, False))
+        self._outcomes[host, port] = now, is_connected, is_connected or was_connected
+        if len(self._outcomes) > EGRESS_MAX:
+            del self._outcomes[next(iter(self._outcomes))]
+
+    def report(
+        self, now: float, destinations: Destinations, names: Mapping[bytes, tuple[str, ...]], own_service: str
+    ) -> Iterator[DialedPort]:
+        """Yield the recent numbers that are still undeclared. ``names``: those that the app has resolved."""
+        owners = destinations.declaring_services if self._outcomes else {}
+        addresses = {host: packed for packed in owners for host in (str(ip_address(packed)), *names.get(packed, ()))}
+        for (host, port), (at, is_connected, was_connected) in self._outcomes.items():
+            if (packed := addresses.get(host)) is None or (packed, port) in destinations.by_endpoint:
+                continue
+            # A program that has stopped listening is an ordinary failure outside the mesh.
+            if is_connected == was_connected and now - at < (DELIVERED_S if is_connected else REFUSED_S):
+                for service in [own_service] if own_service in owners[packed] else owners[packed]:
+                    yield DialedPort(service, port, not is_connected, str(ip_address(packed)), host)

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import logging
 import time
+from collections.abc import Callable
 from dataclasses import asdict, dataclass
 
 from proxy.logs.limited_log import BurstLog
 from proxy.telemetry.failing_targets import FailingTargets
 from raftstate.model.address import host_port
 from raftstate.model.observations import EGRESS_FAILED
-from raftstate.model.transparent import BLOCK_REASONS, EGRESS_MAX, EgressCounts
+from raftstate.model.transparent import BLOCK_REASONS, EGRESS_MAX, MESH_ONLY, EgressCounts
 
 log = logging.getLogger("lictor.proxy.outbound")
 
@@ -36,6 +37,8 @@ class EgressTelemetry:
         self._log = BurstLog(log)
         self.failing = FailingTargets()
         """The destinations that accept no connections."""
+        self.on_outcome: Callable[[str, int, bool], None] = lambda host, port, is_connected: None
+        """Is told whether each attempt to leave the mesh has succeeded."""
 
     def _of(self, host: str, port: int) -> Counters:
         key = (host, port) if (host, port) in self._counters or len(self._counters) < EGRESS_MAX else ("", 0)
@@ -52,6 +55,7 @@ class EgressTelemetry:
     def connected(self, host: str, port: int, error: str = "") -> None:
         """Record that a connection was established, or why it was not."""
         target = host_port(host, port)
+        self.on_outcome(host, port, not error)
         if error:
             self.failing.failed(target, target, EGRESS_FAILED, time.time(), error)
         else:
@@ -69,6 +73,8 @@ class EgressTelemetry:
         counters = self._of(host, port)
         counters.blocked += 1
         counters.last_blocked, counters.blocked_by = time.time(), reason
+        if reason == MESH_ONLY:
+            self.on_outcome(host, port, False)
         self._log.warning(f"blocked a connection to {host_port(host, port)}: {BLOCK_REASONS[reason]}")
 
     def report(self) -> tuple[EgressCounts, ...]:

@@ -169,7 +169,11 @@ class DialedPort(Wire, frozen=True):
     service: str
     port: int
     refused: bool = False
-    """If not, the service declares no ports, so the call went to its only one."""
+    """If not, the call went to the service's only port, or to whatever listens at ``address``."""
+    address: str = ""
+    """The address of a directly dialed instance, if the app dialed that. Such a connection leaves the mesh."""
+    host: str = ""
+    """With ``address``: the name by which the app knows it, or the address again."""
 
 
 class ProxyObservations(Wire, frozen=True, omit_defaults=True):
@@ -238,6 +242,8 @@ class Dependencies(Wire, frozen=True):
     local_only: bool = False
     """Whether the sidecar runs an older release, which makes and accepts no calls between clusters."""
     config_errors: tuple[ConfigError, ...] = ()
+    default_port: str = ""
+    """The name of its app's default port; empty if the app has no named ports."""
 
 
 def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations:

@@ -47,6 +47,8 @@ class AppPort(Wire, frozen=True):
     protocol: str
     opaque: bool = False
     """Its own protocol is set to ``tcp``, so it is not parsed even to strip the service's JWT claim headers."""
+    plaintext_port: int = 0
+    """Like `SidecarSelf.plaintext_port`."""
 
 
 class SidecarSelf(Wire, frozen=True):

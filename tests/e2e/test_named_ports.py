@@ -225,6 +225,52 @@ async def test_routing_and_diagnosis(tmp_path: Path) -> None:
             lambda: eu.get("/v1/mesh/status"), lambda body: "port admn" in str(body) and "port grcp" in str(body)
         )
 
+        # A route to two ports of one instance can be deleted.
+        await allow(eu, "*", "api")
+        rules = [{"Services": [{"Name": "api"}]}, {**page, "Services": [{"Name": "api", "Port": "grpc"}]}]
+        route = {"Kind": "http-route", "Name": "edge", "Parents": [parent(SectionName="web")], "Rules": rules}
+        await set_entry(eu, "splitter", "api", Splits=[{"Weight": 100, "ServiceSubset": "one"}])
+        await eu.put("/v1/config", route)
+        await poll(partial(texts, web_port), lambda seen: not any("http" in text or text == "403" for text in seen))
+        await lictor(eu, "config delete -kind http-route -name edge")
+        await wait_until(partial(texts, web_port), {"404"})
+
+
+async def test_a_running_sidecar_follows_its_apps_ports(tmp_path: Path) -> None:
+    async with clusters(tmp_path, eu={}) as made, AsyncExitStack() as stack:
+        eu, (plain_http, plain_db) = made["eu"], free_ports(2)
+        await allow(eu, "web", "api")
+        http, db = await start_app(stack, eu, "one", "http db")
+        await register(eu, "one", [http])
+        plan = SidecarPlan("api", "one", http["Port"], drain_s=0, preserved_fields={})
+        await stack.enter_async_context(running(eu, plan))
+        at = (await Workload(stack, eu, "web").start("api,api:db")).runner.ports.upstreams
+        await wait_until(partial(texts, at["api"]), {"one http"})
+        await register(eu, "one", [http, db])
+        await wait_until(partial(ask, at["api-db"]), "one db")
+
+        await start_api(stack, eu, "two", "http db")
+        await register(eu, "one", [http | {"Default": False}, db | {"Default": True}])
+        await poll(lambda: eu.get("/v1/mesh/status"), lambda body: "default is db on one; http on two" in str(body))
+
+        # Permissive mTLS: the sidecar listens at each registered number, because the app listens at others.
+        async def register_plain(*ports: Any) -> None:
+            sidecar = {"Proxy": {"LocalServicePorts": [http, db][: len(ports)]}}
+            service = {"Name": "api", "ID": "one", "Ports": ports, "Connect": {"SidecarService": sidecar}}
+            await eu.put("/v1/agent/service/register", service)
+
+        await eu.put("/v1/config", {"Kind": "mesh", "AllowEnablingPermissiveMutualTLS": True})
+        await set_entry(eu, "defaults", "api", MutualTLSMode="permissive")
+        await register_plain(http | {"Port": plain_http}, db | {"Port": plain_db})
+        await wait_until(partial(texts, plain_http), {"one http"})
+        await wait_until(partial(ask, plain_db), "one db")
+        connection = Connection(*await asyncio.open_connection("127.0.0.1", plain_db))
+        stack.callback(connection.writer.close)
+        assert await connection.ask() == "one db"
+        await register_plain(http | {"Port": plain_http})
+        await connection.closed()
+        assert (await ask(plain_db), await texts(plain_http)) == ("", {"one http"})
+
 
 def start_released_sidecar(stack: AsyncExitStack, cluster: Datacenter, instance: str, log: Path) -> None:
     flags = "-sidecar-for", instance, "-http-addr", address_of(cluster), "-drain", "0s"

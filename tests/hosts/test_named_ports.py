@@ -133,6 +133,15 @@ def test_a_transparent_app_selects_a_port_by_name_or_number(network: Network, lo
     assert findings()["port-undeclared api"].endswith("does not declare: 1234")
     assert findings()["ports-merged single"].endswith("from web to all of these numbers: 7000, 7001")
 
+    # Another program at an instance's address stays reachable. It is reported until it is registered.
+    local.start("other", *APPS, "serve", "other", "7100")
+    web.expect({(local.host.address, 7100): {("other", 7100)}})
+    wait_until(
+        lambda: f"web to {local.host.address}:7100 have no mTLS" in findings().get("port-outside-mesh api", "")
+    )
+    local.api("agent/service/register", {"Name": "other", "Port": 7100})
+    wait_until(lambda: "port-outside-mesh api" not in findings())
+
     local.entry("service-intentions", "api", Sources=[{"Name": "web", "Action": "allow", "Ports": ["admin"]}])
     hosts = "api.service.consul", local.host.address
     web.expect({(host, n): {("near", n)} if n == ADMIN else FAILS for host in hosts for n in (HTTP, ADMIN, DB)})
@@ -229,7 +238,7 @@ def test_redis_cluster_survives_the_loss_of_a_member(local: Cluster, client: Cal
     def command(_: int, address: str) -> Sequence[str]:
         return (
             server, "--cluster-enabled", "yes", "--cluster-announce-ip", address, "--cluster-node-timeout", "3000",
-            "--cluster-require-full-coverage", "no", "--save", "",
+            "--cluster-require-full-coverage", "no", "--save", "", "--replica-announce-ip", address,
         )  # fmt: skip
 
     def run(host: str, *arguments: str) -> str:
@@ -249,6 +258,7 @@ def test_redis_cluster_survives_the_loss_of_a_member(local: Cluster, client: Cal
         wait_until(lambda: (run(ADDRESSES[0], "get", "c"), run(ADDRESSES[1], "get", "b")) == ("c", "b"))
 
 
+INFO = "import socket, sys; print(socket.create_connection((sys.argv[1], 4222)).makefile().readline()[5:])"
 PUBLISH = """
 import socket, sys
 subscriber, publisher = (socket.create_connection((host, 4222), timeout=2) for host in sys.argv[1:])
@@ -272,13 +282,24 @@ def test_nats_survives_the_loss_of_its_seed(local: Cluster, client: Callable[...
         """The second and the third member learn of each other only from the first."""
         return (
             server, "--cluster_name", "mesh", "--cluster", "nats://0.0.0.0:6222",
-            "--cluster_advertise", f"{address}:6222", "--routes", f"nats://{ADDRESSES[0]}:6222",
+            "--client_advertise", f"{address}:4222", "--cluster_advertise", f"{address}:6222", "--routes", f"nats://{ADDRESSES[0]}:6222",
         )  # fmt: skip
 
     def delivers(subscriber: int, publisher: int) -> bool:
         return client(sys.executable, "-c", PUBLISH, ADDRESSES[subscriber], ADDRESSES[publisher]) == "delivered\n"
 
-    with members(local, "nats", "client=4222,routes=6222", command) as kill:
+    def findings() -> dict[str, str]:
+        rows = local.api("mesh/status", method="GET")["Troubles"]
+        return {row["Code"]: row["Text"] for row in rows if "6222" in row["Text"]}
+
+    with members(local, "nats", "client=4222", command) as kill:
+        wait_until(lambda: findings().keys() == {"port-undeclared"})
+        assert "from nats to nats are refused" in findings()["port-undeclared"]
+        for number in (2, 1, 0):  # the seed comes last, because NATS dials a route that it has learned only once
+            flags = "-id", f"nats-{number}", "-address", ADDRESSES[number], "-ports", "client=4222,routes=6222"
+            lictor(local, "services", "register", "-name", "nats", *flags)
         wait_until(lambda: delivers(0, 1) and delivers(1, 2) and delivers(2, 0))
+        advertised = json.loads(client(sys.executable, "-c", INFO, ADDRESSES[0]))["connect_urls"]
+        assert set(advertised) == {f"{address}:4222" for address in ADDRESSES}
         kill(0)
         wait_until(lambda: delivers(1, 2) and delivers(2, 1))

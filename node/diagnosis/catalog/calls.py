@@ -270,6 +270,22 @@ PORT_UNDECLARED = Code(
     "port-undeclared", "port", REFUSED,
     "connections from {dialers} to {service} are refused at port numbers that it does not declare: {numbers}",
     "add them to the Ports of its registration, or correct the callers; see docs/tasks/named-ports.md",
+    {
+        "address": "add them to the Ports of its registration, unless another program should accept connections at "
+        "{targets}; see docs/tasks/named-ports.md"
+    },
+)
+PORT_OUTSIDE_MESH = Code(
+    "port-outside-mesh", "port", WARNING,
+    "connections from {dialers} to {targets} have no mTLS or intentions: an instance of {service} has the address, "
+    "but does not declare the port",
+    "if {service} listens there, add the port to the Ports of its registration; if another program does, register "
+    "that as a service",
+)
+DEFAULT_PORTS_DIFFER = Code(
+    "default-ports-differ", "port", WARNING,
+    "calls to {service} that name no port reach different ports, because the default is {defaults}",
+    "register all of its instances with the same default port, which is the first in -ports",
 )
 PORT_NAME_UNKNOWN = Code(
     "port-name-unknown", "port", WARNING,

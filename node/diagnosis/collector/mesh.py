@@ -46,6 +46,7 @@ from raftstate.model.catalog import (
     CatalogService,
     Check,
     InstanceHealth,
+    ServiceInstance,
 )
 from raftstate.model.certificates import CARoots
 from raftstate.model.clusters import split_qualified_name
@@ -340,9 +341,22 @@ async def _declared(collector: Collector, evidence: Evidence) -> Evidence:
         instances={**evidence.instances, **instances},
         endpoints={**evidence.endpoints, **endpoints},
         port_names=await declared_port_names(collector.unfiltered, evidence.port_uses),
+        registered_endpoints=await _endpoints_on(
+            collector, {item.port for _, item in evidence.dialed_ports if item.address}
+        ),
         trusted_clusters=frozenset(row.cluster for row in trusted),
         route_traffic=await collector.route_traffic() if server_errors(evidence.streaks) else {},
     )
+
+
+async def _endpoints_on(collector: Collector, ports: Iterable[int]) -> frozenset[tuple[str, int]]:
+    """Return the addresses and ports of the services that have an instance on one of these ports."""
+    names: set[str] = set()
+    for port in ports:
+        result = await collector.unfiltered.query("catalog.services_by_port", {"port": port}, mode="stale")
+        names.update(row.service for row in result.decode(list[ServiceInstance]))
+    services = await _health(collector, "health.service", sorted(names))
+    return frozenset((row.dial_address(), row.service.port) for rows in services.values() for row in rows)
 
 
 async def _expiries(collector: Collector) -> tuple[float | None, dict[str, float]]:

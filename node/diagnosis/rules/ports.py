@@ -1,29 +1,29 @@
-"""The rules for the port numbers and names that are used, and that their services do not declare."""
+"""The rules for named ports: numbers and names that are used but not declared, and defaults that differ."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from node.diagnosis.catalog import calls as codes
 from node.diagnosis.evidence import Evidence
-from node.diagnosis.findings import Finding
+from node.diagnosis.findings import Code, Finding
 from node.diagnosis.rules import complete_rule, rule, suggestion
 from raftstate.chain.port_uses import undeclared
+from raftstate.model.address import host_port
+from raftstate.model.observations import DialedPort
+from raftstate.model.wording import join_names
 
 
 @rule
 def undeclared_ports(evidence: Evidence) -> Iterator[Finding]:
     """The numbers that a service with named ports refuses, and the several that reach a service's only port."""
-    dialed: dict[tuple[str, bool], dict[int, set[str]]] = {}
-    for source, proxies in evidence.traffic.by_service.items():
-        for item in (item for proxy in proxies for item in proxy.observed.dialed_ports):
-            dialed.setdefault((item.service, item.refused), {}).setdefault(item.port, set()).add(source)
-    for (service, refused), callers in sorted(dialed.items()):
-        if refused or len(callers) > 1:
-            sources, numbers = sorted(set[str]().union(*callers.values())), sorted(callers)
-            yield (codes.PORT_UNDECLARED if refused else codes.PORTS_MERGED)(
-                service=service, related=sources, dialers=", ".join(sources), numbers=", ".join(map(str, numbers))
-            )
+    dialed: dict[tuple[str, bool], list[tuple[str, DialedPort]]] = {}
+    for source, item in evidence.dialed_ports:
+        if item.refused or not item.address:
+            dialed.setdefault((item.service, item.refused), []).append((source, item))
+    for (service, refused), rows in sorted(dialed.items()):
+        if refused or len({item.port for _, item in rows}) > 1:
+            yield _finding(codes.PORT_UNDECLARED if refused else codes.PORTS_MERGED, service, rows)
 
 
 @complete_rule
@@ -32,3 +32,39 @@ def unknown_port_names(evidence: Evidence) -> Iterator[Finding]:
     for use in undeclared(evidence.port_uses, evidence.port_names, evidence.entries):
         hint = suggestion(use.port, evidence.port_names[use.service])
         yield codes.PORT_NAME_UNKNOWN(service=use.service, problem=use.problem, suggestion=hint)
+
+
+@complete_rule
+def ports_outside_the_mesh(evidence: Evidence) -> Iterator[Finding]:
+    """The undeclared numbers at a directly dialed instance's address that accept connections without mTLS."""
+    dialed: dict[str, list[tuple[str, DialedPort]]] = {}
+    for source, item in evidence.dialed_ports:
+        if item.address and not item.refused:
+            dialed.setdefault(item.service, []).append((source, item))
+    return (_finding(codes.PORT_OUTSIDE_MESH, service, rows) for service, rows in sorted(dialed.items()))
+
+
+def _finding(code: Code, service: str, rows: Sequence[tuple[str, DialedPort]]) -> Finding:
+    sources = sorted({source for source, _ in rows})
+    targets = sorted({host_port(item.host, item.port) for _, item in rows if item.address})
+    return code(
+        case="address" if targets else "",
+        service=service,
+        related=sources,
+        dialers=", ".join(sources),
+        numbers=", ".join(map(str, sorted({item.port for _, item in rows}))),
+        targets=targets,
+    )
+
+
+@rule
+def different_default_ports(evidence: Evidence) -> Iterator[Finding]:
+    """The services whose instances disagree about the default port."""
+    for service, proxies in sorted(evidence.traffic.by_service.items()):
+        instances: dict[str, list[str]] = {}
+        for proxy in proxies:
+            if proxy.needs.default_port:
+                instances.setdefault(proxy.needs.default_port, []).append(proxy.instance)
+        if len(instances) > 1:
+            defaults = (f"{name} on {join_names(sorted(ids))}" for name, ids in sorted(instances.items()))
+            yield codes.DEFAULT_PORTS_DIFFER(service=service, defaults="; ".join(defaults))

@@ -10,6 +10,7 @@ from node.diagnosis.evidence import Evidence, is_sustained
 from node.diagnosis.findings import Finding
 from node.diagnosis.rules import rule, suggestion
 from raftstate.model import observations
+from raftstate.model.address import host_port
 
 _SERVICE_LABEL = re.compile(r"([^.]+)\.(?:service|virtual|connect)\.")
 _CODES = {
@@ -23,9 +24,10 @@ _CODES = {
 @rule
 def failing_targets(evidence: Evidence) -> Iterator[Finding]:
     """The names that a transparent app cannot resolve, and the addresses outside the mesh that it cannot reach."""
+    undeclared = {(source, host_port(item.host, item.port)) for source, item in evidence.dialed_ports if item.refused}
     for source, streaks in evidence.failing_targets.items():
         for streak in streaks:
-            if (code := _CODES.get(streak.reason)) is None:
+            if (code := _CODES.get(streak.reason)) is None or (source, streak.destination) in undeclared:
                 continue
             match = _SERVICE_LABEL.search(streak.destination) if code is codes.MESH_NAME_UNKNOWN else None
             name = match[1] if match else ""
