@@ -319,7 +319,7 @@ def _plan(args: Args, api: Api, *, is_shared: bool = False) -> SidecarPlan:
         command=tuple(args.rest),
         deregister_app=registered_here and bool(args.rest),
         has_ttl_check=needs_ttl_check,
-        namespace=namespace,
+        namespace=namespace and replace(namespace, address=str(app.get("Address") or node_address)),
     )
 
 

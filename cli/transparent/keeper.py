@@ -50,7 +50,7 @@ def _listen(control: socket.socket, settings: NamespaceSettings, intercepted: ne
 def keep_private(control: socket.socket, settings: NamespaceSettings) -> None:
     """Create namespaces for an app. When the process that starts the app exits, kill everything in them."""
     parent = os.pidfd_open(os.getppid())
-    server = _listen(control, settings, private.create(settings.pass_tcp))
+    server = _listen(control, settings, private.create(settings.pass_tcp, settings.address))
     try:
         namespace.send(control, [""])
         server.serve(until_readable=parent)

@@ -97,9 +97,19 @@ class Intercepted:
     """Empty unless the rules are the complete ones of :func:`tproxy.render`."""
 
 
-def intercept_private(pass_tcp: tuple[int, ...], host_addresses: list[bytes]) -> Intercepted:
+def own_addresses(host_addresses: list[bytes], registered: str) -> tproxy.Addresses:
+    """Return the host's addresses at which an app reaches itself.
+
+    If its instance is registered at one of them, the others of that IP version may be those of other instances.
+    """
+    addresses = [ip_address(packed) for packed in host_addresses]
+    chosen = [item for item in addresses if str(item) == registered.lower() and not item.is_loopback]
+    return [item for item in addresses if all(item == own or item.version != own.version for own in chosen)]
+
+
+def intercept_private(pass_tcp: tuple[int, ...], addresses: tproxy.Addresses) -> Intercepted:
     """Send all traffic of a new namespace to the sidecar. Raises OSError and RedirectError."""
-    own = {PLACEHOLDER_V4, PLACEHOLDER_V6, *map(ip_address, host_addresses)}
+    own = {PLACEHOLDER_V4, PLACEHOLDER_V6, *addresses}
     linux.pass_on_net_admin()
     with suppress(OSError, nft.RedirectError):  # the kernel may lack nfnetlink_log, nft_log or nft_socket
         sockets = inspection.packet_sockets()

@@ -17,7 +17,7 @@ KILL_TIMEOUT_S = 5.0
 _KINDS = {"user": linux.CLONE_NEWUSER, "net": linux.CLONE_NEWNET, "mnt": linux.CLONE_NEWNS}
 
 
-def create(pass_tcp: tuple[int, ...]) -> network.Intercepted:
+def create(pass_tcp: tuple[int, ...], address: str) -> network.Intercepted:
     """Move this process into new user, network and mount namespaces, and configure them. Raises CliError."""
     if os.path.realpath("/proc/self") != f"/proc/{os.getpid()}":  # processes are later found and killed through it
         raise CliError("-transparent needs /proc to be mounted for the sidecar's PID namespace")
@@ -29,7 +29,7 @@ def create(pass_tcp: tuple[int, ...]) -> network.Intercepted:
         raise CliError(f"cannot create a user namespace: {why_forbidden(error)}. {ALTERNATIVE}") from None
     try:
         network.enable_loopback()
-        intercepted = network.intercept_private(pass_tcp, host_v4 + host_v6)
+        intercepted = network.intercept_private(pass_tcp, network.own_addresses(host_v4 + host_v6, address))
         network.add_routes(ipv6=ipv6)
         network.add_ipv6_addresses(host_v6)
         network.allow_low_ports()

@@ -31,6 +31,8 @@ class NamespaceSettings:
     pass_tcp: tuple[int, ...] = ()
     pass_udp: tuple[int, ...] = ()
     """Ports on the namespace's loopback that are relayed to the same ports on the host's."""
+    address: str = ""
+    """The instance's registered address."""
 
     @property
     def is_private(self) -> bool:
