@@ -16,13 +16,14 @@ from cli.errors import CliError, Rejected, UsageError
 from cli.flags import Args, Command, Flag, duration, port
 from cli.output import note
 from cli.sidecar.envoy_bootstrap import Admin, MetricsEndpoint, bootstrap, needs_admin_port
+from cli.sidecar.host_token import with_host_token
 from cli.sidecar.public_address import public_address
 from cli.sidecar.registered import fetch_registration, preserved_fields
 from cli.sidecar.startup import RetryingApi, Startup, fetch_startup, is_temporary, note_cached, with_short_timeout
 from cli.sidecar.upstreams import UpstreamSpec, merge, parse_upstreams
 from node.host.installation import envoy_install_command
 from raftstate.model.address import LOOPBACK, is_ip
-from raftstate.model.catalog import ALL_GATEWAYS
+from raftstate.model.catalog import ALL_GATEWAYS, SIDECAR_SUFFIX
 from raftstate.model.sidecar import settings_of
 
 GRPC_PORT = 8502
@@ -116,13 +117,34 @@ def grpc_address(api: Api, flag_value: str, *, tls: bool = False) -> tuple[str, 
     return LOOPBACK, xds_port
 
 
-def _registered_proxy(api: Api, args: Args) -> tuple[str, dict[str, Any]]:
-    """Return the instance that Envoy serves, and its sidecar's registration, which may be empty."""
+def _selection(args: Args) -> tuple[str, str]:
+    """Return the proxy's ID and the instance's, of which one is empty."""
     proxy_id, instance = args.text("proxy-id"), args.text("sidecar-for")
     if not proxy_id and not instance:
         proxy_id, instance = os.environ.get("CONNECT_PROXY_ID", ""), os.environ.get("CONNECT_SIDECAR_FOR", "")
     if bool(proxy_id) == bool(instance):
         raise UsageError("lictor connect envoy: specify the instance with either -sidecar-for ID or -proxy-id ID")
+    return proxy_id, instance
+
+
+def _with_own_token(args: Args) -> Args:
+    proxy_id, instance = _selection(args)
+
+    def find_service() -> str:
+        row = fetch_registration(_api(args), proxy_id or instance) or {}
+        return str((row.get("Proxy") or {}).get("DestinationServiceName") or row.get("Service", ""))
+
+    return with_host_token(args, instance or proxy_id.removesuffix(SIDECAR_SUFFIX), find_service)
+
+
+def _api(args: Args) -> Api:
+    """Return the agent's client. It waits for the agent, unless the command only prints a bootstrap."""
+    return Api.of(args) if args.boolean("bootstrap") else RetryingApi.from_args(Api.of(args), args)
+
+
+def _registered_proxy(api: Api, args: Args) -> tuple[str, dict[str, Any]]:
+    """Return the instance that Envoy serves, and its sidecar's registration, which may be empty."""
+    proxy_id, instance = _selection(args)
     if proxy_id:
         existing = fetch_registration(api, proxy_id)
         if existing is None or existing.get("Kind") != "connect-proxy":
@@ -290,9 +312,8 @@ def envoy(args: Args) -> int:
         return gateway_as_consul(args)
     if gateway_only := next((name for name in _GATEWAY_FLAGS if args.given(name)), ""):
         raise UsageError(f"lictor connect envoy: -{gateway_only} requires -gateway. {_SIDECAR_HINT}")
-    api = Api.of(args)
-    if not args.boolean("bootstrap"):  # printing a bootstrap should fail rather than wait
-        api = RetryingApi.from_args(api, args)
+    args = _with_own_token(args)
+    api = _api(args)
     proxy_id = args.text("proxy-id") or os.environ.get("CONNECT_PROXY_ID", "")
     if proxy_id and (kind := (fetch_registration(api, proxy_id) or {}).get("Kind")) in ALL_GATEWAYS:
         from cli.sidecar.gateway import gateway_as_consul

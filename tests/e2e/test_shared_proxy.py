@@ -77,7 +77,7 @@ class Mesh:
         """Of the mesh listener, of the upstream that it may call, and of one that it may not."""
         (self.metrics_port,) = free_ports(1)
         flags = ("-exclude", "excluded", "-metrics-addr", f"127.0.0.1:{self.metrics_port}", "-drain", "1s")
-        self.proxy = Managed(host.home, "proxy", (*LICTOR, "connect", "-all", *flags))
+        self.proxy = Managed(host.home, "proxy", (*LICTOR, "connect", "-all", "-exclude", "typo", *flags))
 
     def register(self, name: str, host: SetUpHost | None = None) -> None:
         number = RING.index(name) if name in RING else -1
@@ -177,6 +177,7 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
 async def test_one_process_serves_each_service_under_its_own_identity(mesh: Mesh) -> None:
     pid = str(mesh.proxy.mains[-1])
     assert mesh.pids() == {**dict.fromkeys(RING, pid), "excluded": ""}
+    assert re.findall(r"-exclude (\w+) matches no sidecar", mesh.log()) == ["typo"]
     for name in RING:
         _, allowed, denied = mesh.ports[name]
         assert await works(allowed)
@@ -369,7 +370,8 @@ def test_services_add_uses_the_shared_proxy_and_never_the_management_token(mesh:
     assert not is_listening(mesh.ports["stranger"][0])
     assert wait_until(lambda: "no valid ACL token for it" in server.shell("lictor status || true"), PATIENCE_S)
     assert "stranger are starting" not in server.shell("lictor status -json || true")
-    assert "no ACL token for stranger" in server.shell("lictor connect -sidecar-for stranger", status=1)
+    for flags in ("-sidecar-for stranger", "envoy -bootstrap -proxy-id stranger-sidecar-proxy"):
+        assert "no ACL token for stranger" in server.shell(f"lictor connect {flags}", status=1)
     with pytest.raises(Rejected, match="Permission denied"):
         server.api(server.token("dns")).put("/v1/agent/connect/start-error/stranger-sidecar-proxy", {"Error": "x"})
 

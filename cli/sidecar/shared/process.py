@@ -83,6 +83,9 @@ class SharedProxy:
         self._apply(listing)
         for instance in sorted(self._settings.instances - set(listing.sidecars)):
             log.warning("no sidecar of %s is registered with this agent; it will be served once it is", instance)
+        names = {name for sidecar in listing.sidecars.values() for name in (sidecar.instance, sidecar.service)}
+        for name in sorted(self._settings.excluded - names):
+            log.warning("-exclude %s matches no sidecar that is registered with this agent now", name)
         self._sockets = AutoPortSockets(self._take_inherited(""), PortChoice())
         await self._serve_metrics()
         following = asyncio.create_task(self._follow(registrations))
