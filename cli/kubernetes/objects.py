@@ -139,6 +139,7 @@ class ContainerStatus(Fields, frozen=True):
 class PodCondition(Fields, frozen=True):
     type: str
     status: str
+    reason: str = ""
     message: str = ""
 
 

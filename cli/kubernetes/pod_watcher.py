@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from contextlib import suppress
 
 from cli.kubernetes.api import Kubernetes, KubernetesError, Mirror
 from cli.kubernetes.objects import Pod
-from cli.kubernetes.pod_status import has_ended, injection_failure, unready_reason
+from cli.kubernetes.pod_status import has_ended, join_warnings, start_failure, unready_reason
 from node.agent.agent import LocalAgent
 from node.agent.local import Item
 from node.agent.registrations import NotRegistered
@@ -20,7 +21,7 @@ from node.protocol.declarations import call_operator
 from node.protocol.host_rpcs import ReleasePods
 from node.tasks import wait_for_event
 from raftstate.model.catalog import CRITICAL, PASSING, SIDECAR_SUFFIX
-from raftstate.model.pods import API_WARNING, POD_UID_META, PODS_WARNING, READY_CHECK
+from raftstate.model.pods import API_WARNING, POD_UID_META, READY_CHECK
 
 log = logging.getLogger("lictor.kubernetes")
 
@@ -66,7 +67,7 @@ class PodWatcher:
         return {row.id: row.meta[POD_UID_META] for row in rows if not row.kind and POD_UID_META in row.meta}
 
     async def _follow_readiness(self) -> None:
-        agent = self._agent
+        agent, warnings = self._agent, dict[str, str]()
         while True:
             self._changed.clear()
             pods = {pod.metadata.uid: pod for pod in self._pods.rows.values()}
@@ -75,13 +76,10 @@ class PodWatcher:
                 if uid in pods:
                     self._set_check(READY_CHECK + id, unready_reason(pods[uid]))
             registered = set(instances.values())
-            failures = sorted(
-                f"pod {'/'.join(pod.key)} cannot join the mesh: {failure}"
-                for uid, pod in pods.items()
-                if uid not in registered and not has_ended(pod) and (failure := injection_failure(pod))
-            )
-            others = f" (and {len(failures) - 1} more)" if failures[1:] else ""
-            agent.set_node_warning(PODS_WARNING, failures[0] + others if failures else "")
+            absent = (pod for uid, pod in pods.items() if uid not in registered and not has_ended(pod))
+            previous, warnings = warnings, join_warnings((pod, start_failure(pod, time.time())) for pod in absent)
+            for name in previous | warnings:
+                agent.set_node_warning(name, warnings.get(name, ""))
             error = self._pods.error
             agent.set_node_warning(API_WARNING, error and f"{error}. Pods keep their last known readiness")
             await wait_for_event(self._changed, REPORT_INTERVAL_S)

@@ -194,6 +194,16 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "<instance> has no working sidecar: <output>", action: "lictor status shows the details; in Kubernetes: kubectl logs -n <namespace> <name> -c lictor-sidecar"}
+      - alert: LictorFindingPodCannotJoin
+        expr: 'lictor_finding{code="pod-cannot-join", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.node }}: <output>", action: "lictor status shows the details; in Kubernetes: run kubectl describe for that pod, and kubectl logs for a container that fails"}
+      - alert: LictorFindingPodWithoutSidecar
+        expr: 'lictor_finding{code="pod-without-sidecar", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "<instance> has no sidecar, so it is outside the mesh", action: "lictor status shows the details; in Kubernetes: annotate its pod template with consul.hashicorp.com/connect-inject: \"true\"; see docs/tasks/kubernetes-mesh.md. To call it without a sidecar, add {{ $labels.service }} to a terminating-gateway entry"}
       - alert: LictorFindingTerminatingGatewayDown
         expr: 'lictor_finding{code="terminating-gateway-down", severity="problem"}'
         for: 1m

@@ -19,12 +19,12 @@ from node.protocol.key_rpcs import ProtectionStatus
 from node.protocol.reports import RouteTraffic
 from node.traffic.older import Entries
 from node.traffic.pairs import Pair
-from node.traffic.snapshot import ProxyState, Traffic
+from node.traffic.snapshot import Egress, ProxyState, Traffic
 from proxy.authz import Policy, compile_policy
 from proxy.message.local_reply import APP
 from raftstate.chain.certificate_status import CertificateStatus
 from raftstate.chain.port_uses import PortNames, PortUse, port_uses
-from raftstate.model.catalog import Check, InstanceHealth
+from raftstate.model.catalog import Check, InstanceHealth, ServiceInstance
 from raftstate.model.exposed_key import ExposedKey
 from raftstate.model.identity import Identity
 from raftstate.model.intention import ANY_PORT, AUDIT, Intention
@@ -40,6 +40,7 @@ from raftstate.model.sidecar import ProbeResult
 
 SUSTAINED_COUNT, SUSTAINED_S = 3, 2.0
 """A streak is sustained once it has at least this many failures and has lasted at least this long."""
+EGRESS_RECENT_S = 300.0
 APP_REJECTIONS = (APP_CLIENT_ERROR, APP_REGRESSION)
 ListenerKey = tuple[str, str, str]
 """The node and instance of a proxy, and the name of one of its listeners or upstreams."""
@@ -108,6 +109,8 @@ class Evidence:
     """The sidecars or terminating gateways of the same services."""
     registered_endpoints: frozenset[tuple[str, int]] = frozenset()
     """The addresses and ports of the instances on the numbers that apps dial at another instance's address."""
+    dialed_pods: Sequence[ServiceInstance] = ()
+    """The injected pods on the ports of `recent_egress`."""
     unchecked_nodes: Sequence[str] = ()
     """The external nodes whose health checks no agent runs."""
     sync_nodes: Sequence[str] = ()
@@ -182,6 +185,11 @@ class Evidence:
             for item in proxy.observed.dialed_ports
             if (item.address, item.port) not in self.registered_endpoints
         ]
+
+    @cached_property
+    def recent_egress(self) -> Sequence[Egress]:
+        """The destinations outside the mesh that apps have connected to in the last few minutes."""
+        return [row for row in self.traffic.egress if self.now - row.last_connection < EGRESS_RECENT_S]
 
     def allows(self, source: str, target: str) -> bool:
         """Whether any instance of ``source`` may call any instance of ``target``, or the target does not exist."""

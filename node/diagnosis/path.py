@@ -77,6 +77,8 @@ class Path(Wire, frozen=True):
     """Instances that calls may go to."""
     is_external: bool = False
     """Whether the callees are terminating gateways for an external service."""
+    passes_through: bool = False
+    """Whether the callees are a synced Service's, which the caller's transparent proxy reaches outside the mesh."""
     shares: tuple[Share, ...] = ()
     """How the calls are split; empty if the query names a single instance."""
     verdict: Verdict = Verdict()

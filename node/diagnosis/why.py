@@ -19,7 +19,7 @@ from node.diagnosis.rules import paths as rules
 from node.diagnosis.rules.calls import ejection
 from node.diagnosis.rules.gateways import cut_off_gateways
 from node.diagnosis.rules.streaks import concerns, streak_findings
-from node.diagnosis.rules.targets import dropped_datagrams
+from node.diagnosis.rules.targets import dialed_pods, dropped_datagrams
 from node.traffic.merge import time_text
 from node.traffic.snapshot import Traffic
 from raftstate.chain.ingress_paths import IngressPath
@@ -62,6 +62,13 @@ def _explain(diagnosis: Diagnosis, path: Path) -> Answer:
             service=path.destination, targets=targets, entry=path.routed_by, chain=path.chain
         )
         return Answer(path, reason_for(diagnosis, finding))
+    if path.passes_through:
+        detail = (
+            f"{path.destination} has no sidecars, so the calls leave the mesh, without mTLS or intentions. "
+            "Not verified: that its instances accept connections"
+        )
+        subject = f"calls from {path.source} to {path.destination}"
+        return Answer(path, Reason(NOTHING, conclusion(subject, (), "", detail, is_verified=False)))
     gates, other_failure = [*_gates(diagnosis, path), *path.gates], _other_failure(diagnosis, path)
     return Answer(path, Reason(NOTHING, _success_text(diagnosis, path, gates, other_failure)), gates, other_failure)
 
@@ -231,6 +238,9 @@ def _other_failure(diagnosis: Diagnosis, path: Path) -> str:
     ]
     if others:
         return min(others, key=lambda item: (item[0].severity == NOTE, not item[1].is_regression))[0].text
+    for item in dialed_pods(evidence):
+        if item.subject.source == path.source and item.subject.service in path.called_services:
+            return f"{item.text}: {item.remedy}"
     # Only the caller's cluster knows whether the calls use mesh gateways.
     cut_off = (
         item for item in cut_off_gateways(evidence.traffic.proxies) if item.subject.cluster == path.callers[0].cluster

@@ -97,6 +97,7 @@ class Egress(Wire, frozen=True):
     port: int
     last_blocked: Time = NEVER
     blocked_by: str = ""
+    last_connection: Time = NEVER
 
 
 class DifferingSetting(Wire, frozen=True):

@@ -10,8 +10,9 @@ CLUSTER_META, NAMESPACE_META, POD_META, POD_UID_META = "k8s-cluster", "k8s-names
 """Keys of an instance's metadata. Only an instance that a pod has registered itself has the UID."""
 SERVICE_META = "k8s-service"
 """The key for the Service from which an instance was synced."""
-PODS_WARNING, API_WARNING, SYNC_WARNING = "pods", "kubernetes", "catalog-sync"
-"""Names of node warnings: pods that cannot join, an unreachable API server, and what cannot be synced."""
+PODS_WARNING, API_WARNING, SYNC_WARNING, INJECTOR_WARNING = "pods", "kubernetes", "catalog-sync", "injector"
+"""Names of node warnings: pods that cannot join, an unreachable API server, what cannot be synced, and an injector
+that is down. The first is ``pods:SERVICE`` for the pods of one service."""
 READY_CHECK = "_pod_ready:"
 """ID prefix of the check that follows a pod's readiness. While it is critical, the instance gets no mesh calls."""
 SYNC_PREFIX = "k8s-sync-"

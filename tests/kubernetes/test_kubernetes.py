@@ -303,6 +303,43 @@ def test_a_service_account_in_an_unlisted_namespace_gets_no_identity(site: Site)
         injected(on_host_network)
 
 
+def test_status_and_why_explain_mistakes_in_kubernetes(site: Site) -> None:
+    pending = template("pending")
+    pending["spec"]["nodeSelector"] = {"no": "node"}
+    site.create(
+        *pod("pending", pending), *pod("plain", template("plain", inject=False, command=APP)), service("plain")
+    )
+    cause = "pod shop/pending cannot join the mesh: it cannot be scheduled"
+    site.status_says(cause)
+    assert cause in site.lictor("why", "client", "pending")
+
+    assert site.responds("plain") == "plain:8080"
+    wait_for(lambda: site.instances("plain"), "the Service in the catalog")
+    assert "the calls leave the mesh" in site.lictor("why", "client", "plain")
+    assert "pod shop/plain on k8s-sync-prod has no sidecar" in site.lictor("why", "plain", "web")
+
+    address = f"{site.instances('web')[0]['Address']}:8080"
+    with pytest.raises(AssertionError):
+        site.call(address, "client")
+    site.status_says(f"client connects to {address} without mTLS")
+
+    def select(name: str) -> None:
+        site.kubectl(
+            "set", "selector", "service/lictor-injector", f"app.kubernetes.io/name={name}", namespace="lictor"
+        )
+
+    warnings = {"_node_warning:injector", "_node_warning:pods:pending"}
+    select("none")  # much faster than stopping and starting its pods
+    try:
+        site.status_says("the sidecar injector is down")
+        assert site.synced_rows().keys() >= warnings
+    finally:
+        select("lictor-injector")
+        site.kubectl("delete", "pod/pending", "pod/plain", "service/plain", "--wait=false")
+    wait_for(lambda: not site.synced_rows().keys() & warnings, "the warnings to end")
+    wait_for(lambda: not site.api("catalog/service/plain"), "the Service's end")
+
+
 def _wait_for_comparison(site: Site, count: int = 1) -> None:
     """Wait until sync has read all of its rows again, and has then had the time for a heartbeat."""
     for method, path, more in (

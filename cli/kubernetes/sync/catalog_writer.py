@@ -23,7 +23,6 @@ log = logging.getLogger("lictor.kubernetes")
 OWNER_META = "k8s-cluster-uid"
 """The node metadata key for the UID of the cluster's ``kube-system`` namespace."""
 PROBLEMS_SHOWN = 3
-_PROBLEMS_CHECK = NODE_WARNING + SYNC_WARNING
 _BATCH = TXN_OPERATIONS_MAX // 2
 
 
@@ -60,7 +59,7 @@ class CatalogWriter:
         self.plan = CatalogPlan(selection)
         self._record = key_path(f"{key_prefix(selection.cluster)}cluster-ips")
         self._owned: frozenset[str] = frozenset()
-        self._reported = ""
+        self._reported: dict[str, str] = {}
         self.address_problems: list[str] = []
 
     async def load(self) -> None:
@@ -77,7 +76,11 @@ class CatalogWriter:
             )
         checks, _ = await self._catalog.get(f"/v1/health/node/{self.node}", list[_Check])
         readiness = {item.check_id.removeprefix(READY_CHECK): item.status == PASSING for item in checks}
-        self._reported = next((item.output for item in checks if item.check_id == _PROBLEMS_CHECK), "")
+        self._reported = {
+            item.check_id.removeprefix(NODE_WARNING): item.output
+            for item in checks
+            if item.check_id.startswith(NODE_WARNING)
+        }
         try:
             self._owned, _ = await self._catalog.get(self._record, frozenset[str], raw="")
         except Rejected as error:
@@ -130,17 +133,17 @@ class CatalogWriter:
             await self._catalog.put(self._record, sorted(addresses))
             self._owned = addresses
 
-    async def report(self, others: Iterable[str]) -> None:
-        """Show what cannot be synced as a warning of the node."""
+    async def report(self, others: Iterable[str], warnings: Mapping[str, str]) -> None:
+        """Show what cannot be synced as a warning of the node, beside these other warnings by name."""
         problems = sorted((*self.plan.problems.values(), *self.address_problems, *others))
         more = f" (and {len(problems) - PROBLEMS_SHOWN} more)" if problems[PROBLEMS_SHOWN:] else ""
-        if (text := "; ".join(problems[:PROBLEMS_SHOWN]) + more) != self._reported:
-            check: Mapping[str, str] = {
-                "Node": self.node,
-                "CheckID": _PROBLEMS_CHECK,
-                "Name": "Node Warning: catalog sync",
-                "Status": WARNING,
-                "Output": text,
-            }
-            await self._catalog.put("/v1/txn", [{"Check": {"Verb": "set" if text else "delete", "Check": check}}])
-            self._reported = text
+        wanted = {SYNC_WARNING: "; ".join(problems[:PROBLEMS_SHOWN]) + more, **warnings}
+        for name in self._reported | wanted:
+            if (text := wanted.get(name, "")) != self._reported.get(name, ""):
+                check = {"Node": self.node, "CheckID": NODE_WARNING + name, "Name": f"Node Warning: {name}"}
+                operation = {
+                    "Verb": "set" if text else "delete",
+                    "Check": check | {"Status": WARNING, "Output": text},
+                }
+                await self._catalog.put("/v1/txn", [{"Check": operation}])
+                self._reported[name] = text

@@ -7,7 +7,12 @@ from typing import Any
 
 from cli.kubernetes.annotations import INJECTED_LABEL, SERVICE_ANNOTATION
 from cli.kubernetes.api import Kubernetes, Mirror
-from cli.kubernetes.objects import EndpointSlice, Key, Node, Object, Service
+from cli.kubernetes.objects import EndpointSlice, Key, Node, Pod, Service
+from cli.kubernetes.pod_status import injector_failure, join_warnings, unscheduled_reason
+from raftstate.model.pods import INJECTOR_WARNING
+
+INJECTOR = "lictor-injector"
+"""The injector's Service. It exists only if the injector is enabled."""
 
 
 class ClusterView:
@@ -21,7 +26,7 @@ class ClusterView:
             self.services,
             self.slices,
             Mirror(kubernetes, "/api/v1/nodes", Node, self._on_node),
-            Mirror(kubernetes, "/api/v1/pods", Object, self._on_pod, labelSelector=INJECTED_LABEL),
+            Mirror(kubernetes, "/api/v1/pods", Pod, self._on_pod, labelSelector=INJECTED_LABEL),
         ]
         self.nodes: dict[str, str] = {}
         """The address of each node."""
@@ -32,6 +37,14 @@ class ClusterView:
         self._slices: dict[Key, dict[Key, EndpointSlice]] = {}
         self._by_pod: dict[str, set[Key]] = {}
         """The EndpointSlices that list each pod."""
+        self._unscheduled: dict[Key, tuple[Pod, str]] = {}
+
+    def warnings(self, own_namespace: str) -> dict[str, str]:
+        """Return the node warnings for what no agent sees: pods without a node, and an injector that is down."""
+        warnings, key = join_warnings(self._unscheduled.values()), (own_namespace, INJECTOR)
+        if key in self.services.rows and (failure := injector_failure(self.slices_of(key))):
+            warnings[INJECTOR_WARNING] = failure
+        return warnings
 
     def slices_of(self, service: Key) -> list[EndpointSlice]:
         """Return a Service's EndpointSlices."""
@@ -71,7 +84,12 @@ class ClusterView:
         if (old and old.address) != (new and new.address):
             self._mark(*(key for key, service in self.services.rows.items() if service.spec.type == "NodePort"))
 
-    def _on_pod(self, old: Object | None, new: Object | None) -> None:
+    def _on_pod(self, old: Pod | None, new: Pod | None) -> None:
+        if old is not None and self._unscheduled.pop(old.key, None) is not None:
+            self._changed.set()
+        if new is not None and (reason := unscheduled_reason(new)):
+            self._unscheduled[new.key] = new, reason
+            self._changed.set()
         before = self.injected.pop(old.metadata.uid, "") if old is not None else ""
         if new is not None:
             uid = new.metadata.uid

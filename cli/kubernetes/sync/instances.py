@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from msgspec import UNSET
 
 from cli.flags import go_bool
 from cli.kubernetes.annotations import MANAGED_BY, SYNC, Annotations, Invalid
 from cli.kubernetes.objects import Endpoint, EndpointSlice, Port, Service
+from node.agent.definitions import ServiceDefinition
 from node.queries.server_names import SERVER_SERVICE
 from raftstate.model.catalog import SIDECAR_SUFFIX, Weights
 from raftstate.model.pods import CLUSTER_META, NAMESPACE_META, POD_META, SERVICE_META, SYNC_PREFIX
-from raftstate.model.ports import Ports, ServicePort
+from raftstate.model.ports import Ports, ServicePort, default_port_name
 from raftstate.model.wire import Wire
 
 TAG = "k8s"
+T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -61,6 +63,8 @@ class Claim(NamedTuple):
     name: str
     created: str
     rows: dict[str, Synced]
+    mistakes: Sequence[str] = ()
+    """Why some of its annotations are not applied."""
 
 
 class _Target(NamedTuple):
@@ -77,26 +81,48 @@ def claim_of(
     mesh_pods: Mapping[str, str],
     nodes: Mapping[str, str],
     selection: Selection,
+    published: Callable[[], Instance | None],
 ) -> Claim | None:
     """Return a Service's claim; None if it is not synced. Raises Invalid.
 
     ``mesh_pods`` has the UIDs of injected pods, which register themselves. ``nodes`` has each node's address.
+    ``published`` finds one of the Service's instances in the catalog, whose settings replace invalid ones.
     """
-    metadata, annotations = service.metadata, Annotations(service.metadata.annotations)
-    if metadata.labels.get(MANAGED_BY) == SYNC or not annotations.get("service-sync", go_bool, selection.by_default):
+    metadata, annotations, mistakes = service.metadata, Annotations(service.metadata.annotations), list[str]()
+
+    def setting(read: Callable[[], T], kept: Callable[[Instance], T], default: T | None = None) -> T:
+        try:
+            return read()
+        except Invalid as error:
+            mistakes.append(str(error))
+            if (instance := published()) is not None:
+                return kept(instance)
+            if default is None:
+                raise
+            return default
+
+    if metadata.labels.get(MANAGED_BY) == SYNC:
         return None
-    suffix = f"-{metadata.namespace}" if selection.namespace_suffix else ""
-    name = annotations.get("service-name", str, metadata.name) + suffix
-    if name.lower() == SERVER_SERVICE or name.startswith(SYNC_PREFIX) or name.endswith(SIDECAR_SUFFIX):
-        raise Invalid(f"the name {name} is reserved")
-    default = annotations.get("service-port", lambda text: _default_port(text, service.spec.ports), None)
-    meta = annotations.meta() | {
+    if not setting(lambda: annotations.get("service-sync", go_bool, selection.by_default), lambda _: True):
+        return None
+    name = setting(lambda: _name(service, annotations, selection), lambda old: old.service)
+    default = setting(
+        lambda: annotations.get("service-port", lambda text: _default_port(text, service.spec.ports), None),
+        lambda old: default_port_name(old.ports) or old.port,
+    )
+    origin = {
         "external-source": "kubernetes",
         CLUSTER_META: selection.cluster,
         NAMESPACE_META: metadata.namespace,
         SERVICE_META: metadata.name,
     }
-    tags, weights = (TAG, *annotations.items("service-tags", str)), Weights(annotations.weight())
+    meta = setting(
+        lambda: _valid_meta(name, annotations.meta() | origin),
+        lambda old: {key: text for key, text in (old.meta or {}).items() if key != POD_META},
+        origin,
+    )
+    weights = setting(lambda: Weights(annotations.weight()), lambda old: old.weights, Weights())
+    tags = (TAG, *annotations.items("service-tags", str))
     endpoints = [
         (endpoint, item.ports or ())
         for item in sorted(slices, key=lambda item: item.key)
@@ -112,7 +138,21 @@ def claim_of(
             rows[id] = Synced(
                 Instance(id, name, target.address, port, ports, tags, own_meta, weights), target.is_ready
             )
-    return Claim(name, metadata.creation_timestamp or "", rows)
+    return Claim(name, metadata.creation_timestamp or "", rows, mistakes)
+
+
+def _name(service: Service, annotations: Annotations, selection: Selection) -> str:
+    suffix = f"-{service.metadata.namespace}" if selection.namespace_suffix else ""
+    name = annotations.get("service-name", str, service.metadata.name) + suffix
+    if name.lower() == SERVER_SERVICE or name.startswith(SYNC_PREFIX) or name.endswith(SIDECAR_SUFFIX):
+        raise Invalid(f"the name {name} is reserved")
+    return name
+
+
+def _valid_meta(name: str, meta: dict[str, str]) -> dict[str, str]:
+    if problem := ServiceDefinition(name, meta=meta | {POD_META: ""}).problem():
+        raise Invalid(problem)
+    return meta
 
 
 def _default_port(text: str, declared: Sequence[Port]) -> str | int:

@@ -19,7 +19,7 @@ from cli.errors import CliError, Rejected
 from cli.kubernetes.api import Kubernetes, KubernetesError, Mirror, in_cluster
 from cli.kubernetes.enrollment import instance_id
 from cli.kubernetes.objects import Object
-from cli.kubernetes.pod_settings import READY_PATH
+from cli.kubernetes.pod_settings import READY_PATH, pod_variable
 from cli.kubernetes.probes import probe_server
 from cli.kubernetes.sync.catalog_api import Catalog, Watch, connect
 from cli.kubernetes.sync.catalog_writer import CatalogWriter, NameTaken
@@ -180,7 +180,7 @@ class Sync:
                 await catalog.write_instances()
                 await self._write_addresses(catalog)
                 self._write_error = await self._write_exports(exports)
-                await catalog.report(exports.problems.values())
+                await catalog.report(exports.problems.values(), view.warnings(pod_variable("POD_NAMESPACE")))
                 backoff.reset()
                 await asyncio.sleep(PAUSE_S)
                 await wait_for_event(self._changed, RETRY_S if self._write_error else reload_at - time.monotonic())

@@ -12,7 +12,7 @@ from cli.kubernetes.annotations import Invalid
 from cli.kubernetes.objects import EndpointSlice, Key, Service
 from cli.kubernetes.sync.instances import Claim, Instance, Selection, Synced, claim_of
 from raftstate.model.catalog import CRITICAL, PASSING
-from raftstate.model.pods import CLUSTER_META, NAMESPACE_META, READY_CHECK
+from raftstate.model.pods import CLUSTER_META, NAMESPACE_META, READY_CHECK, SERVICE_META
 
 
 class Change(NamedTuple):
@@ -86,14 +86,23 @@ class CatalogPlan:
         elif owners and addresses != ("None",):
             self.cluster_ips[key] = owners[0], addresses
         try:
-            claim = claim_of(service, slices, mesh_pods, nodes, self._selection)
+            claim = claim_of(service, slices, mesh_pods, nodes, self._selection, lambda: self._published(key))
         except Invalid as error:
             self.problems[key] = f"Service {'/'.join(key)} is not synced: {error}"
             return
+        if claim is not None and claim.mistakes:
+            self.problems[key] = (
+                f"Service {'/'.join(key)} has an invalid setting, which is ignored: {claim.mistakes[0]}"
+            )
         if claim is not None and (claim.rows or not mesh_pods):
             self._names[key] = claim.name
             self._claims.setdefault(claim.name, {})[key] = claim
             self._dirty.add(claim.name)
+
+    def _published(self, key: Key) -> Instance | None:
+        """Return one of a Service's instances in the catalog. Only an invalid Service needs this search."""
+        metas = ((row.instance, row.instance.meta or {}) for rows in self._actual.values() for row in rows.values())
+        return next((item for item, meta in metas if (meta.get(NAMESPACE_META), meta.get(SERVICE_META)) == key), None)
 
     def changes(self) -> list[Change]:
         """Return what differs since the last call. If writing it fails, `load` the catalog again."""

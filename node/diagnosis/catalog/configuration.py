@@ -4,7 +4,14 @@ from __future__ import annotations
 
 from node.diagnosis.catalog import CALLS, CLUSTER, NODE, OBJECT, PROXY, SERVICE, WHOLE_SERVICE
 from node.diagnosis.catalog.cluster import NODE_DOWN, PEERING_TERMINATED
-from node.diagnosis.catalog.instances import BY_EXHAUSTION, ENVOY_REJECTED, UNAVAILABLE, WRONG_ADDRESS
+from node.diagnosis.catalog.instances import (
+    BY_EXHAUSTION,
+    ENVOY_REJECTED,
+    INJECT,
+    POD_CANNOT_JOIN,
+    UNAVAILABLE,
+    WRONG_ADDRESS,
+)
 from node.diagnosis.findings import DEGRADED, FAILING, NOTE, REFUSED, STOPPED, UNKNOWN, WARNING, WORKING, Code
 from raftstate.model.observations import REGRESSION_S
 
@@ -35,14 +42,14 @@ SERVICE_NOT_REGISTERED = Code(
     "{suggestion}start {service} with its sidecar, or remove the reference",
     {"external": "{suggestion}register {service} in the catalog or set a Destination in its service-defaults, or "
      "remove the reference"},
-    state=FAILING, removes_entry=True,
+    explained_by=[(SERVICE, [POD_CANNOT_JOIN])], state=FAILING, removes_entry=True,
 )
 SERVICE_NOT_IN_MESH = Code(
     "service-not-in-mesh", "sidecar", STOPPED,
     "{service} has no sidecar, and no terminating gateway serves it; it is needed by {users}",
     "on {host}: lictor connect -service-id {id!q}; if it is an external service, add it to a terminating-gateway "
     "entry",
-    {"external": "add {service} to a terminating-gateway entry"},
+    {"external": "add {service} to a terminating-gateway entry", "kubernetes": INJECT},
     explained_by=[(WHOLE_SERVICE, UNAVAILABLE)], state=FAILING,
 )
 SERVICE_NOT_LINKED = Code(

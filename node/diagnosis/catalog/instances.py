@@ -120,7 +120,25 @@ SYNC_INCOMPLETE = Code(
     "{node}: {output}", "rename or correct it, or exclude it from catalog sync; see docs/reference/kubernetes.md",
 )
 POD_CANNOT_JOIN = Code(
-    "pod-cannot-join", "warning", WARNING, "{node}: {output}", "read that container's log with kubectl logs"
+    "pod-cannot-join", "warning", WARNING, "{node}: {output}",
+    "in Kubernetes: run kubectl describe for that pod, and kubectl logs for a container that fails",
+)
+INJECTOR_DOWN = Code(
+    "kubernetes-injector-down", "warning", WARNING,
+    "{node}: the sidecar injector is down, so pods with the connect-inject annotation cannot be created: {output}",
+    "in Kubernetes: kubectl describe deployment lictor-injector, in the namespace of the Helm release",
+)
+INJECT = (
+    'in Kubernetes: annotate its pod template with consul.hashicorp.com/connect-inject: "true"; see '
+    "docs/tasks/kubernetes-mesh.md. To call it without a sidecar, add {service} to a terminating-gateway entry"
+)
+POD_WITHOUT_SIDECAR = Code(
+    "pod-without-sidecar", "outside", STOPPED, "{instance} has no sidecar, so it is outside the mesh", INJECT
+)
+POD_DIALED_DIRECTLY = Code(
+    "pod-dialed-directly", "warning", WARNING,
+    "{source} connects to {targets} without mTLS, which the sidecar of {pods} rejects unless the port is excluded",
+    "set TransparentProxy.DialedDirectly in the service-defaults of {service}; see docs/tasks/direct-addresses.md",
 )
 KUBERNETES_UNREACHABLE = Code(
     "kubernetes-unreachable", "warning", WARNING,

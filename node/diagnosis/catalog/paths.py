@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from node.diagnosis.catalog import NODE, PROXY
+from node.diagnosis.catalog import NODE, PROXY, SERVICE
 from node.diagnosis.catalog.calls import ALLOW_CASES, EXTERNAL_TLS, OTHER_PORT, RAISE_LIMIT, START_APP, START_PROXY
 from node.diagnosis.catalog.cluster import CLOCK_SKEW
 from node.diagnosis.catalog.configuration import CHECK_LINK, NOT_LINKED
-from node.diagnosis.catalog.instances import BY_EXHAUSTION, EGRESS_REMEDY, WRONG_ADDRESS
+from node.diagnosis.catalog.instances import BY_EXHAUSTION, EGRESS_REMEDY, POD_CANNOT_JOIN, WRONG_ADDRESS
 from node.diagnosis.findings import REFUSED, STOPPED, UNVERIFIED, Code
 
 LOCAL_ONLY = "its sidecar or agent runs an older release, which rejects calls between clusters"
@@ -30,7 +30,10 @@ NOT_REGISTERED = Code(
     "{service} is not registered: the catalog has no instance of it",
     "{suggestion}" + _REGISTER,
     {"hostname": "if it is a hostname, no Destination matches it: see docs/tasks/egress-control.md. Otherwise, "
-     + _REGISTER},
+     + _REGISTER,
+     "kubernetes": "{suggestion}if it runs in Kubernetes, look for its pods with kubectl get pods -A: a pod's "
+     "service is named after its service account, and its namespace must be listed. Otherwise, " + _REGISTER},
+    [(SERVICE, [POD_CANNOT_JOIN])],
 )
 NO_UPSTREAM = Code(
     "no-upstream", "upstream", STOPPED,

@@ -55,7 +55,7 @@ from raftstate.model.exposed_key import ExposedKey
 from raftstate.model.identity import Identity
 from raftstate.model.intention import DENY, Intention
 from raftstate.model.peering import Peering
-from raftstate.model.pods import SYNC_PREFIX
+from raftstate.model.pods import POD_UID_META, SYNC_PREFIX
 from raftstate.model.sidecar import PROBE_TARGETS_MAX
 from raftstate.model.traffic import CONNECT_FAILED
 from raftstate.model.wording import join_names
@@ -68,6 +68,8 @@ SERVICES_PER_READ = 100
 """A larger read would block the server's event loop long enough to delay Raft heartbeats."""
 IDLE_S_MIN, IDLE_S_MAX, PATHS_MAX = 4.0, 60.0, 16
 """A path is probed if the time since its last call is in this range; but only so many are."""
+EGRESS_PORTS_MAX = 64
+"""Maximum number of ports that are searched for pods that apps dial outside the mesh."""
 NO_SERVER = "the servers have no leader, or this agent cannot reach them"
 LINKS_RESTRICTED = "federation links and replication were not checked either, which operator:read would allow"
 
@@ -344,17 +346,28 @@ async def _declared(collector: Collector, evidence: Evidence) -> Evidence:
         registered_endpoints=await _endpoints_on(
             collector, {item.port for _, item in evidence.dialed_ports if item.address}
         ),
+        dialed_pods=await _dialed_pods(collector, evidence) if evidence.sync_nodes else (),
         trusted_clusters=frozenset(row.cluster for row in trusted),
         route_traffic=await collector.route_traffic() if server_errors(evidence.streaks) else {},
     )
 
 
-async def _endpoints_on(collector: Collector, ports: Iterable[int]) -> frozenset[tuple[str, int]]:
-    """Return the addresses and ports of the services that have an instance on one of these ports."""
-    names: set[str] = set()
+async def _instances_on(collector: Collector, ports: Iterable[int]) -> list[ServiceInstance]:
+    rows: list[ServiceInstance] = []
     for port in ports:
         result = await collector.unfiltered.query("catalog.services_by_port", {"port": port}, mode="stale")
-        names.update(row.service for row in result.decode(list[ServiceInstance]))
+        rows += result.decode(list[ServiceInstance])
+    return rows
+
+
+async def _dialed_pods(collector: Collector, evidence: Evidence) -> list[ServiceInstance]:
+    ports = sorted({row.port for row in evidence.recent_egress})[:EGRESS_PORTS_MAX]
+    return [row for row in await _instances_on(collector, ports) if POD_UID_META in row.meta]
+
+
+async def _endpoints_on(collector: Collector, ports: Iterable[int]) -> frozenset[tuple[str, int]]:
+    """Return the addresses and ports of the services that have an instance on one of these ports."""
+    names = {row.service for row in await _instances_on(collector, ports)}
     services = await _health(collector, "health.service", sorted(names))
     return frozenset((row.dial_address(), row.service.port) for rows in services.values() for row in rows)
 

@@ -230,6 +230,7 @@ class PathCollector:
             subset=targets[0].subset if len(targets) == 1 else "",
             callees=tuple(callees),
             is_external=any(endpoint.gateway for endpoint in endpoints.values()),
+            passes_through=not routed_to and await self._passes_through(sidecars, callees),
             shares=tuple(
                 Share(
                     split.percent,
@@ -321,6 +322,19 @@ class PathCollector:
         if not await reports() and any(row.status() != CRITICAL for row in sidecars):
             await self._collector.view.refresh()  # it has just started
         return any(proxy.transparent for proxy in await reports())
+
+    async def _passes_through(self, sidecars: Sequence[InstanceHealth], callees: Sequence[InstanceStatus]) -> bool:
+        """Whether the calls leave the mesh for a synced Service. Those to a declared upstream never do."""
+        upstreams = (
+            item for row in sidecars if row.service.proxy is not None for item in row.service.proxy.upstreams
+        )
+        return (
+            bool(sidecars and callees)
+            and all(item.kubernetes and item.lacks_gateway and not item.linked_to for item in callees)
+            and all(item.destination_name != self._destination.service for item in upstreams)
+            and not ExternalServices(self._entries).mesh_only
+            and await self._is_transparent(sidecars)
+        )
 
     def _root_valid_from(self) -> str:
         bundle = self._collector.agent.leaves.roots()

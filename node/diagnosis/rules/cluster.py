@@ -35,6 +35,7 @@ GAP_REPORTED_S = 24 * 3600.0
 _WARNING_CODES = {
     "clock": codes.CLOCK_SKEW,
     pods.PODS_WARNING: instances.POD_CANNOT_JOIN,
+    pods.INJECTOR_WARNING: instances.INJECTOR_DOWN,
     pods.API_WARNING: instances.KUBERNETES_UNREACHABLE,
     pods.SYNC_WARNING: instances.SYNC_INCOMPLETE,
 }
@@ -112,8 +113,9 @@ def hosts(evidence: Evidence) -> Iterator[Finding]:
     """What agents report about their hosts, and the external nodes that none of them checks."""
     for check in evidence.checks:
         if check.check_id.startswith(NODE_WARNING):
-            code = _WARNING_CODES.get(check.check_id.removeprefix(NODE_WARNING), codes.HOST_WARNING)
-            yield code(node=check.node, output=one_line(check.output))
+            name, _, detail = check.check_id.removeprefix(NODE_WARNING).partition(":")
+            code, service = _WARNING_CODES.get(name, codes.HOST_WARNING), detail if name == pods.PODS_WARNING else ""
+            yield code(node=check.node, service=service, output=one_line(check.output))
     if names := sorted(evidence.unchecked_nodes):
         yield codes.CHECKS_NOT_RUN(node=names[0], nodes=names, reason=NO_AGENT)
 

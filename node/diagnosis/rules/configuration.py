@@ -34,6 +34,7 @@ from raftstate.model.clusters import describe_cluster, peer_of, split_qualified_
 from raftstate.model.identity import Identity
 from raftstate.model.observations import ANY_SERVICE, ConfigError, UpstreamState
 from raftstate.model.plan import HTTP_PROTOCOLS
+from raftstate.model.pods import object_of
 from raftstate.model.transparent import AMBIGUOUS, parse_upstream_name
 from raftstate.state.intentions import describe
 
@@ -72,7 +73,10 @@ def missing_services(evidence: Evidence) -> Iterator[Finding]:
         severity = STOPPED if name in sole_targets else DEGRADED
         args: dict[str, Any] = {"service": name, "object": object_id(SERVICE, name), "users": users}
         if exists and (rows := evidence.instances.get(name)):
-            yield codes.SERVICE_NOT_IN_MESH(severity, host=rows[0].node.node, id=rows[0].service.id, **args)
+            case = "kubernetes" if object_of(rows[0].service.meta) else ""
+            yield codes.SERVICE_NOT_IN_MESH(
+                severity, case=case, host=rows[0].node.node, id=rows[0].service.id, **args
+            )
         elif exists:
             yield codes.SERVICE_NOT_IN_MESH(severity, case="external", **args)
         elif not cluster:

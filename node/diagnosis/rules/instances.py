@@ -45,6 +45,8 @@ def cannot_call(instance: InstanceStatus, service: str, *, is_gateway: bool = Fa
         return codes.INSTANCE_AGENT_DOWN(output=instance.agent, **args)
     if instance.lacks_gateway and instance.linked_to:
         return codes.EXTERNAL_GATEWAY_DOWN(gateway=instance.linked_to[0], **args)
+    if instance.lacks_gateway and instance.kubernetes:
+        return codes.POD_WITHOUT_SIDECAR(**args)
     if instance.lacks_gateway:
         return codes.EXTERNAL_WITHOUT_GATEWAY(**args)
     if instance.kubernetes and instance.sidecar:

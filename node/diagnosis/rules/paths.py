@@ -74,8 +74,12 @@ def blockers(evidence: Evidence, path: Path) -> Iterator[Finding]:
     """Yield what blocks the calls. Only the first is valid: each check assumes that the earlier ones have passed."""
     callers = proxies_of(evidence, path.callers)
     yield from _reported_by_proxies(evidence, path, callers)
-    yield from _caller_faults(path)
-    yield from _routing_faults(path, callers)
+    yield from _caller_faults(evidence, path)
+    yield from _routing_faults(evidence, path, callers)
+    if path.passes_through:  # neither intentions nor probes apply
+        if all(findings := [unhealthy(callee, path.service) for callee in path.callees]):
+            yield first_of(list(filter(None, findings))).within(f"{path.service} has no ready instance")
+        return
     yield from _callee_faults(path, path.callees)
     for local, remote in ((path.callers, path.callees), (path.callees, path.callers)):
         running = [item for item in local if item.is_running]
@@ -125,21 +129,21 @@ def _declares_upstream(proxy: ProxyState, service: str) -> bool:
     return any(item.service == service and not item.on_demand for item in proxy.needs.upstreams)
 
 
-def _caller_faults(path: Path) -> Iterator[Finding]:
+def _caller_faults(evidence: Evidence, path: Path) -> Iterator[Finding]:
     if path.caller_gap is not None:
         yield path.caller_gap
     if not path.callers:
         yield (
             configuration.GATEWAY_NOT_RUNNING(service=path.source)
             if path.is_gateway
-            else _unregistered(path, path.source)
+            else _unregistered(evidence, path, path.source)
         )
     findings = [item for caller in path.callers if (item := cannot_call(caller, path.source))]
     if len(findings) == len(path.callers):
         yield first_of(findings)
 
 
-def _routing_faults(path: Path, callers: Sequence[ProxyState]) -> Iterator[Finding]:
+def _routing_faults(evidence: Evidence, path: Path, callers: Sequence[ProxyState]) -> Iterator[Finding]:
     destination = path.destination
     args: dict[str, Any] = {"source": path.source, "service": destination, "id": path.callers[0].id}
     if path.route_error:
@@ -151,7 +155,7 @@ def _routing_faults(path: Path, callers: Sequence[ProxyState]) -> Iterator[Findi
     if path.port and not path.callees and path.port_names is not None and path.port not in path.port_names:
         yield codes.PORT_UNKNOWN(port=path.port, names=", ".join(path.port_names) or "none", **args)
     if not path.callees and not path.routed_to and not path.subset:
-        yield _unregistered(path, destination)
+        yield _unregistered(evidence, path, destination)
     if not path.has_upstream:
         by_port: dict[str, Any] = {"case": "port", "port": path.port} if path.port else {}
         yield codes.NO_GATEWAY_ROUTE(**args) if path.is_gateway else codes.NO_UPSTREAM(**args, **by_port)
@@ -163,11 +167,10 @@ def _routing_faults(path: Path, callers: Sequence[ProxyState]) -> Iterator[Findi
         yield _empty_target(path, f"calls to {destination} are routed to {_target(path)}", path.subset)
 
 
-def _unregistered(path: Path, service: str) -> Finding:
+def _unregistered(evidence: Evidence, path: Path, service: str) -> Finding:
     hint = suggestion(service, path.services)
-    return codes.NOT_REGISTERED(
-        case="hostname" if "." in service and not hint else "", service=service, suggestion=hint
-    )
+    case = "hostname" if "." in service and not hint else "kubernetes" if evidence.sync_nodes else ""
+    return codes.NOT_REGISTERED(case=case, service=service, suggestion=hint)
 
 
 def _target(path: Path) -> str:

@@ -6,13 +6,17 @@ import re
 from collections.abc import Iterator
 
 from node.diagnosis.catalog import calls as codes
+from node.diagnosis.catalog.instances import POD_DIALED_DIRECTLY
 from node.diagnosis.evidence import Evidence, is_sustained
 from node.diagnosis.findings import Finding
 from node.diagnosis.rules import rule, suggestion
+from raftstate.chain.transparent import transparent_proxy_of
 from raftstate.model import observations
 from raftstate.model.address import host_port
+from raftstate.model.pods import NAMESPACE_META, POD_META
 
 _SERVICE_LABEL = re.compile(r"([^.]+)\.(?:service|virtual|connect)\.")
+_POD_HOSTNAME = re.compile(r"([^.]+)\.[^.]+\.([^.]+)\.svc(?:\.|$)")
 _CODES = {
     observations.UNKNOWN_MESH_NAME: codes.MESH_NAME_UNKNOWN,
     observations.UNKNOWN_NAME: codes.NAME_UNKNOWN,
@@ -42,6 +46,27 @@ def failing_targets(evidence: Evidence) -> Iterator[Finding]:
                 name=name,
                 suggestion=name and suggestion(name, evidence.services),
             )
+
+
+@rule
+def dialed_pods(evidence: Evidence) -> Iterator[Finding]:
+    """The injected pods that apps dial outside the mesh, by their address or their name in a headless Service."""
+    pods: dict[tuple[str, int], tuple[str, str]] = {}
+    for pod in evidence.dialed_pods:
+        keys = ("service-defaults", pod.service), ("proxy-defaults", "global")
+        is_direct = any(transparent_proxy_of(evidence.entries.get(key)).dialed_directly for key in keys)
+        if not is_direct and not any(proxy.plaintext for proxy in evidence.traffic.proxies_of(pod.service)):
+            name = f"{pod.meta.get(NAMESPACE_META)}/{pod.meta.get(POD_META)}"
+            pods[pod.address, pod.port] = pods[name, pod.port] = pod.service, f"pod {name}"
+    dialed: dict[tuple[str, str], dict[str, str]] = {}
+    for row in evidence.recent_egress:
+        match = _POD_HOSTNAME.match(row.host)
+        if found := pods.get((f"{match[2]}/{match[1]}" if match else row.host, row.port)):
+            dialed.setdefault((row.source, found[0]), {})[host_port(row.host, row.port)] = found[1]
+    for (source, service), targets in dialed.items():
+        yield POD_DIALED_DIRECTLY(
+            source=source, service=service, targets=sorted(targets), pods=sorted(set(targets.values()))
+        )
 
 
 @rule

@@ -93,6 +93,36 @@ def test_an_invalid_service_is_reported_until_it_is_corrected(annotations: Json)
     assert (len(write(plan)), plan.problems) == (2, {})
 
 
+@pytest.mark.parametrize("port", ["admin", "81"])
+@pytest.mark.parametrize(
+    "typo",
+    [
+        {"service-weight": "abc"},
+        {"service-port": "amdin"},
+        {"service-sync": "ture"},
+        {"service-name": "k8s-sync-x"},
+        {"service-meta-a.b": "c"},
+    ],
+)
+def test_a_typo_keeps_the_last_valid_setting_even_after_a_restart(typo: Json, port: str) -> None:
+    valid = {"service-name": "shop", "service-weight": "3", "service-port": port, "service-meta-team": "x"}
+    ports, selection = [*PORTS, {"name": "admin", "port": 81}], Selection("p", frozenset("a"), namespace_suffix=True)
+    put(first := CatalogPlan(selection), ports=ports, annotations=valid)
+    (change,) = first.changes()
+    assert change.new is not None
+    (plan := CatalogPlan(selection)).load([change.new.instance], {change.id: True})
+    put(plan, ports=ports, annotations=valid | typo)
+    assert (write(plan), "Service a/web" in str(plan.problems)) == ([], True)
+    put(plan, ports=ports, annotations=valid | typo, pods=(False, True))
+    assert sorted(write(plan)) == [("Check", "set"), ("Check", "set"), ("Service", "set")]
+    put(plan, ports=ports, annotations=valid, pods=(False, True))
+    assert (write(plan), plan.problems) == ([], {})
+
+
+def test_a_new_service_is_synced_without_an_invalid_weight_or_metadata() -> None:
+    assert wanted(annotations={"service-weight": "abc", "service-meta-a.b": "c"}) == wanted()
+
+
 def test_several_ports_become_named_ports() -> None:
     ports = [*PORTS, {"name": "dns", "port": 53}, {"name": "dns-udp", "port": 53}]
     put(plan := CatalogPlan(SELECTION), ports=ports, annotations={"service-port": "dns"})
