@@ -12,12 +12,12 @@ import msgspec
 from node.audit_log.actors import Actors, from_agent
 from node.audit_log.objects import named, targets
 from node.audit_log.redaction import public_text
-from node.audit_log.refusals import PER_ADDRESS_MAX, SourceLimit
+from node.audit_log.refusals import PER_CLIENT_MAX, SourceLimit
 from node.errors import BadRequest, NodeError, Refused
 from node.protocol import audit_log_rpcs as types
 from node.protocol import wire
 from node.protocol.audit_log_rpcs import DENIED, FAILED, OK, Record, ReportRefusals, bounded
-from node.protocol.callers import API, Caller, current_caller
+from node.protocol.callers import UNKNOWN, Caller, current_caller
 from node.protocol.declarations import RPCS, Callers, spec_of
 from node.protocol.operator_rpcs import Login, LoginCallback, OpenKeys, OpenSecrets
 from node.protocol.wire import OperatorRequest
@@ -56,7 +56,7 @@ class Events:
 
     def __init__(self, actors: Actors, put: Callable[[Record], None] | None) -> None:
         self.actors, self._put = actors, put
-        self._by_address, self._by_node = SourceLimit(PER_ADDRESS_MAX), SourceLimit(PER_NODE_MAX)
+        self._by_client, self._by_node = SourceLimit(PER_CLIENT_MAX), SourceLimit(PER_NODE_MAX)
 
     def _record(self, type: str, caller: Caller | None, action: str, outcome: str = OK, **fields: Any) -> None:
         if self._put is not None:
@@ -65,14 +65,18 @@ class Events:
 
     def _record_error(self, type: str, caller: Caller | None, action: str, error: NodeError, **fields: Any) -> None:
         """Record an error by its code, because its message may quote a secret."""
-        source = msgspec.structs.replace(caller or Caller(API), token="")
-        if self._put and self._by_address.admit(source) and self._by_node.admit(Caller(API, source.node)):
+        source = caller or Caller(UNKNOWN)
+        if (
+            self._put
+            and self._by_client.admit(source, error.reason)
+            and self._by_node.admit(Caller(UNKNOWN, source.node))
+        ):
             outcome = DENIED if error.http_status == 403 else FAILED
             self._record(type, caller, action, outcome, reason=error.reason, **fields)
 
     def record_omitted(self) -> None:
         """Record how many refusals were over the limits in the last minute."""
-        for limit in (self._by_address, self._by_node):
+        for limit in (self._by_client, self._by_node):
             for source, count in limit.expire().items():
                 self._record(types.REFUSAL, source, "", DENIED, omitted=count)
 
@@ -80,7 +84,9 @@ class Events:
         """Record the HTTP requests that a node has denied. Its limit holds whatever addresses it reports."""
         for item in request.refusals if self._put is not None else ():
             caller = from_agent(item.caller, request.node or item.caller.node, item.caller.token)
-            if self._by_node.admit(Caller(API, caller.node)):
+            if item.caller.origin == UNKNOWN:  # a count for several tokens
+                caller = Caller(UNKNOWN, caller.node, caller.address)
+            if self._by_node.admit(Caller(UNKNOWN, caller.node)):
                 fields = {"time": datetime.fromtimestamp(item.time_s, UTC), "omitted": item.omitted}
                 fields["objects"] = self._named(item.objects)
                 self._record(types.REFUSAL, caller, _text(item.action), DENIED, reason=_text(item.reason), **fields)

@@ -19,6 +19,11 @@ def intention_id(row: Intention) -> str:
     return f"intention/{row.source_reference}/{destination}"
 
 
+def entry_of(id: str) -> str:
+    """Return the name of the ``service-intentions`` entry that contains an intention; any other name as it is."""
+    return f"service-intentions/{id.rpartition('/')[2]}" if id.startswith("intention/") else id
+
+
 def named(store: Store, id: str) -> str:
     """Return the name of an object that a request identified by its ID; empty if that ID may be a secret."""
     kind, _, key = id.partition("/")

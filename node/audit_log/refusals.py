@@ -13,59 +13,74 @@ from node.access.tokens import SECRET_CHARS_MAX
 from node.backend import Reads
 from node.errors import BadRequest, NodeError, Refused, Unsupported
 from node.protocol.audit_log_rpcs import Refusal, ReportRefusals, bounded
-from node.protocol.callers import API, Caller
+from node.protocol.callers import UNKNOWN, Caller
 from node.protocol.declarations import call_operator
 from node.tasks import wait_for_event
+from raftstate.model.reason_codes import TOKEN_NOT_FOUND
 
 log = logging.getLogger("lictor.audit_log")
 
-WINDOW_S, PER_ADDRESS_MAX, SOURCES_MAX = 60.0, 30, 100
+WINDOW_S, PER_CLIENT_MAX, SOURCES_MAX, TOKENS_MAX = 60.0, 30, 100, 10
+_INVALID_TOKEN = "\0"  # noqa: S105 - stands for all tokens that do not exist
 QUEUE_MAX, BATCH_MAX, RETRY_S = 5000, 100, 1.0
 
 
 class SourceLimit:
-    """Admits a number of records for each source and minute, and counts the rest."""
+    """Admits a number of records for each source, token and minute, and counts the rest.
+
+    Sources beyond `SOURCES_MAX` count as one, and so do a source's tokens beyond `TOKENS_MAX`. The origin of such a
+    mixed count is `UNKNOWN`, because no token would mean the anonymous one.
+    """
 
     def __init__(self, records_max: int, clock: Callable[[], float] = time.monotonic) -> None:
         self._records_max, self._clock = records_max, clock
-        self._counts: dict[Caller, int] = {}
+        self._counts: dict[Caller, dict[Caller, int]] = {}
+        """By source, and then by caller."""
         self._ends_at = 0.0
 
     @property
     def is_idle(self) -> bool:
         return not self._counts
 
-    def admit(self, source: Caller) -> bool:
-        """Count a record, and return whether to write it. Too many different sources count as one."""
+    def admit(self, caller: Caller, reason_code: str = "") -> bool:
+        """Count a record, and return whether to write it."""
         if not self._counts:
             self._ends_at = self._clock() + WINDOW_S
+        if reason_code == TOKEN_NOT_FOUND:
+            caller = replace(caller, token=_INVALID_TOKEN)
+        source = replace(caller, origin=UNKNOWN, token="")
         if source not in self._counts and len(self._counts) >= SOURCES_MAX:
-            source = Caller(API)
-        self._counts[source] = count = self._counts.get(source, 0) + 1
+            source = caller = Caller(UNKNOWN)
+        counts = self._counts.setdefault(source, {})
+        if caller not in counts and len(counts) >= TOKENS_MAX:
+            caller = source
+        counts[caller] = count = counts.get(caller, 0) + 1
         return count <= self._records_max
 
     def expire(self) -> dict[Caller, int]:
-        """If the minute is over, start another, and return how many records of each source were not admitted."""
+        """If the minute is over, start another, and return how many records of each caller were not admitted."""
         if self._clock() < self._ends_at:
             return {}
-        counts, self._counts = self._counts, {}
-        return {source: count - self._records_max for source, count in counts.items() if count > self._records_max}
+        counts, self._counts = [item for source in self._counts.values() for item in source.items()], {}
+        return {caller: count - self._records_max for caller, count in counts if count > self._records_max}
 
 
 class RefusalReports:
     """Sends the requests that this node's HTTP API has denied to a server, without delaying the response."""
 
     def __init__(self, backend: Reads) -> None:
-        self._backend, self._limit = backend, SourceLimit(PER_ADDRESS_MAX)
+        self._backend, self._limit = backend, SourceLimit(PER_CLIENT_MAX)
         self._queue: list[Refusal] = []
         self._lost = 0
         self._wake = asyncio.Event()
 
-    def add(self, caller: Caller, action: str, reason: str, objects: Callable[[], Iterable[str]]) -> None:
+    def add(
+        self, caller: Caller, action: str, reason: str, reason_code: str, objects: Callable[[], Iterable[str]]
+    ) -> None:
         """Queue a refusal. Its action and reason must be free of secrets."""
-        if self._limit.admit(replace(caller, token="")):
-            token = caller.token[: SECRET_CHARS_MAX + 1]
-            self._put(Refusal(replace(caller, token=token), time.time(), action, reason, 0, bounded(objects())))
+        caller = replace(caller, token=caller.token[: SECRET_CHARS_MAX + 1])
+        if self._limit.admit(caller, reason_code):
+            self._put(Refusal(caller, time.time(), action, reason, 0, bounded(objects())))
 
     def _put(self, refusal: Refusal) -> None:
         if len(self._queue) < QUEUE_MAX:
@@ -92,4 +107,4 @@ class RefusalReports:
                 del self._queue[: len(batch)]
                 if lost := self._lost:
                     self._lost = 0
-                    self._put(Refusal(Caller(API), time.time(), omitted=lost))
+                    self._put(Refusal(Caller(UNKNOWN), time.time(), omitted=lost))

@@ -10,11 +10,13 @@ from datetime import datetime
 import msgspec
 
 from node.audit_log.chain import NEW, View, blocks_backwards, parse
+from node.audit_log.objects import entry_of
 from node.protocol.audit_log_rpcs import RESTORE, START, WRITE, Actor, ListAuditLog, Listing, Record
 
 BYTES_MAX, SEARCH_S, PAUSE_S = 16 * 1024 * 1024, 15.0, 0.001
 DISORDER_S = 600.0
 """How far a record's time may be behind that of an earlier line, because clocks differ and reports are delayed."""
+_ENTRY = "service-intentions/"
 _RESTORE = f'"Type":"{RESTORE}"'.encode()
 _NEW_CHAIN = f'"Type":"{START}","Reason":"{NEW}"'.encode()
 
@@ -36,6 +38,9 @@ def search(view: View, query: ListAuditLog) -> Listing:
     """Return the newest matching records, and close the view. It blocks, and raises OSError."""
     texts = query.objects or (query.prefix or query.actor or query.type or query.outcome,)
     needles = [msgspec.json.encode(text)[1:-1] for text in texts]
+    entries = {id for id in map(entry_of, query.objects) if id.startswith(_ENTRY) and not query.exact}
+    # The names of an entry and of its intentions end alike.
+    needles += (msgspec.json.encode("/" + id.removeprefix(_ENTRY))[1:] for id in entries)
     if query.objects or query.prefix:
         needles.append(_RESTORE)
     records: list[Record] = []
@@ -49,7 +54,7 @@ def search(view: View, query: ListAuditLog) -> Listing:
             is_too_new = query.until and first_s > query.until + DISORDER_S
             if not is_too_new and (found := [needle for needle in needles if needle in block]):
                 for line in reversed(block.split(b"\n")):
-                    if any(needle in line for needle in found) and (record := _match(parse(line), query)):
+                    if any(needle in line for needle in found) and (record := _match(parse(line), query, entries)):
                         if len(records) >= query.limit or size > BYTES_MAX:
                             return Listing(records, more=True)
                         records.append(record)
@@ -70,8 +75,12 @@ def _blocks(view: View) -> Generator[bytes, None, None]:
                 return
 
 
-def _match(record: Record | None, query: ListAuditLog) -> Record | None:
-    """Return a record that passes the filters, with only the objects that do. A restore affects every object."""
+def _match(record: Record | None, query: ListAuditLog, entries: set[str]) -> Record | None:
+    """Return a record that passes the filters, with only the objects that do. A restore affects every object.
+
+    An entry's history includes its intentions. An intention's includes the attempts to write its entry, which is one
+    of ``entries``: they would have replaced or deleted it.
+    """
     if record is None or record.type == START or query.type not in ("", record.type):
         return None
     if query.outcome not in ("", record.outcome) or (query.actor and not _is_actor(record.actor, query.actor)):
@@ -79,11 +88,12 @@ def _match(record: Record | None, query: ListAuditLog) -> Record | None:
     if (query.since and time_of(record) < query.since) or (query.until and time_of(record) > query.until):
         return None
 
-    def is_wanted(id: str) -> bool:
-        return id.startswith(query.prefix) and (not query.objects or id in query.objects)
+    def is_wanted(id: str, *, is_attempt: bool = False) -> bool:
+        is_related = (not query.exact and entry_of(id) in query.objects) or (is_attempt and id in entries)
+        return id.startswith(query.prefix) and (not query.objects or id in query.objects or is_related)
 
     record.changes, record.previous = [change for change in record.changes if is_wanted(change.object)], ""
-    record.objects = tuple(filter(is_wanted, record.objects))
+    record.objects = tuple(id for id in record.objects if is_wanted(id, is_attempt=True))
     return record if record.changes or record.objects or record.type == RESTORE or is_wanted("") else None
 
 

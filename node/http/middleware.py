@@ -102,7 +102,10 @@ def _log(request: web.Request, response: web.StreamResponse, warnings: list[str]
     denial = (reason or "") if response.status == 403 else request.get(DENIAL)
     if denial is not None and (refusals := request.app[CONTEXT].options.refusals) is not None:
         action = f"{request.method} {loggable_path(exchange)}"
-        refusals.add(caller, action, sanitized(request.path, denial), partial(_objects, request, route, caller.node))
+        code = response.headers.get(REASON_HEADER, "")
+        refusals.add(
+            caller, action, sanitized(request.path, denial), code, partial(_objects, request, route, caller.node)
+        )
 
 
 def _objects(request: web.Request, route: str, node: str) -> Iterator[str]:

@@ -176,6 +176,8 @@ class ListAuditLog(OperatorRpc[Listing], frozen=True):
     """How long to wait for each server, if less than usual."""
     local: bool = False
     """Whether to ask no other server."""
+    exact: bool = False
+    """Whether to leave out the intentions of a ``service-intentions`` entry in ``objects``, and the reverse."""
 
 
 class VerifyAuditLog(OperatorRpc[Verification], frozen=True):

@@ -277,6 +277,30 @@ async def test_a_denied_write_is_in_its_objects_history_whatever_its_status(worl
     assert primary.token not in json.dumps(await until(deletions)), "a secret in place of an accessor ID"
 
 
+async def test_a_noisy_client_hides_no_other_token_at_its_address(world: World) -> None:
+    primary = world.primary
+    noisy, quiet = [await primary.put("/v1/acl/token", {"Description": name}) for name in ("noisy", "quiet")]
+    for token in [noisy["SecretID"]] * 35 + [f"guess-{number}" for number in range(45)] + [quiet["SecretID"]]:
+        assert (await primary.request("PUT", "/v1/kv/noise", b"x", node="server-3", token=token)).status == 403
+    await until(partial(world.records, f"actor={quiet['AccessorID']}&object=key/noise"))
+
+
+async def test_an_entry_and_its_intentions_share_their_history(world: World) -> None:
+    primary, weak = world.primary, (await world.primary.put("/v1/acl/token", {}))["SecretID"]
+    entry = {"Kind": "service-intentions", "Name": "shop", "Sources": [{"Name": "cart", "Action": "allow"}]}
+    await primary.put("/v1/config", entry)
+    await primary.put("/v1/config", entry | {"Name": "workshop"})
+    for request in (("PUT", "/v1/config", entry), ("DELETE", "/v1/config/service-intentions/shop")):
+        assert (await primary.request(*request, node="server-2", token=weak)).status == 403
+
+    async def has_both(id: str) -> bool:
+        return sorted(row["Outcome"] for row in await world.records(f"object={id}")) == ["denied", "denied", "ok"]
+
+    for id in ("intention/cart/shop", "service-intentions/shop"):
+        await until(partial(has_both, id))
+    assert not await world.records("object=intention/other/shop&outcome=ok")
+
+
 async def test_a_login_token_names_its_auth_method_and_its_bearer(world: World) -> None:
     primary, signer = world.primary, Signer()
     config = {"JWTValidationPubKeys": [signer.pem()], "ClaimMappings": {"repo": "repo"}}

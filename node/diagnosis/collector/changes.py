@@ -23,7 +23,7 @@ async def recent_changes(collector: Collector, objects: tuple[str, ...]) -> list
     if not (objects and collector.may_read("operator") and collector.may_read("acl")):
         return []
     now = time.time()
-    query = ListAuditLog(CHANGES_MAX, now - RECENT_S, objects=objects, outcome=OK, timeout_s=TIMEOUT_S)
+    query = ListAuditLog(CHANGES_MAX, now - RECENT_S, objects=objects, outcome=OK, timeout_s=TIMEOUT_S, exact=True)
     try:
         async with asyncio.timeout(2 * TIMEOUT_S):
             listing = msgspec.convert(await call_operator(collector.unfiltered, query), Listing)

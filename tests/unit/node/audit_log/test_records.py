@@ -9,11 +9,12 @@ import msgspec
 import pytest
 
 from node.audit_log.actors import KEY, Actors
+from node.audit_log.events import Events
 from node.audit_log.redaction import HIDDEN, PUBLIC_TEXTS, Redactor
 from node.audit_log.refusals import SOURCES_MAX, WINDOW_S, SourceLimit
 from node.audit_log.writes import WriteRecords
-from node.protocol.audit_log_rpcs import Actor, Change, Record
-from node.protocol.callers import API, LEADER, ActingFor, Caller, current_caller
+from node.protocol.audit_log_rpcs import Actor, Change, Record, Refusal, ReportRefusals
+from node.protocol.callers import API, LEADER, UNKNOWN, ActingFor, Caller, current_caller
 from node.tls.contexts import Peer
 from raftstate.chain.key_material import SECRET_FIELDS
 from raftstate.model.acl import Token
@@ -184,5 +185,22 @@ def test_refusals_are_limited_by_source_and_counted() -> None:
     assert sum(limit.admit(Caller(API, "web-1", str(number))) for number in range(SOURCES_MAX + 9)) == SOURCES_MAX + 1
     assert limit.expire() == {}
     now[0] = WINDOW_S
-    assert limit.expire() == {flood: 3, Caller(API): 8}
+    assert limit.expire() == {flood: 3, Caller(UNKNOWN): 8}
     assert limit.admit(flood)
+
+
+async def test_a_count_names_a_token_only_if_all_of_its_refusals_had_it() -> None:
+    now, records, store = [0.0], list[Record](), Log().machine.store
+    limit = SourceLimit(1, lambda: now[0])
+    for token in ["", "", *map(str, range(1000))]:
+        limit.admit(Caller(API, "web-1", "10.0.0.1", token))
+    now[0] = WINDOW_S
+    counts = tuple(Refusal(source, 0.0, omitted=count) for source, count in limit.expire().items())
+    events = Events(Actors(lambda: store, "s1", enabled=True, has_acls=True), records.append)
+    await events.reported(ReportRefusals(counts, "web-1"))
+    assert [
+        (row.actor.description, row.actor.origin, row.actor.address, row.omitted) for row in records if row.actor
+    ] == [
+        ("anonymous", API, "10.0.0.1", 1),
+        ("", UNKNOWN, "10.0.0.1", 990),
+    ]
