@@ -114,15 +114,17 @@ def _archived(blocks: Iterable[bytes]) -> Iterator[bytes]:
 )
 def restore(args: Args) -> None:
     """Restore the cluster's state from a snapshot."""
+    from cli.commands.snapshot_ca import external_ca_warning
     from raftstate.state.links import Links
-    from raftstate.state.snapshot import key_states_in, rows_in, tokens_in
+    from raftstate.state.snapshot import ca_rows_in, key_states_in, rows_in, tokens_in
 
-    path, tables, tokens, key_states = Path(args.positional[0]), set(), [], []
+    path, tables, tokens, key_states, ca_rows = Path(args.positional[0]), set(), [], [], []
     key = _recovery_key(args)
 
     def examine(chunk: bytes) -> None:
         tables.add(rows_in(chunk)[0])
         tokens.extend(tokens_in(chunk))
+        ca_rows.extend(ca_rows_in(chunk))
         key_states.extend(key_states_in(chunk))
 
     with Progress(f"Verifying {path}") as progress:
@@ -139,6 +141,8 @@ def restore(args: Args) -> None:
             source = replication_source(api)
             progress.step = "Checking which ACL tokens the snapshot lacks"
             warn_of_lost_tokens(api, tokens)
+            progress.step = "Checking whether the snapshot has the external CA"
+            ca_warning = external_ca_warning(api, ca_rows)
             if key is not None and key_states:
                 progress.step = "Giving the servers the snapshot's keys"
                 import_missing_keys(api, escrowed_keys(key_states[0].escrow, key))
@@ -146,6 +150,8 @@ def restore(args: Args) -> None:
             upload(api, progress, blocks, path.stat().st_size, foreign=args.boolean("foreign"))
         progress.step = "Checking replication and links after the restore"
         echo(f"Restored snapshot of index {summary.header.index}")
+        if ca_warning:
+            note(f"Warning: {ca_warning}.")
         warn_after_restore(api, source, has_links=Links.name in tables)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
@@ -22,9 +23,11 @@ from node.rpc.simulated_partitions import FaultFilter
 from node.server.leader_route import LeaderRoute, translate
 from node.server.raft_servers import raft_servers
 from raftstate.errors import RaftError
+from raftstate.model.external_signer import ExternalSigner, external_signer, restore_warning
 from raftstate.model.wire import to_msgpack
 from raftstate.replica.replica import Replica
 from raftstate.replica.types import RaftStatus
+from raftstate.state.certificate_authority import active_root, external_ca
 from raftstate.state.machine import StateMachine
 from raftstate.state.snapshot import Restorer, trust_domain_of
 from raftstate.state.store import Store
@@ -32,6 +35,8 @@ from raftstate.state.store import Store
 if TYPE_CHECKING:
     from node.ca.authority import MeshCa
     from node.server.feature_level import FeatureLevel
+
+log = logging.getLogger("lictor.ca")
 
 OPERATOR_TIMEOUT_S = 30.0
 """The least time for which a server tries to run an RPC on the leader."""
@@ -274,6 +279,9 @@ class OperatorHandlers:
     ) -> None:
         if self._replica.is_leader:
             outdated = await self._level.prepare_restore()
+            machine = self._replica.machine
+            assert isinstance(machine, StateMachine)
+            before = _external_signer(machine.store)
 
             def admit(restorer: Restorer) -> None:
                 self._level.admit_backup(restorer.store, outdated)
@@ -294,6 +302,8 @@ class OperatorHandlers:
                 )
             except RaftError as error:
                 raise translate(error) from error
+            if warning := restore_warning(before, _external_signer(machine.store)):
+                log.warning("ca: %s", warning)
             return
         connection = await self._leader_connection(forwarded)
         await transfer.upload(
@@ -318,3 +328,8 @@ class OperatorHandlers:
         if forwarded:
             raise NoLeader(leader=self._replica.leader)
         return await self._route.connection(OPERATOR_TIMEOUT_S)
+
+
+def _external_signer(store: Store) -> ExternalSigner:
+    root = active_root(store)
+    return external_signer(external_ca(store).provider, root.external_chain if root else "")

@@ -15,7 +15,7 @@ import msgspec
 
 from raftstate.errors import SnapshotDamaged
 from raftstate.model.acl import Token
-from raftstate.model.certificates import CAConfig
+from raftstate.model.certificates import CAConfig, CARoot, ExternalCaState
 from raftstate.model.cluster_keys import KeyState
 from raftstate.model.kv import KVEntry
 from raftstate.state.acl_tables import Tokens
@@ -23,7 +23,7 @@ from raftstate.state.cluster_keys import KeyStates
 from raftstate.state.families import family_tables
 from raftstate.state.free_store import free_store
 from raftstate.state.kv_tables import Entries
-from raftstate.state.setting_tables import CA_CONFIG
+from raftstate.state.setting_tables import CA_CONFIG, CARoots, ExternalCas
 from raftstate.state.store import Store
 from raftstate.state.table import Table, TableCursor
 
@@ -204,6 +204,11 @@ def key_states_in(chunk: bytes) -> list[KeyState]:
 def entries_in(chunk: bytes) -> list[KVEntry]:
     """Return the KV entries in a chunk of a snapshot."""
     return _rows_of(Entries, chunk)
+
+
+def ca_rows_in(chunk: bytes) -> list[CARoot | ExternalCaState]:
+    """Return the roots or the state of the external CA in a chunk of a snapshot."""
+    return _rows_of(CARoots, chunk) + _rows_of(ExternalCas, chunk)
 
 
 def _rows_of(table: type[Table[Any, Any]], chunk: bytes) -> list[Any]:

@@ -141,6 +141,7 @@ async def test_a_root_is_signed_by_hand(tmp_path: Path, capsys: pytest.CaptureFi
         ):
             assert message in await install(chain)
         assert await active_root(us) == first
+        assert await lictor(us, "snapshot", "save", str(tmp_path / "unsigned.snap")) == 0
 
         change = asyncio.ensure_future(us.get(f"/v1/agent/connect/ca/leaf/native?index={before['ModifyIndex']}"))
         assert await install(issuer + signed(csr, corp, CA)) == "installed"
@@ -192,8 +193,15 @@ async def test_a_root_is_signed_by_hand(tmp_path: Path, capsys: pytest.CaptureFi
         assert await install(signed(await request("-next"), corp, CA) + issuer) == "installed"
         await until_verified(us, root)
         await poll(lambda: findings(us), lambda found: not found)
+        assert await lictor(us, "snapshot", "save", str(tmp_path / "signed.snap")) == 0
         assert await lictor(us, "ca", "uninstall") == 0
         await poll(lambda: leaf_of(us), lambda leaf: not verifies(leaf["CertPEM"], root))
+
+        for name, is_lost in (("signed", False), ("signed", False), ("unsigned", True)):
+            assert await lictor(us, "snapshot", "restore", str(tmp_path / f"{name}.snap")) == 0
+            assert ("lictor ca install" in capsys.readouterr().err) == is_lost
+        assert await install(signed(await request(), corp, CA) + issuer) == "installed"
+        await until_verified(us, root)
 
 
 class ReleasedWorkload(Workload):
@@ -437,7 +445,9 @@ async def test_what_needs_an_operator_is_reported(
         await poll(lambda: findings(us), lambda found: not found)
 
 
-def test_a_consul_configuration_takes_effect_once_the_cluster_is_secured(tmp_path: Path, vault: Vault) -> None:
+def test_a_consul_configuration_takes_effect_once_the_cluster_is_secured(
+    tmp_path: Path, vault: Vault, capsys: pytest.CaptureFixture[str]
+) -> None:
     http, server, serf = free_ports(3)
     token = vault.create_token(period="60s")
     (tmp_path / "token").write_text(token)
@@ -470,9 +480,16 @@ def test_a_consul_configuration_takes_effect_once_the_cluster_is_secured(tmp_pat
         holds(lambda: "permission denied" in api.get(EXTERNAL).json()["Error"])
         vault.write("sys/policies/acl/sign", policy=SIGN_POLICY)
         assert main(["ca", "csr", "-http-addr", api.address]) == 1
+        assert main(["snapshot", "save", "-http-addr", api.address, str(tmp_path / "old.snap")]) == 0
         assert main(["secure", "-recovery-file", str(tmp_path / "recovery"), "-http-addr", api.address]) == 0
         holds(lambda: verifies(api.get("/v1/agent/connect/ca/leaf/web").json()["CertPEM"], tmp_path / "corp.pem"))
         assert 9 * DAY_S < api.get(EXTERNAL).json()["Expires"] - time.time() < 11 * DAY_S
         assert vault.read("auth/token/lookup-self", token=token)["data"]["last_renewal_time"]
+
+        assert main(["snapshot", "restore", "-http-addr", api.address, str(tmp_path / "old.snap")]) == 0
+        assert "lictor ca set-config" in capsys.readouterr().err
+        holds(lambda: "the restore has removed or replaced the external CA" in log.read_text())
+        holds(lambda: log.read_text().count("signs the root from now on") == 2)
+        holds(lambda: verifies(api.get("/v1/agent/connect/ca/leaf/web").json()["CertPEM"], tmp_path / "corp.pem"))
     assert "connect.ca_config.intermediate_pki_path has no effect" in log.read_text()
     assert token not in log.read_text()
