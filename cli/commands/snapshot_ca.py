@@ -16,12 +16,12 @@ def external_ca_warning(api: Api, saved: list[CARoot | ExternalCaState]) -> str:
     after = external_signer(provider, chain)
     try:
         chain = next(
-            (row.get("ExternalChain") or "" for row in api.get(ROOTS).json()["Roots"] or () if row["Active"]), ""
+            (row.get("ExternalChain") or "" for row in api.get(ROOTS).json().get("Roots") or () if row["Active"]), ""
         )
     except CliError:
         return ""  # a new cluster has no CA yet
     try:
-        provider = api.get(EXTERNAL).json()["Provider"]
+        provider = api.get(EXTERNAL).json().get("Provider", "")
     except CliError:  # it needs operator:read, which a restore does not
         provider = (provider or "unknown") if chain else ""
     return restore_warning(external_signer(provider, chain), after)
