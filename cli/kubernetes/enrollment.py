@@ -10,7 +10,7 @@ from typing import Any
 
 from cli.client import IDENTITY_PROVIDER_S, Api
 from cli.errors import CliError, Rejected
-from cli.kubernetes.pod_settings import JWT_DIR, SOCKET, STATE_DIR, auth_method_of, pod_variable
+from cli.kubernetes.pod_settings import JWT_DIR, SOCKET, STATE_DIR, auth_method_of, instance_id_of, pod_variable
 from cli.sidecar.startup import RetryingApi
 from node.host.files import update_private
 from raftstate.model.pods import CLUSTER_META, NAMESPACE_META, POD_META, POD_UID_META, READY_CHECK
@@ -22,8 +22,8 @@ _ADVICE = "Check the pod of the DaemonSet lictor-agent on this node"
 
 
 def instance_id() -> str:
-    """Return this pod's instance ID. It has a part of the UID, because a StatefulSet reuses its pods' names."""
-    return f"{pod_variable('POD_NAME')[:63]}-{pod_variable('POD_UID')[:8]}"
+    """Return this pod's instance ID."""
+    return instance_id_of(pod_variable("POD_NAME"), pod_variable("POD_UID"))
 
 
 def enroll(cluster: str, definition: Mapping[str, Any]) -> Api:

@@ -138,7 +138,7 @@ def _named_port(text: str, declared: Sequence[Json]) -> tuple[str, int]:
 
 
 def _service_port(text: str, declared: Sequence[Json]) -> ServicePort:
-    """Parse ``PORT``, or ``PORT:NUMBER`` if a Service exposes it at another number."""
+    """Parse ``PORT``, or ``PORT:NUMBER`` if callers dial the mesh name at another number."""
     port, _, dialed = text.partition(":")
     return ServicePort(*_named_port(port, declared), virtual_port=whole_number(dialed) if dialed else msgspec.UNSET)
 

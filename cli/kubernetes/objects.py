@@ -150,7 +150,22 @@ class PodStatus(Fields, frozen=True):
     container_statuses: tuple[ContainerStatus, ...] = ()
 
 
+class Variable(Fields, frozen=True):
+    name: str
+    value: str = ""
+
+
+class InitContainer(Fields, frozen=True):
+    name: str
+    env: tuple[Variable, ...] = ()
+
+
+class PodSpec(Fields, frozen=True):
+    init_containers: tuple[InitContainer, ...] = ()
+
+
 class Pod(Object, frozen=True):
+    spec: PodSpec = PodSpec()
     status: PodStatus = PodStatus()
 
 

@@ -32,6 +32,11 @@ def pod_variable(name: str) -> str:
     return value
 
 
+def instance_id_of(pod: str, uid: str) -> str:
+    """Return a pod's instance ID. It has a part of the UID, because a StatefulSet reuses its pods' names."""
+    return f"{pod[:63]}-{uid[:8]}"
+
+
 def auth_method_of(cluster: str) -> str:
     """Return the name of a cluster's auth method, which its join token and the policy of its sync share."""
     return f"k8s-{cluster}"

@@ -13,7 +13,6 @@ from typing import Any
 from cli.client import Api, quote
 from cli.errors import CliError, UsageError
 from cli.kubernetes.pod_settings import AUDIENCE, auth_method_of
-from cli.kubernetes.sync.catalog_writer import key_prefix
 from raftstate.model.pods import SYNC_PREFIX
 
 Json = dict[str, Any]
@@ -157,8 +156,7 @@ def _create_reviewer(kubectl: Kubectl, namespace: str) -> tuple[str, str]:
 def _put_sync_policy(api: Api, cluster: str) -> None:
     rules = (
         f'node "{SYNC_PREFIX}{cluster}" {{ policy = "write" }}\nnode_prefix "" {{ policy = "read" }}\n'
-        f'service_prefix "" {{ policy = "write" }}\nkey_prefix "{key_prefix(cluster)}" {{ policy = "write" }}\n'
-        'mesh = "write"\n'
+        'service_prefix "" { policy = "write" }\nmesh = "write"\n'
     )
     name = auth_method_of(cluster)
     existing = api.get(f"/v1/acl/policy/name/{name}", allow_404=True)

@@ -194,6 +194,11 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "<instance> has no working sidecar: <output>", action: "lictor status shows the details; in Kubernetes: kubectl logs -n <namespace> <name> -c lictor-sidecar"}
+      - alert: LictorFindingKubernetesServiceNotRouted
+        expr: 'lictor_finding{code="kubernetes-service-not-routed", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.node }}: <output>", action: "lictor status shows the details; make that change in Kubernetes; see docs/reference/kubernetes.md"}
       - alert: LictorFindingPodCannotJoin
         expr: 'lictor_finding{code="pod-cannot-join", severity="problem"}'
         for: 1m

@@ -125,7 +125,7 @@ class WriteRecords:
         seen, changes = set(), []
         for row in rows:
             table, key, old, new = row
-            if table.name in _BOOKKEEPING and (table.name, type(command)) != _MANUAL_ADDRESSES:
+            if table.name in _BOOKKEEPING and (table.name, type(command)) not in _ASSIGNMENTS:
                 continue
             if (table, key) not in seen and old is not new:
                 change = self._key_change(*row) if type(table) is Entries else self._change(*row)
@@ -171,7 +171,7 @@ class WriteRecords:
         return rendered | dict.fromkeys(kind.hidden.intersection(fields), HIDDEN) if kind.hidden else rendered
 
 
-_MANUAL_ADDRESSES = ("virtual-addresses", c.SetManualAddresses)
+_ASSIGNMENTS = {("virtual-addresses", c.SetManualAddresses), ("virtual-addresses", c.SetClusterIpRoutes)}
 _ORDER = attrgetter("object", "instance")
 
 

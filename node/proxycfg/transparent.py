@@ -28,6 +28,7 @@ from raftstate.model.plan import ResolverNode
 from raftstate.model.sidecar import Endpoint, SidecarUpstream, settings_of
 from raftstate.model.transparent import (
     AMBIGUOUS,
+    CLUSTER_IP,
     DEFAULT_OUTBOUND_PORT,
     DNS_PORT_KEY,
     ON_DEMAND_MAX,
@@ -139,7 +140,7 @@ class TransparentFeed:
         token = self._authorizer()
         if self._visible[0] is not rows or self._visible[1] is not token:
             visible = (row for row in rows if token.allows("service", row.service, READ))
-            self._visible = rows, token, tuple(replace(row, create_index=0, modify_index=0) for row in visible)
+            self._visible = rows, token, tuple(map(_for_proxies, visible))
             hidden = [row for row in rows if not token.allows("service", row.service, READ)]
             self._restricted = tuple(sorted({item for row in hidden for item in _restrictions(row)}))
             self._restricted_ports = tuple(sorted({row.port for row in hidden if row.hosts}))
@@ -174,6 +175,13 @@ class TransparentFeed:
         row = self._addresses.by_key(MeshService).get(name.lower()) if self._addresses is not None else None
         return (service, cluster) if cluster and (row is None or row.imported) else (name, "")
 
+    def _routed_instances(self, name: str) -> tuple[str, ...]:
+        """Return the instances of the `ClusterIpRoute` that has this upstream, if any."""
+        if CLUSTER_IP not in name or self._addresses is None:
+            return ()
+        row = self._addresses.by_key(MeshService).get(parse_upstream_name(name)[0].lower())
+        return next((item.instances for item in row.routes if item.upstream(row.name) == name), ()) if row else ()
+
     def invalidate(self) -> None:
         """Have the next call of :meth:`upstreams` recompute all of them."""
         self._last_inputs = None
@@ -191,8 +199,8 @@ class TransparentFeed:
         self._last_inputs = inputs, proxy, token
         result: list[SidecarUpstream | None] = []
         for name in self.wanted if self._addresses is not None else ():
-            item = before.get(name)
-            if item is None or item.is_stale or not is_unchanged:
+            item, routed = before.get(name), self._routed_instances(name)
+            if item is None or item.is_stale or not is_unchanged or item.routed != routed:
                 service, cluster = self._locate(parse_upstream_name(name)[0])
                 if not token.allows("service", service, READ):
                     error = f"the sidecar's ACL token lacks service:read on {service!r}; add it to the token's policy"
@@ -200,6 +208,7 @@ class TransparentFeed:
                     continue
                 if item is None or item.destination != (service, cluster):
                     item = _OnDemand(name, (service, cluster), self._view_set, self._new_feed)
+                item.routed = routed
                 item.update(proxy, configure)
             self._upstreams[name] = item
             config = item.config
@@ -224,12 +233,19 @@ def shared_addresses(name: str, services: Iterable[MeshService]) -> str:
     return listed and f"several services or instances are registered at {listed}"
 
 
+def _for_proxies(service: MeshService) -> MeshService:
+    """Omit what proxies do not need, so that a new pod is sent only to those that call it."""
+    routes = tuple(replace(item, instances=()) for item in service.routes)
+    return replace(service, create_index=0, modify_index=0, routes=routes)
+
+
 def _restrictions(service: MeshService) -> Iterator[str]:
     """Yield the digests of the names and addresses that would otherwise reach a service outside the mesh."""
     if not service.outside_mesh:
         yield restriction(service.key)
     yield from map(restriction, (*service.manual_addresses, *service.ambiguous_addresses))
     endpoints = [(host, service.port) for host in service.hosts]
+    endpoints += [(item.address, item.port) for item in service.routes]
     for host, port in (*endpoints, *((item.address, item.port) for item in service.direct)):
         yield restriction(str(ip_address(host)) if is_ip(host) else host, port)
 
@@ -251,6 +267,8 @@ class _OnDemand:
         self.feed.watch_ports()
         self.feed.bypasses_chain = bool(parse_upstream_name(name)[1])  # as in Consul
         self.config: SidecarUpstream | None = None
+        self.routed: tuple[str, ...] = ()
+        """For a ClusterIP: the IDs of its instances."""
         self.is_stale = True
 
     def _mark_stale(self) -> None:
@@ -268,7 +286,7 @@ class _OnDemand:
         settings = next((item.config for item in declared), {})
         self.feed.update_settings(replace(self._upstream, config=settings), proxy.local_service_port)
         config = configure(self.feed)
-        self.config, self.is_stale = config and self._with_ports(_on_demand(config)), config is None
+        self.config, self.is_stale = config and self._with_ports(_on_demand(config, self.routed)), config is None
 
     def _with_ports(self, upstream: SidecarUpstream) -> SidecarUpstream:
         """Add the numbers that select a port, unless the upstream's name selects one."""
@@ -281,14 +299,20 @@ class _OnDemand:
         return replace(upstream, ports=names_by_number(lists)) if lists else upstream
 
 
-def _on_demand(upstream: SidecarUpstream) -> SidecarUpstream:
-    """Mark an upstream as on demand. One for a single instance keeps only that instance, whatever its health."""
+def _on_demand(upstream: SidecarUpstream, routed: Iterable[str]) -> SidecarUpstream:
+    """Mark an upstream as on demand. One for a single instance keeps only that instance, whatever its health.
+
+    One for a ClusterIP keeps only the ``routed`` instances.
+    """
     upstream = replace(upstream, on_demand=True)
     instance = parse_upstream_name(upstream.name)[1]
     if not instance:
         return upstream
+    ids = frozenset(routed)
 
     def selected(endpoints: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
+        if instance.startswith(CLUSTER_IP):
+            return tuple(item for item in endpoints if not item.gateway and item.service_id in ids)
         return tuple(
             replace(item, healthy=True)
             for item in endpoints
@@ -337,6 +361,7 @@ def intended_upstreams(
         if service.imported or name in aliases or name in wanted or policy.decide(source, name, "").allowed:
             yield upstream_name(name)
             yield from (upstream_name(name, instance.id) for instance in service.instances)
+            yield from (route.upstream(name) for route in service.routes if not route.port_name)
 
 
 class IntendedUpstreamsFeed(TransparentFeed):

@@ -92,6 +92,10 @@ def _matcher(
         for instance in service.direct:
             chain = chains.get(upstream_name(service.name, instance.id, instance.port_name), REJECTED)
             by_port.setdefault(instance.address, {})[str(instance.port)] = _use(chain)
+    for service in config.services:
+        for route in service.routes:
+            chain = chains.get(route.upstream(service.name), REJECTED)
+            by_port.setdefault(route.address, {})[str(route.port)] = _use(chain)
     other = _use(REJECTED if config.mesh_destinations_only else PASSTHROUGH)
     for host, actions in by_port.items():
         by_address.setdefault(host, {"matcher": _exact("DestinationPortInput", actions, other)})

@@ -31,7 +31,7 @@ class Destinations:
         self.by_address: dict[bytes, str] = {}
         """Virtual addresses, which match every port."""
         self.by_endpoint: dict[tuple[bytes, int], str] = {}
-        """The IP addresses of external services, and instances that are dialed directly."""
+        """The IP addresses of external services, instances that are dialed directly, and ClusterIPs."""
         self.declaring_services: dict[bytes, list[str]] = {}
         """By address: the services with named ports that have a directly dialed instance there."""
         self.dialed: dict[tuple[bytes, int], str] = {}
@@ -43,6 +43,9 @@ class Destinations:
         self._restricted = frozenset(config.restricted)
         for service in config.services:
             self._add(service)
+        for service in config.services:  # last, so that no instance can register a ClusterIP as its own address
+            for route in service.routes:
+                self.by_endpoint[ip_address(route.address).packed, route.port] = route.upstream(service.name)
 
     def _add(self, service: MeshService) -> None:
         name = upstream_name(service.name)

@@ -22,6 +22,7 @@ from proxy.net.tcp import TcpTransport
 from proxy.telemetry.dialed_ports import DialedPorts, InstanceAddressPorts
 from raftstate.model.observations import DialedPort
 from raftstate.model.transparent import (
+    CLUSTER_IP,
     NO_UPSTREAM,
     UNDECLARED_PORT,
     parse_upstream_name,
@@ -172,6 +173,13 @@ class TransparentListener:
             for _, accepted, dialed, number in self._waiting.pop(name):
                 with suppress(OSError):  # the client is gone
                     self._to_upstream(name, accepted, dialed, number)
+
+    def drain_former_routes(self) -> None:
+        """Make the HTTP clients of a ClusterIP reconnect, if it now leads to another service or port."""
+        current = set(self._config.destinations.by_endpoint.values())
+        for name, upstream in self._upstreams.items():
+            if CLUSTER_IP in name and name not in current:
+                upstream.drain_http_connections()
 
     def tick(self, now: float, *, sweep: bool) -> None:
         """Time out waiting connections. If ``sweep`` is set, also report which upstreams are in use."""

@@ -40,7 +40,7 @@ from proxy.telemetry.upstream import UpstreamTelemetry
 from raftstate.model.observations import APP_CLIENT_ERROR, APP_REGRESSION
 from raftstate.model.plan import HTTP_PROTOCOLS
 from raftstate.model.sidecar import SidecarUpstream
-from raftstate.model.transparent import DIALED_WITHOUT_SIDECAR, parse_upstream_name
+from raftstate.model.transparent import CLUSTER_IP, DIALED_WITHOUT_SIDECAR, parse_upstream_name
 
 log = logging.getLogger("lictor.proxy.outbound")
 
@@ -135,7 +135,12 @@ class Upstream:
         router.error = spec.error if spec is not None else "its instances are not known yet"
         instance = parse_upstream_name(spec.name)[1] if spec is not None and spec.on_demand else ""
         if instance and not router.error and not self.cluster.keys:
-            router.error = f"the instance {instance} {DIALED_WITHOUT_SIDECAR}"
+            address = instance.removeprefix(CLUSTER_IP)
+            router.error = (
+                f"the instance {instance} {DIALED_WITHOUT_SIDECAR}"
+                if address == instance
+                else f"the Kubernetes Service at {address} selects no pod whose sidecar serves its targetPort"
+            )
         router.protocol = spec.protocol if spec is not None else "tcp"
         if spec is not None and spec.plan is not None and not spec.loopback_port:
             try:
@@ -245,6 +250,15 @@ class Upstream:
         for connection in list(self.connections):
             if isinstance(connection, HttpAppConnection) and connection.codec is None:
                 connection.terminate("the sidecar is draining")
+
+    def drain_http_connections(self) -> None:
+        """Like :meth:`drain`, but only for the current connections."""
+        for connection in list(self.connections):
+            if isinstance(connection, HttpAppConnection):
+                if connection.codec is not None:
+                    connection.codec.drain()
+                else:
+                    connection.terminate(f"its address no longer leads to {self.name}")
 
     def retire(self) -> None:
         """Close each HTTP connection after its next response."""

@@ -89,6 +89,7 @@ class TransparentRole(Role):
             self.listener.resume()
         if sections.TRANSPARENT in changed:
             self.listener.egress.enforce()
+            self.listener.drain_former_routes()
 
     def tick(self, now: float, *, sweep: bool) -> None:
         self.listener.tick(now, sweep=sweep)

@@ -13,6 +13,8 @@ SERVICE_META = "k8s-service"
 PODS_WARNING, API_WARNING, SYNC_WARNING, INJECTOR_WARNING = "pods", "kubernetes", "catalog-sync", "injector"
 """Names of node warnings: pods that cannot join, an unreachable API server, what cannot be synced, and an injector
 that is down. The first is ``pods:SERVICE`` for the pods of one service."""
+CLUSTER_IP_WARNING = "cluster-ips"
+"""The name of the node warning about Services whose calls cannot reach the pods that they select."""
 READY_CHECK = "_pod_ready:"
 """ID prefix of the check that follows a pod's readiness. While it is critical, the instance gets no mesh calls."""
 SYNC_PREFIX = "k8s-sync-"

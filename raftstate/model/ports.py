@@ -25,7 +25,7 @@ class ServicePort(Wire, frozen=True):
     default: bool = False
     """Whether it gets the calls that name no port."""
     virtual_port: int | UnsetType = UNSET
-    """Another number at which transparent callers may dial it, such as the port of a Kubernetes Service."""
+    """Another number at which transparent callers may dial it."""
 
 
 Ports = tuple[ServicePort, ...] | UnsetType

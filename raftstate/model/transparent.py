@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 from itertools import count
 
+from raftstate.model.address import host_port
 from raftstate.model.clusters import split_qualified_name
 from raftstate.model.wire import Row, Wire
 
@@ -25,6 +26,8 @@ REGISTERED_ADDRESS = "virtual"
 """The tag under which an instance registers one more address for its service."""
 AMBIGUOUS = "(ambiguous)"
 """Stands for the instance at an address that several claim. No instance has this ID, so calls to it fail."""
+CLUSTER_IP = "cluster-ip="
+"""With an address and a port, this stands for the instances of a `ClusterIpRoute` in :func:`upstream_name`."""
 NAMESPACE_NOTE = "Started with "
 """In the notes of a sidecar's stream check, this precedes the flags that put its app in a network namespace."""
 NOT_ATTACHED = "the sidecar is not attached to "
@@ -122,6 +125,23 @@ class DirectInstance(Wire, frozen=True, omit_defaults=True):
     """Empty for the default port."""
 
 
+class ClusterIpRoute(Wire, frozen=True, omit_defaults=True):
+    """One port of a Kubernetes Service's ClusterIP, and the only instances that calls to it may reach."""
+
+    cluster: str
+    """The Kubernetes cluster whose catalog sync maintains it."""
+    address: str
+    port: int
+    port_name: str = ""
+    """The instances' port that gets the calls; empty for the default port."""
+    instances: tuple[str, ...] = ()
+    """Their IDs. Without any, calls are refused."""
+
+    def upstream(self, service: str) -> str:
+        """Return the name of its on-demand upstream."""
+        return upstream_name(service, CLUSTER_IP + host_port(self.address, self.port), self.port_name)
+
+
 class MeshService(Row, frozen=True, omit_defaults=True):
     """A service that can be called through the mesh, and the addresses that lead to it."""
 
@@ -152,6 +172,8 @@ class MeshService(Row, frozen=True, omit_defaults=True):
     """The names of the ports that its sidecars serve. Each has an alias, for ``PORT.NAME.virtual``."""
     instance_ports: tuple[DirectInstance, ...] = ()
     """Like ``instances``, for their other ports. An older proxy would take these for default ports."""
+    routes: tuple[ClusterIpRoute, ...] = ()
+    """The ClusterIPs that lead to some of its instances."""
 
     @property
     def direct(self) -> tuple[DirectInstance, ...]:

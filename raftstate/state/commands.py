@@ -27,6 +27,7 @@ from raftstate.model.linked_trust import LinkedTrust
 from raftstate.model.peering import Peering
 from raftstate.model.prepared_query import PreparedQuery
 from raftstate.model.replication import ObjectChange, ReplicationState
+from raftstate.model.transparent import ClusterIpRoute
 
 CasIndex = int | None
 """Write, or delete, only if the stored row has this ModifyIndex; 0 requires that there is no such row."""
@@ -559,6 +560,15 @@ class SetManualAddresses(Command, frozen=True):
     since_level: ClassVar[int] = 2
     service: str
     addresses: tuple[str, ...]
+
+
+class SetClusterIpRoutes(Command, frozen=True):
+    """Replace the routes of one Kubernetes cluster to a service. Result: whether the service is in the mesh."""
+
+    since_level: ClassVar[int] = 3
+    service: str
+    cluster: str
+    routes: tuple[ClusterIpRoute, ...]
 
 
 class SetKeyState(Command, frozen=True):

@@ -244,7 +244,10 @@ FAMILIES: dict[str, Family] = {
     ),
     "virtual addresses": Family(
         tables=(virtual_addresses.VirtualAddresses,),
-        commands={c.SetManualAddresses: virtual_addresses.set_manual},
+        commands={
+            c.SetManualAddresses: virtual_addresses.set_manual,
+            c.SetClusterIpRoutes: virtual_addresses.set_routes,
+        },
         queries={"catalog.virtual_addresses": virtual_addresses.list_all},
         write="mesh",
     ),

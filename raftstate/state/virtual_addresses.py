@@ -19,7 +19,7 @@ from raftstate.chain.transparent import transparent_proxy_of
 from raftstate.model.address import is_ip
 from raftstate.model.catalog import KIND_TYPICAL, ServiceInstance
 from raftstate.model.clusters import qualified_name
-from raftstate.model.ports import PORTS_MAX
+from raftstate.model.ports import PORTS_MAX, port_name_problem
 from raftstate.model.transparent import (
     AMBIGUOUS,
     NAMESPACE_NOTE,
@@ -34,7 +34,7 @@ from raftstate.model.transparent import (
 from raftstate.state import levels
 from raftstate.state.catalog_tables import destination_of
 from raftstate.state.changes import WatchKey
-from raftstate.state.commands import SetManualAddresses
+from raftstate.state.commands import SetClusterIpRoutes, SetManualAddresses
 from raftstate.state.external import KIND as TERMINATING_GATEWAY
 from raftstate.state.external import gateways_to
 from raftstate.state.linked_trust import LINK_KEYS, LINKED_TRUST, trusted_rows
@@ -113,7 +113,8 @@ def _update(step: Step, name: str) -> None:
         address = next(item for item in candidate_addresses(row.key) if item not in table.by_address)
         step.put(table, replace(row, address=address), ADDRESSES)
     else:
-        step.put(table, replace(row, address=old.address, manual_addresses=old.manual_addresses), ADDRESSES)
+        row = replace(row, address=old.address, manual_addresses=old.manual_addresses, routes=old.routes)
+        step.put(table, row, ADDRESSES)
 
 
 def _describe(store: Store, name: str, old: MeshService | None) -> MeshService | None:
@@ -206,6 +207,21 @@ def _manual_address(text: str) -> str:
     return _canonical(text)
 
 
+def set_routes(step: Step, command: SetClusterIpRoutes) -> bool:
+    """Replace one cluster's routes to a service. They are deleted with the service's row."""
+    for route in command.routes:
+        if route.cluster != command.cluster or not 1 <= route.port <= 65535:
+            raise Refused(INVALID, "each route needs the same Cluster as the request, and a Port from 1 to 65535")
+        if route.port_name and (problem := port_name_problem(route.port_name)):
+            raise Refused(INVALID, problem)
+    own = [replace(route, address=_manual_address(route.address)) for route in command.routes]
+    table = step.store.of(VirtualAddresses)
+    if (row := table.rows.get(command.service.lower())) is not None:
+        routes = [route for route in row.routes if route.cluster != command.cluster] + own
+        step.put(table, replace(row, routes=tuple(sorted(routes, key=lambda route: route.cluster))), ADDRESSES)
+    return row is not None
+
+
 def with_tagged_address(store: Store, row: ServiceInstance, name: str = "") -> ServiceInstance:
     """Return an instance as queries show it: a sidecar or a native instance has its service's virtual address.
 
@@ -244,13 +260,16 @@ def list_all(store: Store) -> ReadResult:
 def _with_registered_addresses(rows: list[MeshService]) -> list[MeshService]:
     """Sort the registered addresses into manual and ambiguous ones.
 
-    A registration cannot take another service's manual address, ``Destination`` or directly dialed address.
+    A registration cannot take a ClusterIP, or another service's manual address, ``Destination`` or directly dialed
+    address.
     """
     claims = Counter(address for row in rows for address in row.registered_addresses)
     owners: dict[str, set[str]] = {}
     for row in rows if claims else ():
         for host in (*row.manual_addresses, *map(_canonical, row.hosts), *(item.address for item in row.instances)):
             owners.setdefault(host, set()).add(row.key)
+        for route in row.routes:  # not even the same service, because the address would reach all of its instances
+            owners.setdefault(route.address, set()).add("")
 
     def resolved(row: MeshService) -> MeshService:
         free = [item for item in row.registered_addresses if owners.get(item, set()) <= {row.key}]

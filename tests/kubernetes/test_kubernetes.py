@@ -146,6 +146,33 @@ def test_pods_and_hosts_call_each_other_until_an_intention_denies_it(site: Site)
     site.kubectl("delete", "pod/ticker", "--wait=false")
 
 
+def test_a_cluster_ip_reaches_only_the_selected_pods_at_the_target_port(site: Site) -> None:
+    def responses(address: str) -> set[str]:
+        script = f"import echo_client; print(*(echo_client.call({address!r}) for _ in range(20)))"
+        return set(site.run_in("client", "env", "PYTHONPATH=/examples", "python3", "-c", script).split())
+
+    both = [*PORTS, {"containerPort": 8083, "name": "admin"}]
+    api = template("shared", {"connect-service-port": "http,admin"}, command=[*APP, "all"], ports=both)
+    worker = template("shared", command=[*APP, "all"], ports=both[1:])
+    for role, fields in (("api", api), ("worker", worker)):
+        fields["metadata"]["labels"]["role"] = role
+    ports = [{"name": "a", "port": 80, "targetPort": 8080}, {"name": "b", "port": 8080, "targetPort": "admin"}]
+    front = service("front", selector={"role": "api"}, ports=ports)
+    site.create(*pod("shared-api", api), resource("Pod", "shared-worker", **worker), front)
+    wait_for(lambda: responses("shared.service.consul") == {"shared-api:8080", "shared-worker:8083"}, "both pods")
+    site.responds("front:8080")
+    assert (responses("front"), responses("front:8080")) == ({"shared-api:8080"}, {"shared-api:8083"})
+
+    site.kubectl("set", "selector", "service/front", "role=worker")
+    status = site.status_says("calls to Service shop/front at port 80 are refused")
+    assert 'connect-service-port: "8083,8080"' in status
+    wait_for(lambda: responses("front:8080") == {"shared-worker:8083"}, "calls to the worker")
+    with pytest.raises(AssertionError, match=r"Connection|Disconnected"):
+        site.call("front")
+    site.kubectl("delete", "service/front", "pod/shared-api", "pod/shared-worker", "--wait=false")
+    wait_for(lambda: "shop/front" not in str(site.api(f"health/node/{SYNC_NODE}")), "the problem to end")
+
+
 def test_a_rolling_update_and_an_agent_restart_lose_no_call(site: Site) -> None:
     def pods() -> set[str]:
         return {row["ServiceMeta"]["pod-name"] for row in site.api("catalog/service/web")}
@@ -469,7 +496,7 @@ def test_1000_services_cost_no_write_while_idle_and_one_for_a_change(site: Site)
 def test_the_manual_removes_the_cluster(site: Site) -> None:
     """This test must be the last."""
     site.kubectl("delete", "deployments,jobs,pods", "--all")
-    wait_for(lambda: not any(row["ManualVIPs"] for row in site.api("internal/service-virtual-ips")), "no ClusterIPs")
+    wait_for(lambda: not any(row["Routes"] for row in site.api("internal/service-virtual-ips")), "no ClusterIPs")
     (removal,) = manual("reference/kubernetes.md")
     site.sh(removal)
     assert [row["Node"] for row in site.api("catalog/nodes")] == ["host-1"]

@@ -77,6 +77,7 @@ REFUSED: list[tuple[str, str, Any, str]] = [
     ("PUT /v1/agent/connect/answer/{id}", "/v1/agent/connect/answer/web-1", None, WEB_W),
     ("PUT /v1/agent/connect/dns/{id}", "/v1/agent/connect/dns/web-1", {}, WEB_W),
     ("PUT /v1/agent/connect/upstreams/{id}", "/v1/agent/connect/upstreams/web-1", [], WEB_W),
+    ("PUT /v1/internal/service-cluster-ips", "", {"Service": "web", "Cluster": "prod"}, 'mesh = "write"'),
     ("PUT /v1/internal/service-virtual-ip", "", {"Service": "web"}, 'mesh = "write"'),
     ("PUT /v1/catalog/register", "", NEW_NODE, EXT_W),
     ("PUT /v1/catalog/deregister", "", {"Node": "n1", "ServiceID": "web-1"}, WEB_W),

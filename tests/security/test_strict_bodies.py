@@ -160,6 +160,9 @@ BODIES: dict[str, list[Any]] = {
             "BindName": "builtin/node", "BindVars": {"Name": "${value.a}"},
         }
     ],
+    "PUT /v1/internal/service-cluster-ips": [
+        {"Service": "web", "Cluster": "prod", "Routes": [{"Cluster": "prod", "Address": "192.0.2.8", "Port": 80}]}
+    ],
     "PUT /v1/internal/service-virtual-ip": [{"Service": "web", "ManualVIPs": ["192.0.2.7"]}],
     "PUT /v1/agent/token/{id}": [{"Token": ""}],
     "POST /v1/query": [QUERY | {"Template": {"Type": "name_prefix_match", "Regexp": "^q", "RemoveEmptyTags": True}}],

@@ -5,16 +5,17 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable, Mapping, Sequence
 
-from cli.client import key_path
+from msgspec.structs import replace
+
 from cli.errors import CliError, Rejected
 from cli.kubernetes.sync.catalog_api import Catalog
-from cli.kubernetes.sync.cluster_ips import plan_addresses
+from cli.kubernetes.sync.cluster_ips import AddressRow, plan_routes
 from cli.kubernetes.sync.instances import Instance, Selection
 from cli.kubernetes.sync.to_catalog import CatalogPlan, Change
 from node.queries.external_checks import EXTERNAL_NODE
 from raftstate.model.address import LOOPBACK
 from raftstate.model.catalog import NODE_WARNING, PASSING, WARNING
-from raftstate.model.pods import CLUSTER_META, READY_CHECK, SYNC_PREFIX, SYNC_WARNING
+from raftstate.model.pods import CLUSTER_IP_WARNING, CLUSTER_META, READY_CHECK, SYNC_PREFIX, SYNC_WARNING
 from raftstate.model.wire import Wire
 from raftstate.state.commands import TXN_OPERATIONS_MAX
 
@@ -45,11 +46,6 @@ class _Check(Wire, frozen=True):
     output: str = ""
 
 
-def key_prefix(cluster: str) -> str:
-    """Return the prefix of the keys that a cluster's sync may write."""
-    return f"lictor/kubernetes/{cluster}/"
-
-
 class CatalogWriter:
     """Keeps its own copy of what it has written, so that a change needs no read. Every method raises CliError."""
 
@@ -57,10 +53,9 @@ class CatalogWriter:
         self._catalog, self._cluster, self._owner = catalog, selection.cluster, owner
         self.node = SYNC_PREFIX + selection.cluster
         self.plan = CatalogPlan(selection)
-        self._record = key_path(f"{key_prefix(selection.cluster)}cluster-ips")
-        self._owned: frozenset[str] = frozenset()
         self._reported: dict[str, str] = {}
-        self.address_problems: list[str] = []
+        """The output of each warning, by its name."""
+        self._address_problems: list[str] = []
 
     async def load(self) -> None:
         """Read what the catalog has, and create the node if it is missing. Raises NameTaken."""
@@ -81,12 +76,6 @@ class CatalogWriter:
             for item in checks
             if item.check_id.startswith(NODE_WARNING)
         }
-        try:
-            self._owned, _ = await self._catalog.get(self._record, frozenset[str], raw="")
-        except Rejected as error:
-            if error.status != 404:
-                raise
-            self._owned = frozenset()
         self.plan.load(rows.services or (), readiness)
 
     async def write_instances(self) -> None:
@@ -115,29 +104,27 @@ class CatalogWriter:
             for change in changes:
                 self.plan.written(change)
 
-    async def write_addresses(self, actual: dict[str, frozenset[str]]) -> None:
-        """Assign and release ClusterIPs, and update ``actual``, the manual addresses of each mesh service."""
-        plan = plan_addresses(self.plan.cluster_ips.values(), actual, self._owned)
-        self.address_problems = plan.problems
-        await self._record_owned(self._owned | plan.owned)  # first, so that a crash leaves no address behind
-        for service, addresses in plan.lists.items():
-            await self._catalog.put("/v1/internal/service-virtual-ip", {"Service": service, "ManualVIPs": addresses})
-            log.info(
-                "the manual virtual addresses of %s are now: %s", service, ", ".join(sorted(addresses)) or "none"
-            )
-            actual[service] = addresses
-        await self._record_owned(plan.owned)
-
-    async def _record_owned(self, addresses: frozenset[str]) -> None:
-        if addresses != self._owned:
-            await self._catalog.put(self._record, sorted(addresses))
-            self._owned = addresses
+    async def write_routes(self, actual: Sequence[AddressRow]) -> list[AddressRow]:
+        """Write the routes of the ClusterIPs that differ from ``actual``, and return the new state."""
+        changes, self._address_problems = plan_routes(self.plan.cluster_ips.values(), actual, self._cluster)
+        rows = {row.service: row for row in actual}
+        # A ClusterIP that moves to another service is added there first, so that it always has a route.
+        for service in sorted(changes, key=lambda name: len(rows[name].routes) - len(changes[name])):
+            routes = sorted(changes[service], key=lambda route: (route.address, route.port))
+            body = {"Service": service, "Cluster": self._cluster, "Routes": routes}
+            await self._catalog.put("/v1/internal/service-cluster-ips", body)
+            log.info("%d ports of ClusterIPs now lead to %s", len(routes), service)
+            others = (route for route in rows[service].routes if route.cluster != self._cluster)
+            rows[service] = replace(rows[service], routes=changes[service].union(others))
+        return list(rows.values())
 
     async def report(self, others: Iterable[str], warnings: Mapping[str, str]) -> None:
-        """Show what cannot be synced as a warning of the node, beside these other warnings by name."""
-        problems = sorted((*self.plan.problems.values(), *self.address_problems, *others))
-        more = f" (and {len(problems) - PROBLEMS_SHOWN} more)" if problems[PROBLEMS_SHOWN:] else ""
-        wanted = {SYNC_WARNING: "; ".join(problems[:PROBLEMS_SHOWN]) + more, **warnings}
+        """Show what cannot be synced or routed as warnings of the node, beside these other warnings by name."""
+        wanted = {
+            SYNC_WARNING: _summary(sorted((*self.plan.problems.values(), *others))),
+            CLUSTER_IP_WARNING: _summary(self._address_problems),
+            **warnings,
+        }
         for name in self._reported | wanted:
             if (text := wanted.get(name, "")) != self._reported.get(name, ""):
                 check = {"Node": self.node, "CheckID": NODE_WARNING + name, "Name": f"Node Warning: {name}"}
@@ -147,3 +134,8 @@ class CatalogWriter:
                 }
                 await self._catalog.put("/v1/txn", [{"Check": operation}])
                 self._reported[name] = text
+
+
+def _summary(problems: Sequence[str]) -> str:
+    more = f" (and {len(problems) - PROBLEMS_SHOWN} more)" if problems[PROBLEMS_SHOWN:] else ""
+    return "; ".join(problems[:PROBLEMS_SHOWN]) + more

@@ -5,11 +5,14 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from cli.kubernetes.annotations import INJECTED_LABEL, SERVICE_ANNOTATION
+import msgspec
+
+from cli.kubernetes.annotations import INJECTED_LABEL
 from cli.kubernetes.api import Kubernetes, Mirror
 from cli.kubernetes.objects import EndpointSlice, Key, Node, Pod, Service
+from cli.kubernetes.pod_settings import VARIABLE, PodSettings
 from cli.kubernetes.pod_status import injector_failure, join_warnings, unscheduled_reason
-from raftstate.model.pods import INJECTOR_WARNING
+from raftstate.model.pods import INJECTOR_WARNING, SIDECAR_CONTAINER
 
 INJECTOR = "lictor-injector"
 """The injector's Service. It exists only if the injector is enabled."""
@@ -30,8 +33,8 @@ class ClusterView:
         ]
         self.nodes: dict[str, str] = {}
         """The address of each node."""
-        self.injected: dict[str, str] = {}
-        """The service of each injected pod, by its UID."""
+        self.injected: dict[str, PodSettings] = {}
+        """The settings of each injected pod, by its UID."""
         self.dirty: set[Key] = set()
         """The Services that have changed. The reader empties it."""
         self._slices: dict[Key, dict[Key, EndpointSlice]] = {}
@@ -90,12 +93,23 @@ class ClusterView:
         if new is not None and (reason := unscheduled_reason(new)):
             self._unscheduled[new.key] = new, reason
             self._changed.set()
-        before = self.injected.pop(old.metadata.uid, "") if old is not None else ""
-        if new is not None:
+        before = self.injected.pop(old.metadata.uid, None) if old is not None else None
+        if new is not None and (settings := _settings_of(new)) is not None:
             uid = new.metadata.uid
-            self.injected[uid] = new.metadata.annotations.get(SERVICE_ANNOTATION, "")
-            if old is None or (old.metadata.uid, before) != (uid, self.injected[uid]):
+            self.injected[uid] = settings
+            if old is None or (old.metadata.uid, before) != (uid, settings):
                 self._mark(*(self.slices.rows[key].service for key in self._by_pod.get(uid, ())))
+
+
+def _settings_of(pod: Pod) -> PodSettings | None:
+    """Return what a pod's sidecar was started with; None if the pod has only the label."""
+    variables = (item for own in pod.spec.init_containers if own.name == SIDECAR_CONTAINER for item in own.env)
+    try:
+        return msgspec.json.decode(
+            next((item.value for item in variables if item.name == VARIABLE), ""), type=PodSettings
+        )
+    except msgspec.DecodeError:
+        return None
 
 
 def _pods_in(item: EndpointSlice) -> set[str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, TypeVar
 
@@ -78,7 +78,7 @@ class _Target(NamedTuple):
 def claim_of(
     service: Service,
     slices: Sequence[EndpointSlice],
-    mesh_pods: Mapping[str, str],
+    mesh_pods: Container[str],
     nodes: Mapping[str, str],
     selection: Selection,
     published: Callable[[], Instance | None],

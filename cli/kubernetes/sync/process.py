@@ -12,8 +12,6 @@ import time
 from dataclasses import dataclass
 from typing import Any
 
-import msgspec
-
 from cli.client import Api, quote
 from cli.errors import CliError, Rejected
 from cli.kubernetes.api import Kubernetes, KubernetesError, Mirror, in_cluster
@@ -23,6 +21,7 @@ from cli.kubernetes.pod_settings import READY_PATH, pod_variable
 from cli.kubernetes.probes import probe_server
 from cli.kubernetes.sync.catalog_api import Catalog, Watch, connect
 from cli.kubernetes.sync.catalog_writer import CatalogWriter, NameTaken
+from cli.kubernetes.sync.cluster_ips import AddressRow
 from cli.kubernetes.sync.cluster_view import ClusterView
 from cli.kubernetes.sync.instances import Selection
 from cli.kubernetes.sync.kubernetes_writer import KubernetesWriter
@@ -48,12 +47,6 @@ class Export:
 
     tag: str
     namespace: str
-
-
-class _AddressRow(Wire, frozen=True):
-    service: str
-    manual: frozenset[str] = msgspec.field(name="ManualVIPs")
-    has_sidecars: bool = False
 
 
 class _Instance(Wire, frozen=True):
@@ -89,7 +82,7 @@ class Sync:
         self._view = ClusterView(kubernetes, self._changed)
         self._node = SYNC_PREFIX + selection.cluster
         self._replicas = Watch(catalog, f"/v1/health/service/{self._node}", list[_Replica], self._changed.set)
-        self._addresses = Watch(catalog, "/v1/internal/service-virtual-ips", list[_AddressRow], self._changed.set)
+        self._addresses = Watch(catalog, "/v1/internal/service-virtual-ips", list[AddressRow], self._changed.set)
         self._names = Watch(catalog, "/v1/catalog/services", dict[str, list[str] | None], self._changed.set)
         self._sources: list[Mirror[Any] | Watch[Any]] = [*self._view.mirrors, self._replicas, self._addresses]
         self._sources += [self._names] if export.tag else []
@@ -191,10 +184,9 @@ class Sync:
     async def _write_addresses(self, catalog: CatalogWriter) -> None:
         if (rows := self._addresses.value) is None:
             return
-        actual = {row.service: row.manual for row in rows}
-        await catalog.write_addresses(actual)
+        written = await catalog.write_routes(rows)
         if self._addresses.value is rows:  # until the watch shows these writes
-            self._addresses.value = [msgspec.structs.replace(row, manual=actual[row.service]) for row in rows]
+            self._addresses.value = written
 
     async def _write_exports(self, exports: KubernetesWriter) -> str:
         """Return the error, if any, because it must not stop the other direction."""

@@ -10,6 +10,8 @@ from typing import Any, NamedTuple
 
 from cli.kubernetes.annotations import Invalid
 from cli.kubernetes.objects import EndpointSlice, Key, Service
+from cli.kubernetes.pod_settings import PodSettings
+from cli.kubernetes.sync.cluster_ips import Routing, routing_of
 from cli.kubernetes.sync.instances import Claim, Instance, Selection, Synced, claim_of
 from raftstate.model.catalog import CRITICAL, PASSING
 from raftstate.model.pods import CLUSTER_META, NAMESPACE_META, READY_CHECK, SERVICE_META
@@ -46,9 +48,9 @@ class CatalogPlan:
         self._names: dict[Key, str] = {}
         self._actual: dict[str, dict[str, Synced]] = {}
         self._dirty: set[str] = set()
-        self._mesh_pods: dict[Key, dict[str, str]] = {}
-        self.cluster_ips: dict[Key, tuple[str, tuple[str, ...]]] = {}
-        """The mesh service and the ClusterIPs of each Service that selects injected pods."""
+        self._mesh_pods: dict[Key, dict[str, PodSettings]] = {}
+        self.cluster_ips: dict[Key, Routing] = {}
+        """The routes of each Service that selects injected pods."""
         self.problems: dict[Key | str, str] = {}
         """By Service, or by service name."""
 
@@ -65,10 +67,10 @@ class CatalogPlan:
         key: Key,
         service: Service | None,
         slices: Sequence[EndpointSlice],
-        injected: Mapping[str, str],
+        injected: Mapping[str, PodSettings],
         nodes: Mapping[str, str],
     ) -> None:
-        """Record a Service's state. ``injected`` has the service of each injected pod, by its UID."""
+        """Record a Service's state. ``injected`` has the settings of each injected pod, by its UID."""
         known = self._mesh_pods.pop(key, {})  # an EndpointSlice can outlast its pod
         self.problems.pop(key, None)
         self.cluster_ips.pop(key, None)
@@ -78,13 +80,10 @@ class CatalogPlan:
         if service is None or key[0] not in self._selection.namespaces:
             return
         uids = (endpoint.target_ref.uid for item in slices for endpoint in item.endpoints or ())
-        mesh_pods = {uid: owner for uid in uids if (owner := injected.get(uid) or known.get(uid))}
+        mesh_pods = {uid: settings for uid in uids if (settings := injected.get(uid) or known.get(uid))}
         self._mesh_pods[key] = mesh_pods
-        owners, addresses = sorted(set(mesh_pods.values())), service.spec.cluster_ips
-        if owners[1:] and addresses != ("None",):
-            self.problems[key] = f"Service {'/'.join(key)} selects several mesh services ({', '.join(owners)})"
-        elif owners and addresses != ("None",):
-            self.cluster_ips[key] = owners[0], addresses
+        if routing := routing_of(service, slices, mesh_pods, self._selection.cluster):
+            self.cluster_ips[key] = routing
         try:
             claim = claim_of(service, slices, mesh_pods, nodes, self._selection, lambda: self._published(key))
         except Invalid as error:

@@ -119,6 +119,10 @@ SYNC_INCOMPLETE = Code(
     "kubernetes-sync-incomplete", "warning", WARNING,
     "{node}: {output}", "rename or correct it, or exclude it from catalog sync; see docs/reference/kubernetes.md",
 )
+SERVICE_NOT_ROUTED = Code(
+    "kubernetes-service-not-routed", "warning", DEGRADED,
+    "{node}: {output}", "make that change in Kubernetes; see docs/reference/kubernetes.md",
+)
 POD_CANNOT_JOIN = Code(
     "pod-cannot-join", "warning", WARNING, "{node}: {output}",
     "in Kubernetes: run kubectl describe for that pod, and kubectl logs for a container that fails",

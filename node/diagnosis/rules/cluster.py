@@ -37,6 +37,7 @@ _WARNING_CODES = {
     pods.PODS_WARNING: instances.POD_CANNOT_JOIN,
     pods.INJECTOR_WARNING: instances.INJECTOR_DOWN,
     pods.API_WARNING: instances.KUBERNETES_UNREACHABLE,
+    pods.CLUSTER_IP_WARNING: instances.SERVICE_NOT_ROUTED,
     pods.SYNC_WARNING: instances.SYNC_INCOMPLETE,
 }
 

@@ -12,9 +12,9 @@ from node.http.reading import query_response, read
 from node.http.respond import json_response
 from node.http.writing import body_as, write
 from raftstate.model.clean import Name
-from raftstate.model.transparent import MeshService
+from raftstate.model.transparent import ClusterIpRoute, MeshService
 from raftstate.model.wire import Wire
-from raftstate.state.commands import SetManualAddresses
+from raftstate.state.commands import SetClusterIpRoutes, SetManualAddresses
 
 routes = Routes("virtual addresses", read=FILTER, write=BODY)
 
@@ -24,6 +24,14 @@ class ManualAddresses(Wire, frozen=True, rename={"service": "Service", "addresse
 
     service: Name = ""
     addresses: tuple[str, ...] = ()
+
+
+class ClusterIpRoutes(Wire, frozen=True):
+    """``PUT /v1/internal/service-cluster-ips``"""
+
+    service: Name = ""
+    cluster: Name = ""
+    routes: tuple[ClusterIpRoute, ...] = ()
 
 
 class Assignment(TypedDict):
@@ -39,6 +47,7 @@ class AddressRow(TypedDict):
     Service: str
     VirtualIP: str
     ManualVIPs: list[str]
+    Routes: list[ClusterIpRoute]
     HasSidecars: bool
     """Whether it has had a sidecar since its first instance was registered."""
 
@@ -52,6 +61,7 @@ async def addresses(ctx: Context, request: web.Request) -> web.StreamResponse:
             Service=row.name,
             VirtualIP=row.address,
             ManualVIPs=[item for item in row.manual_addresses if item not in row.registered_addresses],
+            Routes=list(row.routes),
             HasSidecars=row.had_sidecars,
         )
         for row in result.rows(MeshService)
@@ -68,3 +78,12 @@ async def assign(ctx: Context, request: web.Request) -> web.StreamResponse:
     result = await write(ctx, request, SetManualAddresses(body.service, body.addresses))
     former_owners = [{"ServiceName": {"Name": name}, "Peer": ""} for name in result["UnassignedFrom"]]
     return json_response({"Found": result["Found"], "UnassignedFrom": former_owners})
+
+
+@routes.add("PUT", "/v1/internal/service-cluster-ips", body=ClusterIpRoutes, response=bool)
+async def route_cluster_ips(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Replace the ClusterIPs of one Kubernetes cluster that lead to a service's instances (Lictor extension)."""
+    body = await body_as(ctx, request, ClusterIpRoutes)
+    if not (body.service and body.cluster):
+        raise BadRequest("Service and Cluster must be specified")
+    return json_response(await write(ctx, request, SetClusterIpRoutes(body.service, body.cluster, body.routes)))

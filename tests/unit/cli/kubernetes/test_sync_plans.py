@@ -9,7 +9,7 @@ import pytest
 
 from cli.kubernetes.annotations import MANAGED_BY, PREFIX, SYNC, Invalid
 from cli.kubernetes.objects import EndpointSlice, Service
-from cli.kubernetes.sync.cluster_ips import plan_addresses
+from cli.kubernetes.pod_settings import PodSettings
 from cli.kubernetes.sync.instances import Instance, Selection
 from cli.kubernetes.sync.to_catalog import CatalogPlan
 from cli.kubernetes.sync.to_kubernetes import Health, plan_service
@@ -25,7 +25,7 @@ def put(
     namespace: str = "a",
     *,
     pods: tuple[bool, ...] = (True,),
-    injected: dict[str, str] | None = None,
+    injected: dict[str, PodSettings] | None = None,
     annotations: Json | None = None,
     metadata: Json | None = None,
     **spec: Any,
@@ -77,7 +77,7 @@ def test_each_type_of_service_has_its_addresses() -> None:
 
 
 def test_what_is_not_selected_is_not_synced() -> None:
-    assert wanted(namespace="unlisted") == wanted(injected={"0": "web"}) == []
+    assert wanted(namespace="unlisted") == wanted(injected={"0": PodSettings("prod", "web")}) == []
     assert wanted(metadata={"labels": {MANAGED_BY: SYNC}}) == wanted(annotations={"service-sync": "false"}) == []
     assert wanted(Selection("prod", frozenset("a"), by_default=False)) == []
     assert wanted(Selection("prod", frozenset("a"), pod_addresses=False)) == []
@@ -156,23 +156,12 @@ def test_the_first_namespace_keeps_a_name_even_against_an_older_service() -> Non
     assert (len(write(plan)), plan.problems) == (3, {})
 
 
-def test_a_cluster_ip_belongs_to_the_one_service_of_its_injected_pods() -> None:
-    put(plan := CatalogPlan(SELECTION), injected={"0": "api"})
-    put(plan)  # the pod is deleted, but still listed
-    assert (write(plan), [*plan.cluster_ips.values()]) == ([], [("api", ("10.96.0.9",))])
-    put(plan, pods=(True, True), injected={"0": "api", "1": "db"})
-    assert (plan.cluster_ips, "several mesh services (api, db)" in str(plan.problems)) == ({}, True)
-    put(plan, injected={"0": "api"}, clusterIPs=["None"])
+def test_a_cluster_ip_keeps_its_route_while_a_deleted_pod_is_listed() -> None:
+    put(plan := CatalogPlan(SELECTION), injected={"0": PodSettings("prod", "api", 8080)})
+    put(plan)
+    assert (write(plan), [item.service for item in plan.cluster_ips.values()]) == ([], ["api"])
+    put(plan, pods=())
     assert (plan.cluster_ips, plan.problems) == ({}, {})
-
-
-def test_addresses_that_others_have_assigned_stay() -> None:
-    actual = {"web": frozenset({"operator's", "old"}), "db": frozenset({"taken"}), "idle": frozenset[str]()}
-    plan = plan_addresses([("web", ["new", "taken"]), ("starting", ["later"])], actual, frozenset({"old"}))
-    assert (plan.lists, plan.owned) == ({"web": {"operator's", "new"}}, {"new"})
-    assert plan.problems == ["the ClusterIP taken of web is already an address of db"]
-    assert plan_addresses([("web", ["new"])], actual | plan.lists, plan.owned).lists == {}
-    assert plan_addresses([("db", ["taken"])], actual, frozenset()) == ({}, {"taken"}, []), "as by another replica"
 
 
 def health(address: str, port: int, status: str = "passing") -> Health:

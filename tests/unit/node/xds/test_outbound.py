@@ -9,7 +9,7 @@ import pytest
 
 from node.xds.outbound import PASSTHROUGH, REJECTED, outbound_listener
 from raftstate.model.sidecar import SidecarUpstream
-from raftstate.model.transparent import MeshService, TransparentConfig
+from raftstate.model.transparent import ClusterIpRoute, MeshService, TransparentConfig
 from tests.support.xds import make_snapshot
 
 OWN, DISPUTED, BARE = "192.0.2.1", "192.0.2.2", "192.0.2.3"
@@ -22,6 +22,7 @@ def chain_for(
     """Evaluate the listener's matcher as Envoy does."""
     config = TransparentConfig(15001, mesh_destinations_only=mesh_only, services=services)
     chains = {"db.virtual": {"name": "db", "filters": ["to db"]}}
+    chains["db.virtual/cluster-ip=192.0.2.3:80"] = {"name": "db", "filters": ["to its pods"]}
     snapshot = make_snapshot(upstreams=(SidecarUpstream("db.virtual", "db", "", 0, ports=ports or {}),))
     listener = outbound_listener(snapshot, config, chains, report=False)
     result = {"matcher": listener["filter_chain_matcher"]}
@@ -53,6 +54,13 @@ def test_a_bare_address_is_passed_through_unless_only_mesh_destinations_are_allo
 def test_a_tagged_virtual_address_leads_to_its_service_unless_it_is_disputed(mesh_only: bool) -> None:
     assert chain_for(OWN, DB, mesh_only=mesh_only)["filters"] == ["to db"]
     assert chain_for(DISPUTED, DB, mesh_only=mesh_only) == {"name": REJECTED, "filters": []}
+
+
+def test_a_cluster_ip_leads_only_to_the_upstream_of_its_route() -> None:
+    routes = ClusterIpRoute("prod", BARE, 80), ClusterIpRoute("prod", BARE, 81, "admin")
+    service = MeshService("db", "240.0.0.9", routes=routes)
+    filters = [chain_for(BARE, service, mesh_only=False, port=port)["filters"] for port in (80, 81)]
+    assert filters == [["to its pods"], []]
 
 
 def test_only_the_numbers_of_a_default_port_lead_to_a_service_with_named_ports() -> None:

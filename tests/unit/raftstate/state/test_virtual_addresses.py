@@ -14,6 +14,7 @@ from raftstate.model.transparent import (
     AMBIGUOUS,
     NAMESPACE_NOTE,
     VIRTUAL_V4,
+    ClusterIpRoute,
     DirectInstance,
     MeshService,
     TransparentProxy,
@@ -115,6 +116,23 @@ def test_a_manual_address_belongs_to_one_service() -> None:
     assert list(services(log)) == ["api"]
     for address in ("240.0.0.1", "127.0.0.1", "api.example"):
         assert address in log.refused(c.SetManualAddresses("api", (address,)))[1]
+
+
+def test_each_cluster_replaces_only_its_own_routes_and_they_end_with_the_service() -> None:
+    log = with_api(3)
+    one, two = (ClusterIpRoute(f"k{at}", f"10.96.0.{at}", 80, instances=("api-1",)) for at in (1, 2))
+    assert required_level(c.SetClusterIpRoutes("api", "k1", ())).level == 3
+    assert [log.do(c.SetClusterIpRoutes(name, "k1", (one,))) for name in ("plain", "api")] == [False, True]
+    log.do(c.SetClusterIpRoutes("api", "k2", (two,)))
+    log.sidecar("n1", "api-2-proxy", "api")
+    assert services(log)["api"].routes == (one, two)
+    log.do(c.SetClusterIpRoutes("api", "k1", ()))
+    assert services(log)["api"].routes == (two,)
+    for route in (two, ClusterIpRoute("k1", "web", 80), ClusterIpRoute("k1", "10.96.0.1", 0)):
+        log.refused(c.SetClusterIpRoutes("api", "k1", (route,)))
+    for id in ("api-proxy", "api-2-proxy"):
+        log.do(c.DeregisterService("n1", id))
+    assert services(log) == {}
 
 
 def test_a_service_stays_in_the_mesh_without_sidecars_until_it_is_gone_or_permissive() -> None:
