@@ -228,6 +228,7 @@ class SidecarFeed:
                 missing = self._views.describe_missing() if partial else ""
                 self._log_missing(missing)
                 complete = not missing and all(value is not None for value in sections.values())
+                complete = complete and not (now < deadline and self._is_restoring_upstreams)
                 if complete:
                     if not self.is_replaced:
                         self._views.complete(self.on_demand)
@@ -280,6 +281,15 @@ class SidecarFeed:
     def _accepts_partial(self) -> bool:
         """Whether no process has a better configuration than an incomplete one, and no server can complete it."""
         return not self._was_complete and not self._takes_over and self._views.is_starting_offline
+
+    @property
+    def _is_restoring_upstreams(self) -> bool:
+        """Whether on-demand upstreams are still loading from the cache.
+
+        A sidecar keeps only those in its first update, and without servers a dropped one cannot be loaded again.
+        """
+        transparent = self.builder.transparent
+        return transparent is not None and transparent.has_unknown_upstreams and self._views.is_starting_offline
 
     def _log_missing(self, missing: str) -> None:
         if missing and missing != self._missing:

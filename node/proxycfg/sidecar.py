@@ -47,6 +47,8 @@ class SidecarBuilder(ConfigBuilder):
         )
         if not (proxy.capabilities.ports or proxy.capabilities.is_envoy):
             on_demand = [item and without_port_numbers(item) for item in on_demand]
+        if self.transparent.wanted and not self._entries_loaded:  # the mode is not known yet
+            on_demand = [None]
         return KindPart([*upstreams, *on_demand], sections)
 
     def _plaintext_port(self) -> int:

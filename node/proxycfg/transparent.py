@@ -169,6 +169,11 @@ class TransparentFeed:
         """The feeds of the on-demand upstreams."""
         return [item.feed for item in self._upstreams.values()]
 
+    @property
+    def has_unknown_upstreams(self) -> bool:
+        """Whether the last call of :meth:`upstreams` omitted one that still waits for data."""
+        return any(item.config is None for item in self._upstreams.values())
+
     def _locate(self, name: str) -> tuple[str, str]:
         """Return the service and cluster of a `MeshService.name`."""
         service, cluster = split_qualified_name(name)

@@ -25,7 +25,9 @@ from node.proxycfg.upstream_feed import NOT_CACHED
 from node.server.gateway_keys import GatewayKeys
 from raftstate.model.acme import AcmeCertificate, certificate_key_name
 from raftstate.model.listener_name import listener_service
-from raftstate.model.sidecar import ListenerCertificate
+from raftstate.model.sidecar import ListenerCertificate, SidecarUpdate, SidecarUpstream
+from raftstate.model.sidecar_changes import DeltaDecoder
+from raftstate.model.sidecar_headers import CAPABILITY_HEADERS
 from raftstate.state import commands
 from tests.support.gateways import certificate_for
 from tests.support.http_api import Node, SigningBackend, TestCa, eventually, serving
@@ -351,3 +353,44 @@ async def test_many_instance_files_neither_delay_a_plan_nor_wait_for_the_disk(
     await cache.close()
     assert files_at_sync == [0, 1]  # the plan and its directory
     assert len(cache.load("views", ViewFile)) == 201
+
+
+@pytest.mark.parametrize("name", ["single.virtual", "api.virtual:admin"])
+@pytest.mark.parametrize("wait_s", [0.0, 60.0])
+async def test_the_first_upstreams_include_those_that_were_on_demand(
+    tmp_path: Path, servers: Servers, monkeypatch: pytest.MonkeyPatch, name: str, wait_s: float
+) -> None:
+    """A sidecar adopts only those, and has the agent drop all others."""
+    headers = {**STARTING, **dict.fromkeys(CAPABILITY_HEADERS.values(), "1")}
+
+    async def until_configured(stream: aiohttp.ClientResponse) -> None:
+        while not (known := await upstreams(stream)) or known[0].error:
+            assert known or servers.up.is_set(), "the first upstreams lack it"
+        assert [(item.name, len(item.endpoints or item.targets)) for item in known] == [(name, 1)]
+
+    async def upstreams(stream: aiohttp.ClientResponse) -> tuple[SidecarUpstream, ...]:
+        while True:
+            update = decoder.apply_delta(msgspec.json.decode(await stream.content.readline(), type=SidecarUpdate))
+            if update.upstreams is not None:
+                return update.upstreams
+
+    async with agent(tmp_path, servers) as node:
+        await node.put("/v1/config", {"Kind": "service-defaults", "Name": "edge", "Mode": "transparent"})
+        await node.put("/v1/agent/service/register", {"Name": "edge"})
+        ports = [{"Name": "http", "Port": 80, "Default": True}, {"Name": "admin", "Port": 81}]
+        for service in ({"Name": "single", "Port": 82}, {"Name": "api", "Ports": ports}):
+            await node.put("/v1/agent/service/register", {**service, "Connect": {"SidecarService": {}}})
+        stream, decoder = await opened(node, **headers), DeltaDecoder()
+        await upstreams(stream)
+        await node.put("/v1/agent/connect/upstreams/edge-sidecar-proxy", [name])
+        await until_configured(stream)
+        await eventually(lambda: node.agent.leaves.cached("edge", "edge"))
+        await sections(stream)
+        stream.close()
+        await eventually(lambda: not len(node.agent.streams))
+    servers.stop()
+    monkeypatch.setattr(feed, "FIRST_UPDATE_WAIT_S", wait_s)
+    async with agent(tmp_path, servers) as node:
+        stream, decoder = await opened(node, **headers), DeltaDecoder()
+        await until_configured(stream)
+        stream.close()
