@@ -98,10 +98,7 @@ class Egress:
         host, is_passed = names[0] if names else str(address), address.is_loopback and port in self.host_ports
         if not is_passed:
             blocked, mesh_only = self._blocked(address, port), destinations.config.mesh_destinations_only
-            if len(names) == 1:
-                needs_route = bool(destinations.for_host(host, port))
-            else:
-                needs_route = destinations.has_hosts(port) or mesh_only
+            needs_route = bool(destinations.for_host(host, port)) if len(names) == 1 else destinations.has_hosts(port)
             if blocked is None and needs_route:
                 return True
             if blocked is not None or mesh_only:

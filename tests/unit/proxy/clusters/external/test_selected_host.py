@@ -284,3 +284,11 @@ def test_selected_hosts_are_bounded_and_forgotten_with_their_wildcard() -> None:
     assert len(endpoints.selected) == SELECTED_MAX
     endpoints.update([ExternalEndpoint("*.other", PORT)], 0.0)
     assert not endpoints.selected
+
+
+async def test_a_blocked_address_is_refused_unless_a_hostname_could_allow_it(stage: Stage) -> None:
+    await stage.destination("one.example")
+    listener = stage.way.caller.sidecar.roles.transparent.listener
+    assert await listener.would_accept(socket.inet_aton(ONE), PORT) is True
+    assert await listener.would_accept(socket.inet_aton(ONE), PORT + 1) is False
+    assert [(row.host, row.port, row.blocked) for row in listener.egress.report()] == [(ONE, PORT + 1, 1)]
