@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
-from raftstate.model.redirection import LOOP_PROBE, RELAY_PRIORITY, RULES_PROBES, rules_probe
+from raftstate.model.redirection import LOOP_PROBE, PORT_PROBES, RELAY_PRIORITY, RULES_PROBES, port_probe, rules_probe
 from raftstate.model.transparent import VIRTUAL_V4, VIRTUAL_V6
 
 TABLE_PREFIX = "lictor_"
@@ -140,6 +140,7 @@ def render(rules: Redirection) -> str:
 def _output(rules: Redirection) -> Iterator[str]:
     yield f"type nat hook output priority {_BEFORE_OTHERS}"
     yield from _probe(rules, rules_probe(rules.inbound.port) if rules.inbound else str(RULES_PROBES))
+    yield from _port_probes(rules)
     if rules.spares_published_ports:
         yield "tcp dport != 53 fib daddr type local return"
     # A positive match: a negated one would not exempt packets that have no socket.
@@ -175,6 +176,15 @@ def _probe(rules: Redirection, addresses: str) -> Iterator[str]:
     """Redirect the sidecar's probes; see `raftstate.model.redirection`. An isolated app's sidecar sends none."""
     if not rules.isolated:
         yield f"ip daddr {addresses} tcp dport {rules.outbound_port} redirect to :{rules.outbound_port}"
+
+
+def _port_probes(rules: Redirection) -> Iterator[str]:
+    """Redirect the probes for the ports that are neither redirected nor deliberately excluded."""
+    inbound = rules.inbound
+    if inbound is None or inbound.only_ports:
+        for first, last in dict.fromkeys((*inbound.only_ports, *inbound.exclude_ports) if inbound else ()):
+            yield f"ip daddr {port_probe(first)}{f'-{port_probe(last)}' if last != first else ''} return"
+        yield from _probe(rules, str(PORT_PROBES))
 
 
 def _unredirected(rules: Redirection) -> Iterator[str]:

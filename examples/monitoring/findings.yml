@@ -249,6 +249,11 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "the redirection rules of <instance> are missing or use other ports, so its traffic does not pass through its transparent sidecar", action: "lictor status shows the details; on {{ $labels.node }}: sudo lictor connect redirect-traffic -proxy-id <id> -app-uid USER; with Nomad, replace the allocation"}
+      - alert: LictorFindingRedirectionIncomplete
+        expr: 'lictor_finding{code="redirection-incomplete", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "the redirection rules of <instance> omit ports of its app, which other hosts can call without mTLS or intentions: <numbers>", action: "lictor status shows the details; on {{ $labels.node }}, with the same flags as before: sudo lictor connect redirect-traffic -proxy-id <id> -app-uid USER"}
       - alert: LictorFindingServiceNotRegistered
         expr: 'lictor_finding{code="service-not-registered", severity="problem"}'
         for: 1m

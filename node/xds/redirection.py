@@ -10,7 +10,15 @@ from typing import Any
 from node.xds import denied_calls, listeners, types
 from node.xds.snapshot import Snapshot
 from node.xds.types import EnvoyConfig, address, extension
-from raftstate.model.redirection import LOOP_PROBE, MISSING, PROBE_INTERVAL_S, UNVERIFIED, rules_probe, state_of
+from raftstate.model.redirection import (
+    LOOP_PROBE,
+    MISSING,
+    PROBE_INTERVAL_S,
+    UNVERIFIED,
+    port_probe,
+    rules_probe,
+    state_of,
+)
 
 PROBES, PROBE_SINK = "redirection_probes", "redirection_probe_sink"
 """The cluster that sends the probes, and the filter chain and empty cluster that end them."""
@@ -18,9 +26,9 @@ VALID_S = 4 * PROBE_INTERVAL_S
 """How long a probe counts. Envoy buffers its log for a second."""
 
 
-def probe_addresses(snapshot: Snapshot) -> tuple[str, str]:
-    """Return the addresses that show the rules, and a loop."""
-    return rules_probe(snapshot.self.bind_port), LOOP_PROBE
+def probe_addresses(snapshot: Snapshot) -> tuple[str, ...]:
+    """Return the addresses that show the rules, a loop, and each unprotected port."""
+    return rules_probe(snapshot.self.bind_port), LOOP_PROBE, *map(port_probe, snapshot.self.local_ports)
 
 
 def probe_clusters(snapshot: Snapshot, outbound_port: int) -> dict[str, EnvoyConfig]:
@@ -75,8 +83,8 @@ class EnvoyRedirection:
             self._since = None
             return ""
         self._since = now if self._since is None else self._since
-        has_rules, loops = (
+        has_rules, loops, *unprotected = (
             host in self._seen and now - self._seen[host] < VALID_S for host in probe_addresses(snapshot)
         )
-        state = state_of(has_rules=has_rules, loops=loops)
+        state = state_of(has_rules=has_rules and not any(unprotected), loops=loops)
         return UNVERIFIED if state == MISSING and now - self._since < VALID_S else state

@@ -215,7 +215,7 @@ def _compatible_observations(observations: ProxyObservations, watch: Watch) -> P
         return None
     if watch.failing_targets:
         return observations
-    return msgspec.structs.replace(observations, failing_targets=(), dialed_ports=())
+    return msgspec.structs.replace(observations, failing_targets=(), dialed_ports=(), unprotected_ports=())
 
 
 _DEFAULTS = CallerCounts("")

@@ -5,9 +5,19 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
+from collections.abc import Iterable
 
 from proxy.net.tcp import LINGER_RESET
-from raftstate.model.redirection import LOOP, LOOP_PROBE, MISSING, UNVERIFIED, rules_probe, state_of
+from raftstate.model.redirection import (
+    LOOP,
+    LOOP_PROBE,
+    MISSING,
+    UNVERIFIED,
+    VERIFIED,
+    port_probe,
+    rules_probe,
+    state_of,
+)
 
 log = logging.getLogger("lictor.proxy")
 
@@ -24,19 +34,24 @@ class RedirectionCheck:
 
     def __init__(self) -> None:
         self.state = ""
+        self.unprotected_ports: tuple[int, ...] = ()
+        """The app's ports that verified rules do not cover."""
 
-    async def run(self, inbound_port: int, outbound_port: int) -> None:
+    async def run(self, inbound_port: int, outbound_port: int, app_ports: Iterable[int]) -> None:
         """Probe the rules once."""
+        unprotected = []
         try:
             state = state_of(
                 has_rules=await _is_redirected(rules_probe(inbound_port), outbound_port),
                 loops=await _is_redirected(LOOP_PROBE, outbound_port),
             )
+            if state == VERIFIED:
+                unprotected = [port for port in app_ports if await _is_redirected(port_probe(port), outbound_port)]
         except OSError:
             state = UNVERIFIED
         if state != self.state and state in _WARNINGS:
             log.warning("transparent proxy: %s", _WARNINGS[state])
-        self.state = state
+        self.state, self.unprotected_ports = state, tuple(unprotected)
 
 
 async def _is_redirected(address: str, port: int) -> bool:

@@ -101,16 +101,17 @@ class TransparentRole(Role):
         context = self._context
         me, port = context.config.self, context.config.destinations.config.outbound_port
         if me is None or not port or not self._ports or context.namespace is not None:
-            self._redirection.state = ""
+            self._redirection.state, self._redirection.unprotected_ports = "", ()
         elif now >= self._probe_at and (self._probe is None or self._probe.done()):
             self._probe_at = now + PROBE_INTERVAL_S / 2
-            self._probe = context.tasks.spawn(self._redirection.run(me.bind_port, port))
+            self._probe = context.tasks.spawn(self._redirection.run(me.bind_port, port, me.local_ports))
 
     def report(self) -> ProxyReport:
         egress = self.listener.egress
         observations = ProxyObservations(
             failing_targets=(*egress.failing_targets(), *self._datagrams.failing.report(time.time())),
             dialed_ports=self.listener.undeclared_ports(),
+            unprotected_ports=self._redirection.unprotected_ports,
         )
         return ProxyReport(egress=egress.report(), observations=observations, redirection=self._redirection.state)
 

@@ -11,6 +11,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from raftstate.model.endpoints import endpoint_of, first_segment
+from raftstate.model.ports import PORTS_MAX
 from raftstate.model.wire import Wire
 
 INGRESS, OUTBOUND, INBOUND = "ingress", "outbound", "inbound"
@@ -199,6 +200,8 @@ class ProxyObservations(Wire, frozen=True, omit_defaults=True):
     """Why the mesh listener is not at the registered address."""
     dialed_ports: tuple[DialedPort, ...] = ()
     """Sent only if the agent sets ``Watch.failing_targets``."""
+    unprotected_ports: tuple[int, ...] = ()
+    """The app's ports that the redirection rules omit. Sent only if the agent sets ``Watch.failing_targets``."""
 
 
 class UpstreamState(Wire, frozen=True):
@@ -257,12 +260,14 @@ def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations
     files: dict[str, CertificateFile] = {}
     closed: list[ClosedPort] = []
     dialed: list[DialedPort] = []
+    unprotected: set[int] = set()
     exhausted, relay, address_error = ProxyObservations(), None, ""
     for part in parts:
         exhausted = part if part.resource_error else exhausted
         relay, address_error = relay or part.relay, address_error or part.address_error
         closed += part.closed_ports
         dialed += part.dialed_ports
+        unprotected.update(part.unprotected_ports)
         unbound |= part.unbound
         files |= {file.path: file for file in part.files}
         streaks += part.failures
@@ -279,6 +284,7 @@ def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations
         merged_streaks(targets, TARGETS_MAX),
         address_error[:ERROR_CHARS],
         tuple(dict.fromkeys(dialed))[:DIALED_PORTS_MAX],
+        tuple(sorted(unprotected)[:PORTS_MAX]),
     )
 
 

@@ -88,6 +88,11 @@ class SidecarSelf(Wire, frozen=True):
     """The one of ``ports`` that ``local_port`` and ``protocol`` describe: in the stream, the default port."""
 
     @property
+    def local_ports(self) -> list[int]:
+        """The numbers of all ports on which the app listens."""
+        return sorted({self.local_port, *(item.port for item in self.ports)} - {0})
+
+    @property
     def bind_port(self) -> int:
         """The port on which the mesh listener listens."""
         port = settings_of(self.config).get("bind_port")
@@ -510,7 +515,7 @@ class Watch(Wire, frozen=True, omit_defaults=True):
     reason_codes: bool = False
     """Whether the agent accepts reason codes and the other diagnostic fields that agents before 0.4.0 reject."""
     failing_targets: bool = False
-    """Whether the agent accepts `ProxyObservations.failing_targets` and ``dialed_ports``, which 0.4.0 rejects."""
+    """Whether the agent accepts `ProxyObservations.failing_targets` and the fields like it, which 0.4.0 rejects."""
 
 
 class TrustedGateway(Wire, frozen=True, omit_defaults=True):

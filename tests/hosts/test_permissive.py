@@ -193,3 +193,30 @@ def test_plaintext_callers_are_listed_until_strict_mode_cuts_them(mesh: Mesh, ki
     assert not json.loads(mesh.api("mesh/status"))["Healthy"]
     mesh.lictor("connect", "redirect-traffic", "-proxy-id", db, "-app-uid", str(uid))  # as advised
     wait_until(lambda: mesh.redirection(db) == "verified")
+
+
+@pytest.mark.parametrize("kind", ["lictor", pytest.param("envoy", marks=pytest.mark.external)])
+def test_a_port_that_the_rules_do_not_cover_is_reported(mesh: Mesh, kind: str) -> None:
+    if kind == "envoy":
+        need_envoy()
+    name, first = f"grown-{kind}", 7300 + 10 * (kind == "envoy")
+    proxy = {"Mode": "transparent", "TransparentProxy": {"OutboundListenerPort": first + 8000}}
+    advice = f"connect redirect-traffic -proxy-id {name} -app-uid"
+    redirect = *advice.split(), str(APP_UID + first), "-exclude-inbound-port", str(first + 3)
+
+    def findings() -> str:
+        return " ".join(
+            row["Text"] for row in json.loads(mesh.api("mesh/status?fresh"))["Troubles"] if advice in row["Remedy"]
+        )
+
+    mesh.start(kind, name, first, proxy)
+    mesh.lictor(*redirect)
+    wait_until(lambda: mesh.redirection(name) == "verified" and not findings())
+
+    ports = [{"Name": f"p{n}", "Port": first + n, "Default": not n} for n in range(4)]
+    service = {"Name": name, "Ports": ports, "Connect": {"SidecarService": {"Proxy": proxy}}}
+    assert mesh.api("agent/service/register", service) == ""
+    expected = "use other ports" if kind == "envoy" else f"without mTLS or intentions: {first + 1}, {first + 2} "
+    wait_until(lambda: expected in findings() + " ")
+    mesh.lictor(*redirect)
+    wait_until(lambda: mesh.redirection(name) == "verified" and not findings())

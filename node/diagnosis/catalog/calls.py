@@ -279,8 +279,8 @@ PORT_OUTSIDE_MESH = Code(
     "port-outside-mesh", "port", WARNING,
     "connections from {dialers} to {targets} have no mTLS or intentions: an instance of {service} has the address, "
     "but does not declare the port",
-    "if {service} listens there, add the port to the Ports of its registration; if another program does, register "
-    "that as a service",
+    "if {service} listens there, add the port to the Ports of its registration, and reload the rules if it uses "
+    "redirect-traffic; if another program does, register that as a service",
 )
 DEFAULT_PORTS_DIFFER = Code(
     "default-ports-differ", "port", WARNING,

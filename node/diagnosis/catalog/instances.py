@@ -205,6 +205,12 @@ REDIRECTION_MISSING = Code(
     "on {node}: sudo lictor connect redirect-traffic -proxy-id {id!q} -app-uid USER; with Nomad, replace the "
     "allocation",
 )
+REDIRECTION_INCOMPLETE = Code(
+    "redirection-incomplete", "sidecar", DEGRADED,
+    "the redirection rules of {instance} omit ports of its app, which other hosts can call without mTLS or "
+    "intentions: {numbers}",
+    "on {node}, with the same flags as before: sudo lictor connect redirect-traffic -proxy-id {id!q} -app-uid USER",
+)
 REDIRECTION_UNVERIFIED = Code(
     "redirection-unverified", "unknown", UNVERIFIED, "the redirection rules of {instances} have not been checked"
 )

@@ -259,6 +259,15 @@ def unreachable_sidecars(evidence: Evidence) -> Iterator[Finding]:
 def redirection(evidence: Evidence) -> Iterator[Finding]:
     """The rules that redirect traffic to transparent sidecars, according to the sidecars' own probes."""
     yield from filter(None, map(wrong_redirection, evidence.traffic.proxies))
+    for proxy in evidence.traffic.proxies:
+        if numbers := ", ".join(map(str, proxy.observed.unprotected_ports)):
+            yield codes.REDIRECTION_INCOMPLETE(
+                service=proxy.service,
+                node=proxy.node,
+                instance=proxy.display_name,
+                id=proxy.instance,
+                numbers=numbers,
+            )
     if names := [proxy.display_name for proxy in evidence.traffic.proxies if proxy.redirection == UNVERIFIED]:
         yield codes.REDIRECTION_UNVERIFIED(instances=names)
 
