@@ -85,8 +85,11 @@ def routing_of(
 
 
 def _targets(port_name: str, slices: Sequence[EndpointSlice], mesh_pods: Mapping[str, PodSettings]) -> list[_Target]:
-    """Return the pods behind a Service's port, ready or not. Callers learn that sooner from the pods' checks."""
-    targets = {}
+    """Return the injected pods behind a Service's port, ready or not. Callers learn that sooner from their checks.
+
+    It returns none while only pods without a sidecar are ready, as in a rollout that adds or removes the sidecar.
+    """
+    targets, is_plain_pod_ready = {}, False
     for item in slices:
         if number := next((port.port for port in item.ports or () if port.name == port_name), 0):
             for endpoint in item.endpoints or ():
@@ -94,7 +97,11 @@ def _targets(port_name: str, slices: Sequence[EndpointSlice], mesh_pods: Mapping
                 if (settings := mesh_pods.get(pod.uid)) is not None:
                     id = instance_id_of(pod.name, pod.uid)
                     targets[id] = _Target(pod.name, id, settings, number, is_ready)
+                else:
+                    is_plain_pod_ready |= is_ready
     found = [targets[id] for id in sorted(targets)]
+    if is_plain_pod_ready and not any(target.is_ready for target in found):
+        return []
     return [] if all(map(_bypasses_sidecar, found)) else found
 
 

@@ -30,13 +30,21 @@ def injected(account: str = "api", ports: list[Any] = PORTS, **annotations: str)
     return settings
 
 
-def routing(pods: dict[str, PodSettings], selected: dict[str, dict[int, int]], **spec: Any) -> Routing | None:
+def routing(
+    pods: dict[str, PodSettings], selected: dict[str, dict[int, int]], unready: tuple[str, ...] = (), **spec: Any
+) -> Routing | None:
     """``selected`` has each selected pod's ``targetPort`` by the Service's port. All pods are named ``pod``."""
     numbers = sorted({number for ports in selected.values() for number in ports})
     spec = {"clusterIPs": [IP], "ports": [{"name": f"p{number}", "port": number} for number in numbers], **spec}
     slices = [
         {
-            "endpoints": [{"addresses": ["10.0.0.1"], "targetRef": {"name": "pod", "uid": uid}}],
+            "endpoints": [
+                {
+                    "addresses": ["10.0.0.1"],
+                    "targetRef": {"name": "pod", "uid": uid},
+                    "conditions": {"ready": uid not in unready},
+                }
+            ],
             "ports": [{"name": f"p{number}", "port": target} for number, target in ports.items()],
         }
         for uid, ports in selected.items()
@@ -103,6 +111,13 @@ def test_what_does_not_pass_a_sidecar_is_left_to_kubernetes() -> None:
     assert routing(pods, {"plain": {80: 8080}}) is None
     assert routing(pods, {"a": {80: 8080}}, clusterIPs=["None"]) is None
     assert routing(pods, {"a": {53: 53}}, ports=[{"name": "p53", "port": 53, "protocol": "UDP"}]) is None
+
+
+def test_a_rollout_that_adds_or_removes_the_sidecar_leaves_calls_to_the_ready_pods() -> None:
+    pods, selected = {"new": injected()}, {"new": {80: 8080}, "plain": {80: 8080}}
+    assert routing(pods, selected, unready=("new",)) is None
+    for unready in ((), ("plain",), ("new", "plain")):
+        assert routing(pods, selected, unready) == Routing("api", (route(80, "new"),))
 
 
 def test_only_differences_are_written_and_addresses_of_others_stay() -> None:
