@@ -173,6 +173,25 @@ def test_a_cluster_ip_reaches_only_the_selected_pods_at_the_target_port(site: Si
     wait_for(lambda: "shop/front" not in str(site.api(f"health/node/{SYNC_NODE}")), "the problem to end")
 
 
+def test_a_service_stays_reachable_while_its_pods_get_sidecars(site: Site) -> None:
+    probe = {
+        "exec": {"command": ["python3", "-c", "open('/dev/shm/ready')"]},
+        "periodSeconds": 1,
+        "timeoutSeconds": 10,
+    }
+    injected = template("moving", command=APP, ports=PORTS, readinessProbe=probe)
+    plain = pod("moving-plain", template("moving", inject=False, command=APP, ports=PORTS))
+    site.create(*plain, resource("Pod", "moving-injected", **injected), service("moving"))
+    wait_for(lambda: site.api("catalog/service/moving-sidecar-proxy"), "the sidecar")
+    wait_for(lambda: "moving-injected" in site.kubectl("get", "endpointslices", "-o=json"), "the unready endpoint")
+    site.responds("moving")
+    assert {site.call("moving") for _ in range(5)} == {"moving-plain:8080"}
+
+    wait_for(lambda: not site.run_in("moving-injected", "python3", "-c", "open('/dev/shm/ready', 'w')"), "the app")
+    wait_for(lambda: site.call("moving") == "moving-injected:8080", "calls through the mesh")
+    site.kubectl("delete", "service/moving", "pod/moving-plain", "pod/moving-injected", "--wait=false")
+
+
 def test_a_rolling_update_and_an_agent_restart_lose_no_call(site: Site) -> None:
     def pods() -> set[str]:
         return {row["ServiceMeta"]["pod-name"] for row in site.api("catalog/service/web")}
