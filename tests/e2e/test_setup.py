@@ -158,8 +158,9 @@ def test_repeating_the_commands_changes_nothing(mesh: Mesh) -> None:
     assert "has already joined" in web.join(server.home / "join.token")
     web.shell(f"lictor services add web -upstream api:{mesh.ports[0]}; lictor services add web")
     server.shell("lictor services add api")
-    for flags in (f"-id web2 -sidecar-port {mesh.ports[0]}", f"-upstream api:{mesh.ports[1]}"):
-        assert "nothing was changed" in web.shell(f"lictor services add web {flags}", status=1)
+    taken = f"lictor services add web -id web2 -sidecar-port {mesh.ports[0]}"
+    assert "belongs to the upstream api of web" in web.shell(taken, status=1)
+    assert "nothing was changed" in web.shell(f"lictor services add web -upstream api:{mesh.ports[1]}", status=1)
     assert state() == before
     assert is_allowed(mesh.ports[0])
     assert "already set up with -datacenter dc1" in server.shell("lictor setup server -datacenter dc2", status=2)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pty
+import re
 import shlex
 import shutil
 import signal
@@ -364,11 +365,12 @@ def test_a_sidecar_that_is_reloaded_from_0_4_asks_for_a_restart(mesh: Mesh) -> N
     assert sidecar.run(f"{python(CLIENT)} {ALIVE} 7006 30")[1] == "1"
     server.kill()
     error = user.run(*LICTOR, "exec", "older", "--", "true", check=False).stderr
-    assert f"0.4.0 has started (pid {sidecar.process.pid})" in " ".join(error.split())
+    assert re.search(rf"0\.4\.0 has started \(pid [\d, ]*\b{sidecar.process.pid}\b", " ".join(error.split()))
 
 
 def test_refusals_and_exec_survive_a_reload(mesh: Mesh) -> None:
     mesh.web.process.send_signal(signal.SIGUSR2)
     mesh.web.wait_for("is the sidecar now")
-    command = *LICTOR, "exec", "web", "--", sys.executable, "-S", "-c", CLIENT, DEAD, "7004", "30"
+    own = "-pid", str(mesh.web.process.pid)  # other tests have a service of this name
+    command = *LICTOR, "exec", *own, "web", "--", sys.executable, "-S", "-c", CLIENT, DEAD, "7004", "30"
     wait_until(lambda: mesh.alice.run(*command).stdout == REFUSED + "\n")

@@ -308,14 +308,15 @@ def test_an_upgrade_does_not_change_the_code_of_running_processes(machines: Mach
     machine.shell("dpkg -i lictor_*.deb")
     left = machine.shell(snapshots).stdout.split()
     assert (used in left, unused in left, len(left)) == (True, False, 2)
-    # The running sidecar has not loaded this module yet, and needs it to reload.
+    # The running agent has not loaded this module yet, and needs it for its first diagnosis.
     broken = "raise ImportError('of another version')"
     machine.shell(f"""
         cd /opt/lictor
         for tree in lib/python3*/site-packages snapshots/current; do
-            rm $tree/cli/sidecar/keeper.py $tree/cli/sidecar/__pycache__/keeper.*
-            echo "{broken}" >$tree/cli/sidecar/keeper.py
+            rm $tree/node/diagnosis/engine.py $tree/node/diagnosis/__pycache__/engine.*
+            echo "{broken}" >$tree/node/diagnosis/engine.py
         done
+        curl -sS --fail-with-body localhost:8500/v1/mesh/status
         timeout 50 systemctl reload lictor-sidecar@api
     """)
 
