@@ -142,10 +142,13 @@ class ExternalCa:
         """Change the row. With ``signed``, also store a root's chain, and activate that root if it is new."""
         if signed is not None and not signed.signer.root.active:
             await self._authority.rotate(signed=signed)
-        state, (root_id, chain) = self._state, (signed.signer.root.id, signed.chain) if signed else ("", "")
-        command = SetExternalCa(replace(state, **changes), state.modify_index, root_id, chain)
-        if not (await self._apply(command)).unwrap():
-            raise Refused("the external CA was changed concurrently: try again", http_status=409)
+        root_id, chain = (signed.signer.root.id, signed.chain) if signed else ("", "")
+        for _ in range(2):  # a key rotation seals the row again, once
+            state = self._state
+            command = SetExternalCa(replace(state, **changes), state.modify_index, root_id, chain)
+            if (await self._apply(command)).unwrap():
+                return
+        raise Refused("the external CA was changed concurrently: try again", http_status=409)
 
     async def _write_vault(self, settings: VaultSettings, lease: Lease, signed: Signed | None = None) -> None:
         sealed = self._secrets.seal(VAULT_NAME, msgspec.json.encode(settings).decode())
