@@ -54,8 +54,11 @@ def is_listening(port: int) -> bool:
 
 
 def is_allowed(port: int) -> bool:
-    with closing(call(port)) as connection:
-        return echoes(connection)
+    try:
+        with closing(call(port)) as connection:
+            return echoes(connection)
+    except ConnectionResetError:  # a denial can arrive before connect() returns
+        return False
 
 
 def resolves(host: SetUpHost, name: str) -> bool:
