@@ -41,6 +41,11 @@ def enroll(cluster: str, definition: Mapping[str, Any]) -> Api:
     return _register(agent, _log_in(agent, cluster), cluster, definition)
 
 
+def is_unenrolled(error: CliError) -> bool:
+    """Whether an error from the agent means that this pod's registration or its ACL token no longer exists."""
+    return isinstance(error, Rejected) and (error.status == 404 or error.reason == TOKEN_NOT_FOUND)
+
+
 def _log_in(agent: Api, cluster: str) -> dict[str, Any]:
     pod = f"{pod_variable('POD_NAMESPACE')}/{pod_variable('POD_NAME')}"
     jwt = Path(JWT_DIR, "token").read_text()

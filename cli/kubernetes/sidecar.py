@@ -11,8 +11,8 @@ from functools import partial
 import msgspec
 
 from cli.client import Api, quote
-from cli.errors import CliError, Rejected
-from cli.kubernetes.enrollment import enroll, instance_id
+from cli.errors import CliError
+from cli.kubernetes.enrollment import enroll, instance_id, is_unenrolled
 from cli.kubernetes.pod_settings import DNS_PORT, INBOUND_PORT, LIVE_PATH, READY_PATH, PodSettings, pod_variable
 from cli.kubernetes.probes import Check, probe_app, probe_server
 from cli.sidecar.plan import SidecarPlan
@@ -25,7 +25,6 @@ from proxy.net.descriptors import raise_limit
 from proxy.net.event_loop import SidecarLoop
 from proxy.roles.options import SidecarOptions
 from raftstate.model.clusters import peer_of
-from raftstate.model.reason_codes import TOKEN_NOT_FOUND
 from raftstate.model.transparent import DNS_PORT_KEY, TRANSPARENT
 
 AGENT_TIMEOUT_S = 1.0
@@ -88,6 +87,6 @@ def _lost_enrollment(api: Api) -> str:
     try:
         replace(api, wait_s=AGENT_TIMEOUT_S).get(f"/v1/agent/service/{quote(instance_id())}")
     except CliError as error:
-        if isinstance(error, Rejected) and (error.status == 404 or error.reason == TOKEN_NOT_FOUND):
+        if is_unenrolled(error):
             return "the pod's registration or its ACL token no longer exists"
     return ""

@@ -113,7 +113,7 @@ class CatalogWriter:
             routes = sorted(changes[service], key=lambda route: (route.address, route.port))
             body = {"Service": service, "Cluster": self._cluster, "Routes": routes}
             await self._catalog.put("/v1/internal/service-cluster-ips", body)
-            log.info("%d ports of ClusterIPs now lead to %s", len(routes), service)
+            log.info("%d ClusterIP ports are routed to %s", len(routes), service)
             others = (route for route in rows[service].routes if route.cluster != self._cluster)
             rows[service] = replace(rows[service], routes=changes[service].union(others))
         return list(rows.values())

@@ -14,7 +14,7 @@ from cli.kubernetes.annotations import MANAGED_BY, SYNC, Annotations, Invalid
 from cli.kubernetes.objects import Endpoint, EndpointSlice, Port, Service
 from node.agent.definitions import ServiceDefinition
 from node.queries.server_names import SERVER_SERVICE
-from raftstate.model.catalog import SIDECAR_SUFFIX, Weights
+from raftstate.model.catalog import CRITICAL, SIDECAR_SUFFIX, Weights
 from raftstate.model.pods import CLUSTER_META, NAMESPACE_META, POD_META, SERVICE_META, SYNC_PREFIX
 from raftstate.model.ports import Ports, ServicePort, default_port_name
 from raftstate.model.wire import Wire
@@ -48,6 +48,21 @@ class Instance(Wire, frozen=True):
     meta: dict[str, str] | None = None
     weights: Weights = Weights()
     kind: str = ""
+
+
+class _Check(Wire, frozen=True):
+    status: str
+
+
+class HealthRow(Wire, frozen=True):
+    """The checks in a row of ``/v1/health/service``."""
+
+    checks: tuple[_Check, ...]
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether no check is critical."""
+        return all(check.status != CRITICAL for check in self.checks)
 
 
 class Synced(NamedTuple):

@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from cli.client import Api, quote
-from cli.errors import CliError, Rejected
+from cli.errors import CliError
 from cli.kubernetes.api import Kubernetes, KubernetesError, Mirror, in_cluster
-from cli.kubernetes.enrollment import instance_id
+from cli.kubernetes.enrollment import instance_id, is_unenrolled
 from cli.kubernetes.objects import Object
 from cli.kubernetes.pod_settings import READY_PATH, pod_variable
 from cli.kubernetes.probes import probe_server
@@ -23,14 +23,13 @@ from cli.kubernetes.sync.catalog_api import Catalog, Watch, connect
 from cli.kubernetes.sync.catalog_writer import CatalogWriter, NameTaken
 from cli.kubernetes.sync.cluster_ips import AddressRow
 from cli.kubernetes.sync.cluster_view import ClusterView
-from cli.kubernetes.sync.instances import Selection
+from cli.kubernetes.sync.instances import HealthRow, Selection
 from cli.kubernetes.sync.kubernetes_writer import KubernetesWriter
 from node.queries.server_names import SERVER_SERVICE
 from node.tasks import wait_for_event
 from raftstate.backoff import Backoff
 from raftstate.model.catalog import CRITICAL, PASSING, SIDECAR_SUFFIX
 from raftstate.model.pods import SYNC_PREFIX
-from raftstate.model.reason_codes import TOKEN_NOT_FOUND
 from raftstate.model.wire import Wire
 
 log = logging.getLogger("lictor.kubernetes")
@@ -54,13 +53,8 @@ class _Instance(Wire, frozen=True):
     create_index: int
 
 
-class _Check(Wire, frozen=True):
-    status: str
-
-
-class _Replica(Wire, frozen=True):
+class _Replica(HealthRow, frozen=True):
     service: _Instance
-    checks: tuple[_Check, ...]
 
 
 def definition_of(cluster: str) -> dict[str, object]:
@@ -113,7 +107,7 @@ class Sync:
                 body = {"Status": status, "Output": output}
                 await self._catalog.put(f"/v1/agent/check/update/{quote(_check_id())}", body)
             except CliError as failure:
-                if isinstance(failure, Rejected) and (failure.status == 404 or failure.reason == TOKEN_NOT_FOUND):
+                if is_unenrolled(failure):
                     raise CliError("this pod's registration or its ACL token no longer exists") from None
                 log.warning("%s; retrying", failure)
             await asyncio.sleep(HEARTBEAT_S)
@@ -121,11 +115,7 @@ class Sync:
     def _is_active(self) -> bool:
         replicas = sorted(self._replicas.value or (), key=lambda row: row.service.create_index)
         own = instance_id()
-        is_first = (
-            row.service.id == own
-            for row in replicas
-            if row.service.id == own or all(check.status != CRITICAL for check in row.checks)
-        )
+        is_first = (row.service.id == own for row in replicas if row.service.id == own or row.is_healthy)
         return next(is_first, False)
 
     async def _write_while_active(self) -> None:

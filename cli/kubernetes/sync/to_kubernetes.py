@@ -10,9 +10,8 @@ from typing import Any, NamedTuple
 
 from cli.kubernetes.annotations import MANAGED_BY, SYNC, Invalid
 from cli.kubernetes.objects import SERVICE_LABEL, Conditions, Endpoint, EndpointSlice, Object, Port, Service
-from cli.kubernetes.sync.instances import Instance
+from cli.kubernetes.sync.instances import HealthRow, Instance
 from raftstate.model.address import is_ip
-from raftstate.model.catalog import CRITICAL
 from raftstate.model.wire import Wire
 
 ENDPOINTS_MAX = 1000
@@ -26,16 +25,11 @@ class _Node(Wire, frozen=True):
     address: str
 
 
-class _Check(Wire, frozen=True):
-    status: str
-
-
-class Health(Wire, frozen=True):
-    """A row of ``/v1/health/service``."""
+class Health(HealthRow, frozen=True):
+    """An instance to sync, with its node."""
 
     node: _Node
     service: Instance
-    checks: tuple[_Check, ...]
 
 
 class Write(NamedTuple):
@@ -67,7 +61,7 @@ def plan_service(
     for row in rows:
         if (address := _routable(row.service.address or row.node.address)) and row.service.port:
             group = groups.setdefault(("IPv6" if ":" in address else "IPv4", _ports(row.service)), {})
-            group[address] = group.get(address) or all(check.status != CRITICAL for check in row.checks)
+            group[address] = group.get(address) or row.is_healthy
     if rows and not groups:
         raise Invalid("none of its instances has a port and an IP address that pods can reach")
     if groups and not _SERVICE_NAME.fullmatch(name):
