@@ -42,6 +42,11 @@ def adopt_registrations(data_dir: Path, state_dir: Path, agent: ConsulAgent) -> 
     for problem in saved.problems:
         log.error("cannot adopt a registration of Consul's agent, so register it again: %s", problem)
     log.info("adopting %d services and %d checks from Consul's agent", len(saved.services), len(saved.checks))
+    save_adopted(saved, data_dir, state_dir, agent)
+
+
+def save_adopted(saved: SavedRegistrations, data_dir: Path, state_dir: Path, agent: ConsulAgent) -> None:
+    """Write registrations for an agent that is not running. ``data_dir`` has Consul's tokens. Raises Unwritable."""
     directory = state_dir / "agent"
     state_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
     directory.mkdir(exist_ok=True, mode=0o700)

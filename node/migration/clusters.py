@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import time
 import uuid
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
@@ -70,9 +71,17 @@ class Consul:
         """Return the servers that respond."""
         return [server for server in self.servers if server.is_reachable(timeout_s=5.0)]
 
-    def is_refusing(self) -> bool:
-        """Whether every server's host rejects connections. Unlike a timeout, that shows that Consul has stopped."""
-        return all(map(_is_refusing, self.servers))
+    def listening(self) -> list[ApiClient]:
+        """Return the servers that accept connections."""
+        return [server for server in self.servers if _connection_error(server) is None]
+
+    def has_lost_quorum(self, peers: int) -> bool:
+        """Whether the hosts of too many servers reject connections. Unlike a timeout, that shows that they stopped.
+
+        ``peers``: see `Handover`. If it is unknown, all must reject them.
+        """
+        stopped = sum(isinstance(_connection_error(server), ConnectionRefusedError) for server in self.servers)
+        return stopped == len(self.servers) or 0 < peers <= 2 * stopped
 
     def at(self, urls: Sequence[str]) -> Consul:
         """Return the servers with these addresses, with the same credentials."""
@@ -95,22 +104,46 @@ class Consul:
             )
 
 
-def _is_refusing(server: ApiClient) -> bool:
+def _connection_error(server: ApiClient) -> OSError | None:
     try:
         socket.create_connection((server.endpoint.host, server.endpoint.port), PROBE_TIMEOUT_S).close()
     except OSError as error:
-        return isinstance(error, ConnectionRefusedError)
-    return False
+        return error
+    return None
 
 
-class Lictor:
+class StatusSource(ABC):
+    """A way to follow the migration. All methods raise UserFacingError."""
+
+    @abstractmethod
+    def status(self) -> MigrationStatus:
+        """Return the status of the migration."""
+
+    def wait_for_mirror(self, *parts: Part, timeout_s: float = MIRROR_WAIT_S) -> None:
+        """Return once the mirror has copied everything that was written before this call."""
+        rounds: dict[Part, set[str]] = {part: set() for part in parts}
+
+        def obstacle() -> str:
+            status = self.status()
+            for part in parts:
+                rounds[part].add(status.report(part).round_id)
+            for part in parts:
+                if error := status.report(part).error:
+                    return error
+                if len(rounds[part] - {""}) <= ROUNDS_TO_COPY:
+                    return f"the mirror is still copying the {part}"
+            return ""
+
+        wait_for(obstacle, timeout_s)
+
+
+class Lictor(StatusSource):
     """The Lictor cluster. All methods raise UserFacingError."""
 
     def __init__(self, api: ApiClient) -> None:
         self.api = api.copy_with(headers={MIRROR_HEADER: "1"})
 
     def status(self) -> MigrationStatus:
-        """Return the status of the migration."""
         response = self.api.get("/v1/operator/migration", allow_404=True)
         if response.status == 404:
             raise MigrationError(
@@ -135,20 +168,3 @@ class Lictor:
     def report(self, report: MirrorReport) -> bool:
         """Send a report, and return whether its mirror is the active one."""
         return bool(self.api.put(f"{_INTERNAL}/report", to_msgpack(ReportMirror(report))).json())
-
-    def wait_for_mirror(self, *parts: Part, timeout_s: float = MIRROR_WAIT_S) -> None:
-        """Return once the mirror has copied everything that was written before this call."""
-        rounds: dict[Part, set[str]] = {part: set() for part in parts}
-
-        def obstacle() -> str:
-            status = self.status()
-            for part in parts:
-                rounds[part].add(status.report(part).round_id)
-            for part in parts:
-                if error := status.report(part).error:
-                    return error
-                if len(rounds[part] - {""}) <= ROUNDS_TO_COPY:
-                    return f"the mirror is still copying the {part}"
-            return ""
-
-        wait_for(obstacle, timeout_s)

@@ -7,7 +7,7 @@ from enum import Enum, auto
 from raftstate.model.migration import Handover, Stage
 
 REFUSING_S = 10.0
-"""Without the command's confirmation, Consul counts as stopped once its hosts have rejected connections this long."""
+"""Without the command's confirmation, Consul counts as stopped once it has had no quorum for this long."""
 EXIT_WAIT_S = 20.0
 """The time that Consul's servers get to exit after the operator's shell command."""
 
@@ -23,8 +23,9 @@ class Decision(Enum):
 def decide(handover: Handover, *, stage_s: float, is_running: bool, refusing_s: float) -> Decision:
     """Return the next step of a loaded handover that has been in its stage for ``stage_s``.
 
-    ``is_running``: whether any Consul server responds. ``refusing_s``: for how long all have rejected connections.
-    While they are merely unreachable, finishing might add an owner, and cancelling might discard the only data.
+    ``is_running``: whether any Consul server responds. ``refusing_s``: for how long a majority has rejected
+    connections. While they are merely unreachable, finishing might add an owner, and cancelling might discard
+    the only data.
     """
     if handover.stage is Stage.STOPPED:
         if not is_running:

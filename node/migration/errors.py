@@ -7,3 +7,7 @@ from raftstate.user_errors import UserFacingError
 
 class MigrationError(UserFacingError):
     """A step of a migration failed. Catch `UserFacingError` instead, which includes the errors of the API client."""
+
+
+class NotJoined(MigrationError):
+    """This host has no node certificate, so it cannot ask Lictor's servers yet."""

@@ -15,7 +15,7 @@ from node.migration.clusters import Consul, Lictor
 from node.migration.errors import MigrationError
 from node.migration.late_writes import LateWrites
 from node.migration.mirror.catalog import ConsulCatalog, remove_copy
-from node.migration.mirror.nodes import Origin
+from node.migration.mirror.nodes import Origin, shared_servers
 from node.migration.mirror.settings import settings_paths
 from node.migration.snapshot import ConsulSnapshot, take_snapshot
 from node.protocol.migration_rpcs import Part
@@ -100,7 +100,7 @@ def abort(servers: Consul, lictor: Lictor) -> None:
     lictor.write(EndMigration(attempt))
 
 
-def require_only_servers(servers: Consul) -> None:
+def require_only_servers(servers: Consul, lictor: Lictor) -> None:
     """Raise UserFacingError unless Consul's servers are all that is left of it, and all of them are known."""
     consul = servers.api()
     catalog = ConsulCatalog(consul)
@@ -117,15 +117,15 @@ def require_only_servers(servers: Consul) -> None:
                 f"the handover cannot verify that Consul's server {name} stops: add it to -from, with an address "
                 "that this host and Lictor's servers can reach"
             )
-    if programs := list(programs_on_servers(consul, catalog)):
+    if programs := list(programs_on_servers(consul, catalog, lictor)):
         raise MigrationError(
             f"Consul's servers have services or sessions. Move them to a Lictor agent: {'; '.join(programs)}"
         )
 
 
-def programs_on_servers(consul: ApiClient, catalog: ConsulCatalog) -> Iterator[str]:
-    """Yield the services and sessions that would end with Consul's servers."""
-    servers = catalog.servers()
+def programs_on_servers(consul: ApiClient, catalog: ConsulCatalog, lictor: Lictor) -> Iterator[str]:
+    """Yield the services and sessions that would end with Consul's servers, because no Lictor server takes over."""
+    servers = sorted(set(catalog.servers()) - shared_servers(lictor.nodes(), catalog.nodes))
     for name in servers:
         for service in catalog.nodes[name].services:
             if service.id != SERVER_SERVICE:

@@ -53,7 +53,7 @@ def _in_progress(status: MigrationStatus) -> Handover | None:
 def _run(servers: Consul, lictor: Lictor, attempt: str) -> None:
     lictor.write(AdvanceHandover(attempt, Stage.REQUESTED, Stage.LOADING))
     try:
-        require_only_servers(servers)  # the command may reach servers that this host does not
+        require_only_servers(servers, lictor)  # the command may reach servers that this host does not
         with loaded(servers, lictor, attempt) as (_, writes):
             lictor.write(AdvanceHandover(attempt, Stage.LOADING, Stage.LOADED, writes.snapshot_index))
             _conclude(servers, lictor, attempt, writes)
@@ -75,7 +75,7 @@ def _conclude(servers: Consul, lictor: Lictor, attempt: str, writes: LateWrites)
                 stage = handover.stage
                 stage_since = time.monotonic()
             running = servers.running()
-            if running or not servers.is_refusing():
+            if running or not servers.has_lost_quorum(handover.peers):
                 last_open_at = time.monotonic()
             now = time.monotonic()
             decision = decide(

@@ -73,6 +73,8 @@ class MigrationStatus(Wire, frozen=True):
     is_delegated: bool = False
     handover: Handover | None = None
     """The latest one that was requested from the leader."""
+    awaited_servers: tuple[str, ...] = ()
+    """The servers that run beside Consul's, and have not taken over their services yet."""
 
     def report(self, part: Part) -> MirrorReport:
         """Return the latest report of a part."""

@@ -55,6 +55,7 @@ class MigrationHandlers:
             can_delegate=level_of(self._nodes.store) >= DelegateMigration.since_level,
             is_delegated=job is not None,
             handover=job.handover if job is not None else None,
+            awaited_servers=migration.awaited_servers(self._nodes.store, servers),
         )
         return msgspec.to_builtins(status)
 

@@ -93,7 +93,8 @@ class ConsulStart(Installation):
         if self._agent.server:
             raise NodeError("-join-only is for client agents")
         self._prepare_directory()
-        config = self.write(replace(self._agent, node_id=""))  # that file's time tells when this agent last ran
+        agent = replace(self._agent, node_id="")  # that file's time tells when this agent last ran
+        config = self.write(agent)
         if self._has_joined():
             return
         if self._agent.joining.token_file:
@@ -102,6 +103,7 @@ class ConsulStart(Installation):
             asyncio.run(self._join_running_cluster(config))
         else:
             raise NodeError("this agent has no way to find its cluster: set retry_join")
+        self.write(agent)  # now with the servers
 
     async def _join_running_cluster(self, config: ClusterConfig) -> None:
         port = await self._port_for_first_join(config)

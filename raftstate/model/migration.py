@@ -13,10 +13,17 @@ LICTOR_HEALTH = "lictor:serfHealth"
 """In Consul's catalog: the liveness check of a host that runs Lictor."""
 TOKEN_VERSION = "ConsulVersion"  # noqa: S105 - a key
 """The key in `Token.document` that marks the copy of a Consul token. Its value changes whenever the token does."""
+COPY_OF_META = "lictor-copy-of"
+"""Marks the copy of a Consul server whose host also runs a Lictor server of the same name, which is its value."""
 IMPORTED_ID_HEADER = "X-Lictor-Imported-Id"
 """The ID that a new prepared query or ACL object has in Consul. Agents of 0.6.0 and older ignore it."""
 MIRROR_HEADER = "X-Lictor-Mirror"
 """Marks the mirror's requests, which are about Lictor's copy of Consul's settings."""
+
+
+def copy_name(server: str) -> str:
+    """Return the name of a copy that has `COPY_OF_META`."""
+    return f"{server}-on-consul"
 
 
 class Phase(StrEnum):
@@ -80,6 +87,8 @@ class Handover(Wire, frozen=True):
     snapshot_index: int = 0
     error: str = ""
     """Why it was cancelled."""
+    peers: int = 0
+    """The number of Consul's servers, including those that have failed; 0 if it is unknown."""
 
 
 class MigrationJob(Row, frozen=True):

@@ -2,11 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from msgspec.structs import replace
 
 from raftstate.model.catalog import CRITICAL, SERF_HEALTH
 from raftstate.model.kv import RESERVED_PREFIX, Session
-from raftstate.model.migration import CONSUL_HEALTH, TOKEN_VERSION, Migration, MigrationJob, Phase, Stage, WholeNode
+from raftstate.model.migration import (
+    CONSUL_HEALTH,
+    COPY_OF_META,
+    TOKEN_VERSION,
+    Migration,
+    MigrationJob,
+    Phase,
+    Stage,
+    WholeNode,
+    copy_name,
+)
 from raftstate.state import acl, catalog, sessions
 from raftstate.state import commands as c
 from raftstate.state.certificate_authority import active_root
@@ -184,11 +196,17 @@ def stage(step: Step, command: c.StageHandover) -> bool:
 
 
 def end(step: Step, command: c.EndMigration) -> bool:
-    """Make Lictor the owner of whatever is staged, and remove Consul's hosts and roots."""
+    """Make Lictor the owner of whatever is staged, and remove Consul's hosts and roots.
+
+    The copies of `awaited_servers` stay, so that their services are not missing while Lictor's servers restart.
+    """
     migration = _require_attempt(step, command.attempt, Phase.LOADED, Phase.ABORTING)
     store = step.store
+    # With a job, the cluster has the feature level of what remains of a handover.
+    is_handover_of_leader = migration.phase is Phase.LOADED and job_of(store) is not None
     for name in sorted(store.nodes.rows):
-        if (name, CONSUL_HEALTH) in store.checks.rows:
+        stays = is_handover_of_leader and COPY_OF_META in store.nodes.rows[name].meta
+        if (name, CONSUL_HEALTH) in store.checks.rows and not stays:
             catalog.remove_node(step, name)
     for session in in_order(store.of(StagedSessions).rows):
         _activate(step, session)
@@ -196,8 +214,7 @@ def end(step: Step, command: c.EndMigration) -> bool:
     store.floors.raise_to("kv", step.index)
     if migration.root_ids:
         own = active_root(store)
-        # With a job, the cluster has the feature level of this field.
-        if own is not None and migration.phase is Phase.LOADED and job_of(store) is not None:
+        if own is not None and is_handover_of_leader:
             step.put(store.ca_roots, replace(own, consul_chain=own.intermediate_certs), ROOTS)
         mirror_roots(step, c.MirrorRoots())
     step.remove(store.of(MigrationJobs), "")
@@ -257,6 +274,12 @@ def _require_attempt(step: Step, attempt: str, *phases: Phase) -> Migration:
 def get(store: Store) -> ReadResult:
     """The migration in progress, or None."""
     return store.result(migration_of(store), MIGRATION)
+
+
+def awaited_servers(store: Store, servers: Iterable[str]) -> tuple[str, ...]:
+    """Return the servers that have yet to take over the services of the Consul server on their host."""
+    copies = (store.nodes.rows.get(copy_name(name)) for name in sorted(servers))
+    return tuple(copy.meta[COPY_OF_META] for copy in copies if copy is not None and COPY_OF_META in copy.meta)
 
 
 def whole_nodes(store: Store) -> list[WholeNode]:

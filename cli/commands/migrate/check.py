@@ -19,7 +19,7 @@ from node.migration.clusters import Consul, Lictor
 from node.migration.consul_files import service_definition
 from node.migration.handover import programs_on_servers
 from node.migration.mirror.catalog import ConsulCatalog
-from node.migration.mirror.nodes import Origin, copy_for_lictor, without_rejected_services
+from node.migration.mirror.nodes import Origin, copy_for_lictor, shared_servers, without_rejected_services
 from node.migration.mirror.tokens import LEGACY, TOKENS_PATH
 from node.migration.mirror.trust import ROOTS_PATH, read_roots
 from node.protocol.migration_rpcs import MigrationStatus
@@ -68,7 +68,7 @@ def check_migration(servers: Consul, lictor: Lictor) -> Findings:
     catalog = ConsulCatalog(consul)
     _check_catalog(findings, catalog)
     _check_settings(findings, consul, lictor.api, keeps_ids=status.can_delegate)
-    for program in programs_on_servers(consul, catalog):
+    for program in programs_on_servers(consul, catalog, lictor):
         findings.differences.append(f"{program}: servers do not move, so finish waits until it uses a Lictor agent")
     if status.migration is None:
         findings.blockers += _lictor_blockers(lictor, catalog)
@@ -212,8 +212,11 @@ def _lictor_blockers(lictor: Lictor, catalog: ConsulCatalog) -> Iterator[str]:
     if len(api.get("/v1/catalog/datacenters").json()) > 1 or api.get("/v1/peerings").json():
         yield f"Lictor is linked with other clusters: {_AT_ONCE}"
     taken = {name.lower() for name in (*catalog.names(Origin.AGENT), *catalog.names(Origin.EXTERNAL))}
-    for name, whole in lictor.nodes().items():
-        if whole.status_of(SERF_HEALTH) and name.lower() in taken:
+    nodes = lictor.nodes()
+    shared = shared_servers(nodes, catalog.nodes).intersection(catalog.servers())
+    for name, whole in nodes.items():
+        is_beside_consul = name in shared and whole.node.address == catalog.nodes[name].node.address
+        if whole.status_of(SERF_HEALTH) and name.lower() in taken and not is_beside_consul:
             yield f"node {name}: both clusters have this name: give Lictor's agent another node_name"
         elif not whole.status_of(SERF_HEALTH) and name not in catalog.nodes:
             yield f"external node {name}: only Lictor has it: deregister it, or register it in Consul"

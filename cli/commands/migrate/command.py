@@ -3,33 +3,56 @@
 from __future__ import annotations
 
 import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from cli.client import API_FLAGS, Api
 from cli.commands.from_consul.command import SOURCE_FLAGS, source_api
 from cli.commands.migrate import finish as finishing
-from cli.commands.migrate.check import Findings, check_migration, has_mesh
+from cli.commands.migrate.check import check_migration, has_mesh
 from cli.commands.migrate.early_join import parse_flags
 from cli.commands.migrate.hooks import Hook
-from cli.commands.migrate.host import HostMove, Side
+from cli.commands.migrate.host import HostMove
+from cli.commands.migrate.link import link, print_findings
 from cli.commands.migrate.mirror import KEY_NOTICE, mirror_until_end
-from cli.errors import EXIT_FAILED, CliError
+from cli.commands.migrate.programs import Programs, ShellCommands, Side
+from cli.commands.migrate.units import procedures as on_server
+from cli.commands.migrate.units.client import ClientUnits
+from cli.commands.migrate.units.follower import Follower
+from cli.commands.migrate.units.server import SHARED_TOKEN_ID
+from cli.commands.setup.backups import RECOVERY_FILE
+from cli.connection import given_token, resolve_token
+from cli.errors import EXIT_FAILED, CliError, UsageError
 from cli.flags import Args, Commands, Flag, duration
-from cli.output import Styled, echo, note, one_line
+from cli.output import echo
 from node.errors import NodeError
 from node.migration import handover
-from node.migration.clusters import Consul, Lictor
-from node.migration.mirror.trust import read_roots, trust_command
-from raftstate.state.commands import RetireConsulRoot, StartMigration
+from node.migration.clusters import Consul, Lictor, StatusSource
+from raftstate.state.commands import RetireConsulRoot
 
 DRAIN_S = 5.0
 TIMEOUT_S = 60.0
-_CLUSTER_FLAGS = (
-    Flag(
-        "from", "URL of a Consul server that all hosts can reach; repeat it for each", "URL", many=True, required=True
-    ),
-    *SOURCE_FLAGS,
-    *API_FLAGS,
+_FROM_FLAG = Flag(
+    "from",
+    "without `migrate start`: URL of a Consul server that all hosts can reach; repeat it for each",
+    "URL",
+    many=True,
+)
+_CLUSTER_FLAGS = (_FROM_FLAG, *SOURCE_FLAGS, *API_FLAGS)
+_TOKEN_FLAGS = tuple(flag for flag in API_FLAGS if flag.name in ("token", "token-file"))
+_OTHER_API_FLAGS = tuple(flag for flag in API_FLAGS if flag not in _TOKEN_FLAGS)
+_SHELL_FLAGS = (
+    Flag("lictor-addr", "without systemd: address of a Lictor server's HTTP API", "ADDRESS"),
+    Flag("data-dir", "without systemd: the data_dir of Consul's agent, which Lictor's must use too", "DIR"),
+    Flag("stop-consul", "without systemd: shell command that stops Consul's agent and sidecars", "COMMAND"),
+    Flag("start-lictor", "without systemd: shell command that starts Lictor's agent and sidecars", "COMMAND"),
+    Flag("stop-lictor", "without systemd: shell command that stops Lictor's agent and sidecars", "COMMAND"),
+    Flag("start-consul", "without systemd: shell command that starts Consul's agent and sidecars", "COMMAND"),
+)
+_AGENT_FLAGS = Flag("agent-flags", "without systemd: the flags with which Lictor's agent joins beforehand", "FLAGS")
+_RECOVERY_FLAG = Flag(
+    "recovery-file", f"the recovery file, created if it does not exist (default {RECOVERY_FILE})", "FILE"
 )
 _FROM = "-from http://consul.example:8500 -from-token-file consul.token"
 _NO_MIGRATION = "No migration is in progress."
@@ -38,6 +61,12 @@ commands = Commands()
 
 
 def _clusters(args: Args) -> tuple[Consul, Lictor]:
+    if not args.given("from"):
+        args.reject(
+            (*SOURCE_FLAGS, *API_FLAGS), "without -from, the command uses what lictor migrate start has saved"
+        )
+        with _node_errors():
+            return on_server.clusters_of(on_server.server_record())
     api = Api.of(args)
     api.require_own_datacenter()
     return Consul([source_api(args, address) for address in args.texts("from")]), Lictor(api)
@@ -52,11 +81,30 @@ def _outlive_terminal() -> None:
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
 
 
-def _print_findings(findings: Findings) -> None:
-    for text in dict.fromkeys(findings.differences):
-        echo(Styled(f"Differs: {one_line(text)}", "yellow"))
-    for text in dict.fromkeys(findings.blockers):
-        echo(Styled(f"Blocks:  {one_line(text)}", "red"))
+@contextmanager
+def _node_errors() -> Iterator[None]:
+    try:
+        yield
+    except NodeError as error:
+        raise CliError(str(error)) from None
+
+
+@commands.add("migrate start", *_TOKEN_FLAGS, example="-token-file consul.token")
+def start(args: Args) -> None:
+    """Start a Lictor server beside this host's Consul server. Run it on each, with a management token of Consul.
+
+    It finds Consul's systemd unit and configuration. On the last server, it checks whether anything prevents the
+    migration, and starts the mirror. Consul keeps running, and stays the owner of all data.
+    """
+    with _node_errors():
+        on_server.start(resolve_token(args))
+
+
+@commands.add("migrate follow")
+def follow(args: Args) -> None:
+    """Do this server's part of the handover. The unit lictor-migrate runs this, from `migrate start` on."""
+    with _node_errors():
+        Follower(on_server.server_record()).run()
 
 
 @commands.add("migrate check", *_CLUSTER_FLAGS, example=_FROM)
@@ -67,12 +115,12 @@ def check(args: Args) -> int:
     """
     consul, lictor = _clusters(args)
     findings = check_migration(consul, lictor)
-    _print_findings(findings)
+    print_findings(findings)
     if findings.blockers:
         return EXIT_FAILED
     if has_mesh(consul.api()):
         echo(KEY_NOTICE)
-    echo("Nothing prevents the migration. Next step: lictor migrate run")
+    echo(f"Nothing prevents the migration. Next step: lictor migrate {'run' if args.given('from') else 'start'}")
     return 0
 
 
@@ -85,88 +133,93 @@ def run(args: Args) -> None:
     mesh is enabled, this command reads the private key of its CA, and uses it in memory only.
     """
     consul, lictor = _clusters(args)
-    migration = lictor.status().migration
-    findings = Findings()
-    if migration is None:
-        findings = check_migration(consul, lictor)
-        _print_findings(findings)
-        if findings.blockers:
-            raise CliError("the migration cannot start, and nothing was changed")
-    else:
-        consul.require_source_of(migration)
-    trust = None
-    if (migration is None or not migration.root_ids) and has_mesh(consul.api()):
-        note(KEY_NOTICE)
-        trust = trust_command(consul.api(), lictor, read_roots(consul.api()))
-    lictor.write(StartMigration(consul.for_agents(), findings.own_objects))
-    if trust is not None:
-        lictor.write(trust)
+    link(consul, lictor)
     mirror_until_end(consul, lictor)
     echo("The migration has ended.")
 
 
 @commands.add(
     "migrate host",
-    Flag("lictor-addr", "address of a Lictor server's HTTP API", "ADDRESS", required=True),
-    Flag("data-dir", "the data_dir of this host's Consul agent, which Lictor's must use too", "DIR", required=True),
-    Flag("stop-consul", "shell command that stops Consul's agent and sidecars", "COMMAND", required=True),
-    Flag("start-lictor", "shell command that starts Lictor's agent and sidecars", "COMMAND", required=True),
-    Flag("stop-lictor", "shell command that stops Lictor's agent and sidecars", "COMMAND", required=True),
-    Flag("start-consul", "shell command that starts Consul's agent and sidecars", "COMMAND", required=True),
-    Flag("agent-flags", "the flags of Lictor's agent, with which it joins before Consul's is stopped", "FLAGS"),
     Flag("back", "move from Lictor back to Consul", switch=True),
     Flag("dry-run", "print what the move would interrupt, without changing anything", switch=True),
     Flag("drain", "how long calls in flight get before the sidecars stop (default 5s)", "TIME", duration),
     Flag("timeout", "how long each step may take (default 60s)", "TIME", duration),
     Flag("no-hold", "let new connections to upstreams fail during the move, instead of using nftables", switch=True),
+    *_SHELL_FLAGS,
+    _AGENT_FLAGS,
     *API_FLAGS,
-    example="-lictor-addr lictor.example:8500 -data-dir /opt/consul -stop-consul ./stop-consul "
-    "-start-lictor ./start-lictor -stop-lictor ./stop-lictor -start-consul ./start-consul",
+    example="-token-file consul.token -dry-run",
 )
 def host(args: Args) -> None:
-    """Move this host from Consul to Lictor, or back, with its services and checks.
+    """Move this host from Consul to Lictor, or back, with its services, checks and sidecars.
 
-    It drains the host, replaces the agent with your commands, and waits until the services are healthy and in both
-    catalogs. If they are not, it goes back to Consul. If it is killed, run it again.
+    It finds Consul's systemd units and configuration, and joins while Consul still runs. It then drains the host,
+    swaps the units, and waits until the services are healthy and in both catalogs. If they are not, it goes back to
+    Consul. If it is killed, run it again.
     """
     _outlive_terminal()
-    agent = Api.of(args)
-    move = HostMove(
-        agent=agent,
-        cluster=Lictor(agent.copy_with(address=args.text("lictor-addr"))),
-        data_dir=Path(args.text("data-dir")),
-        start={side: _hook(args, f"start-{side.lower()}") for side in Side},
-        stop={side: _hook(args, f"stop-{side.lower()}") for side in Side},
-        agent_flags=parse_flags(args.text("agent-flags")),
-        drain_s=args.seconds("drain", DRAIN_S),
-        timeout_s=args.seconds("timeout", TIMEOUT_S),
-        holds_connections=not args.boolean("no-hold"),
-    )
-    try:
+    timeout_s = args.seconds("timeout", TIMEOUT_S)
+    has_commands = any(args.given(flag.name) for flag in (*_SHELL_FLAGS, _AGENT_FLAGS))
+    with _node_errors():
+        move = HostMove(
+            *(_shell_commands if has_commands else _units)(args, timeout_s),
+            drain_s=args.seconds("drain", DRAIN_S),
+            timeout_s=timeout_s,
+            holds_connections=not args.boolean("no-hold"),
+        )
         move.run(Side.CONSUL if args.boolean("back") else Side.LICTOR, dry_run=args.boolean("dry-run"))
-    except NodeError as error:
-        raise CliError(str(error)) from None
+
+
+def _units(args: Args, timeout_s: float) -> tuple[Api, StatusSource, Programs]:
+    args.reject(_OTHER_API_FLAGS, "the command finds this host's agent through Consul's configuration")
+    units = ClientUnits(given_token(args), timeout_s)
+    return units.agent, units.cluster, units
+
+
+def _shell_commands(args: Args, timeout_s: float) -> tuple[Api, StatusSource, Programs]:
+    if missing := [f"-{flag.name}" for flag in _SHELL_FLAGS if not args.given(flag.name)]:
+        raise UsageError(f"lictor migrate host: missing {' and '.join(missing)}. See: lictor migrate host -help")
+    agent = Api.of(args)
+    programs = ShellCommands(
+        agent=agent,
+        consul_dir=Path(args.text("data-dir")),
+        starts={side: _hook(args, f"start-{side.lower()}") for side in Side},
+        stops={side: _hook(args, f"stop-{side.lower()}") for side in Side},
+        agent_flags=parse_flags(args.text("agent-flags")),
+        timeout_s=timeout_s,
+    )
+    return agent, Lictor(agent.copy_with(address=args.text("lictor-addr"))), programs
 
 
 @commands.add(
     "migrate finish",
-    Flag("stop-consul", "shell command that stops all of Consul's servers permanently", "COMMAND", required=True),
-    Flag(
-        "timeout",
-        "how long that command, and the pause before it, may take (default 60s)",
-        "TIME",
-        duration,
-    ),
+    _RECOVERY_FLAG,
+    Flag("timeout", "how long the pause, and then -stop-consul, may take (default 60s)", "TIME", duration),
+    Flag("stop-consul", "with -from: shell command that stops all of Consul's servers permanently", "COMMAND"),
     *_CLUSTER_FLAGS,
-    example=f"{_FROM} -stop-consul ./stop-consul-servers",
+    example="-recovery-file /root/lictor-recovery.key",
 )
 def finish(args: Args) -> None:
     """Stop Consul's servers, and make Lictor the owner of all data. Hosts cannot move back afterwards.
 
-    Requests for keys and sessions wait meanwhile. Sessions, locks and indexes are kept. If this command is killed,
-    the leader cancels the handover, or completes it if Consul has stopped.
+    Run it on one server. Requests for keys and sessions wait meanwhile. Sessions, locks and indexes are kept.
+    Lictor's servers then take over Consul's ports and services, and begin to save backups. If this command is
+    killed, the leader cancels the handover, or completes it if Consul has stopped.
     """
     _outlive_terminal()
+    if args.given("from") != args.given("stop-consul"):
+        raise UsageError("lictor migrate finish: give both -from and -stop-consul; or neither, after migrate start")
+    if args.given("from"):
+        _finish_with_shell_command(args)
+        return
+    args.reject((*SOURCE_FLAGS, *API_FLAGS), "without -from, the command uses what lictor migrate start has saved")
+    recovery_file = Path(args.text("recovery-file", RECOVERY_FILE)).absolute()
+    with _node_errors():
+        on_server.finish(on_server.server_record(), recovery_file, args.seconds("timeout", TIMEOUT_S))
+
+
+def _finish_with_shell_command(args: Args) -> None:
+    args.reject((_RECOVERY_FLAG,), "with -from, create one afterwards: lictor operator keys recovery-file FILE")
     consul, lictor = _clusters(args)
     status = lictor.status()
     migration = status.migration
@@ -174,10 +227,11 @@ def finish(args: Args) -> None:
         echo(_NO_MIGRATION)
         return
     consul.require_source_of(migration)
-    finishing.finish(consul, lictor, status, _hook(args, "stop-consul"))
+    finishing.require_ready(consul, lictor, status)
+    finishing.finish(consul, lictor, status, finishing.ShellStop(consul, _hook(args, "stop-consul")))
     echo("The migration is finished: Lictor owns all data. Do not start Consul again.")
     if status.is_delegated and migration.root_ids:
-        echo("Clients that trust only Consul's root keep working until you run: lictor migrate retire-root")
+        echo(finishing.ROOT_NOTICE)
 
 
 @commands.add("migrate retire-root", *API_FLAGS, example="-token-file consul.token")
@@ -213,3 +267,5 @@ def abort(args: Args) -> None:
     consul.require_source_of(migration)
     handover.abort(consul, lictor)
     echo("The migration is aborted. Lictor still has copies of Consul's tokens: delete its servers' data.")
+    if not args.given("from") and lictor.api.token:
+        echo(f"Also delete their token in Consul: consul acl token delete -id {SHARED_TOKEN_ID}")

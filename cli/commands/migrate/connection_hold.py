@@ -1,4 +1,4 @@
-"""Delays new connections to local ports while their proxies are replaced: a client retransmits a dropped SYN."""
+"""Delays traffic to local ports while their programs are replaced: a client retransmits what is dropped."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from cli.errors import CliError
 from proxy.redirect import nft
 
 _TABLE = "inet lictor_migrate"
+_NO_HOLD = "With -no-hold, connections to upstreams fail during the move instead"
 _REMOVE = f"add table {_TABLE}; delete table {_TABLE}"
 
 
@@ -21,14 +22,23 @@ def listening_ports() -> set[int]:
     }
 
 
-def require_permission(ports: Collection[int]) -> None:
+def require_permission(ports: Collection[int], advice: str = _NO_HOLD) -> None:
     """Raise CliError if this process cannot hold these ports. The hold of an interrupted move stays."""
     if ports:
-        _load(f"add table {_TABLE}")
+        _load(f"add table {_TABLE}", advice=advice)
 
 
 def hold(ports: Collection[int], timeout_s: float) -> None:
     """Hold new connections. The kernel ends the hold after the timeout, even if this process is killed."""
+    _drop("input", "tcp flags & (syn | ack) == syn", ports, timeout_s)
+
+
+def hold_local_clients(ports: Collection[int], except_uid: int, timeout_s: float) -> None:
+    """Like `hold`, for all that this host's programs send to its own ports, also on open connections."""
+    _drop("output", f"oif lo meta skuid != {except_uid}", ports, timeout_s)
+
+
+def _drop(hook: str, condition: str, ports: Collection[int], timeout_s: float) -> None:
     if not ports:
         return
     elements = ", ".join(f"{port} timeout {math.ceil(timeout_s)}s" for port in sorted(ports))
@@ -36,8 +46,8 @@ def hold(ports: Collection[int], timeout_s: float) -> None:
         _REMOVE,
         f"add table {_TABLE}",
         f"add set {_TABLE} ports {{ type inet_service; flags timeout; elements = {{ {elements} }}; }}",
-        f"add chain {_TABLE} input {{ type filter hook input priority -10; }}",
-        f"add rule {_TABLE} input tcp dport @ports tcp flags & (syn | ack) == syn drop",
+        f"add chain {_TABLE} {hook} {{ type filter hook {hook} priority -10; }}",
+        f"add rule {_TABLE} {hook} tcp dport @ports {condition} drop",
     )
 
 
@@ -47,8 +57,7 @@ def release(ports: Collection[int]) -> None:
         _load(_REMOVE)
 
 
-def _load(*statements: str) -> None:
-    advice = "With -no-hold, connections to upstreams fail during the move instead"
+def _load(*statements: str, advice: str = _NO_HOLD) -> None:
     try:
         nft.load("; ".join(statements))
     except nft.NotInstalled:

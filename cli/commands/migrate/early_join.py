@@ -23,18 +23,18 @@ def parse_flags(text: str) -> list[str]:
         raise UsageError(f"-agent-flags: {str(error).lower()}") from None
 
 
-def join_early(agent_flags: Sequence[str], data_dir: Path, timeout_s: float) -> None:
-    """Join as the user that Consul runs as, so that the agent can read the files. Raises CliError."""
+def join_early(agent_flags: Sequence[str], owned: Path, timeout_s: float) -> None:
+    """Join as the owner of a directory, so that the agent can read the files. Raises CliError."""
     note("Joining Lictor's cluster")
     command = (*LICTOR, "agent", "-join-only", *agent_flags)
     try:
-        subprocess.run(command, timeout=timeout_s, check=True, **_as_owner_of(data_dir / "serf"))
+        subprocess.run(command, timeout=timeout_s, check=True, **_as_owner_of(owned))
     except subprocess.CalledProcessError:
         problem = "see its error above"
     except subprocess.TimeoutExpired:
         problem = f"timed out after {timeout_s:g} s"
     except OSError as error:
-        problem = f"the owner of {data_dir} cannot run it: {error.strerror}"
+        problem = f"the owner of {owned} cannot run it: {error.strerror}"
     else:
         return
     raise CliError(f"Lictor's agent cannot join, so Consul's was not stopped: {problem}")

@@ -7,9 +7,11 @@ import time
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Protocol
 
 from cli.commands.migrate.hooks import Hook
-from cli.errors import CliError, Rejected, UserFacingError
+from cli.errors import CliError, NoAgent, NoLeader, Rejected, UserFacingError
 from cli.output import echo, note
 from node.migration import handover
 from node.migration.clusters import POLL_S, Consul, Lictor, wait_for
@@ -19,6 +21,7 @@ from raftstate.model.migration import Handover, Phase, Stage
 from raftstate.state.commands import AdvanceHandover, EndMigration, RequestHandover
 
 END_WAIT_S = 3 * EXIT_WAIT_S
+ROOT_NOTICE = "Clients that trust only Consul's root keep working until you run: lictor migrate retire-root"
 _COPYING = "Copying keys from snapshots of Consul, which are kept in memory only. Requests then pause"
 _NOT_DELEGATED = (
     "Warning: the leader does not run this migration, so requests stay paused if this command is killed, and "
@@ -28,14 +31,66 @@ _NOT_DELEGATED = (
 _CANCELLED = "The handover is cancelled, and Consul is still the owner. Start any of its servers that has stopped."
 
 
-def finish(servers: Consul, lictor: Lictor, status: MigrationStatus, stop_consul: Hook) -> None:
-    """Run or resume the handover. Raises UserFacingError."""
+class Stop(Protocol):
+    """A way to stop Consul's servers."""
+
+    @property
+    def timeout_s(self) -> float:
+        """How long that, and the pause before it, may take."""
+
+    def stop(self) -> None:
+        """Return once they have stopped. It can be repeated. Raises UserFacingError."""
+
+
+@dataclass(frozen=True)
+class ShellStop:
+    """Implements `Stop` with the operator's shell command."""
+
+    servers: Consul
+    hook: Hook
+
+    @property
+    def timeout_s(self) -> float:
+        return self.hook.timeout_s
+
+    def stop(self) -> None:
+        self.hook.run()
+        wait_for(self._obstacle, EXIT_WAIT_S)
+
+    def _obstacle(self) -> str:
+        return "; ".join(f"Consul still runs at {server.address}" for server in self.servers.running())
+
+
+def patient_status(lictor: Lictor) -> MigrationStatus:
+    """Return the status, also if the server is restarting, as it does after a handover. Raises UserFacingError."""
+    deadline = time.monotonic() + END_WAIT_S
+    while True:
+        try:
+            return lictor.status()
+        except (NoAgent, NoLeader):
+            if time.monotonic() > deadline:
+                raise
+        time.sleep(POLL_S)
+
+
+def _is_interrupted(servers: Consul, status: MigrationStatus) -> bool:
+    """Whether an earlier command seems to have stopped Consul."""
+    return status.migration is not None and status.migration.phase is Phase.LOADED and not servers.running()
+
+
+def require_ready(servers: Consul, lictor: Lictor, status: MigrationStatus) -> None:
+    """Raise UserFacingError if hosts or services have yet to move."""
+    if not _is_interrupted(servers, status):
+        handover.require_only_servers(servers, lictor)
+
+
+def finish(servers: Consul, lictor: Lictor, status: MigrationStatus, stop_consul: Stop) -> None:
+    """Run or resume the handover, after `require_ready`. Raises UserFacingError."""
     assert status.migration is not None
-    if status.migration.phase is Phase.LOADED and not servers.running():
-        _stop(servers, stop_consul)  # they may only be unreachable from here
+    if _is_interrupted(servers, status):
+        stop_consul.stop()  # they may only be unreachable from here
         _end(lictor, status.migration.attempt)
         return
-    handover.require_only_servers(servers)
     if status.is_delegated:
         paused_at = _finish_on_leader(servers, lictor, stop_consul)
     else:
@@ -44,19 +99,20 @@ def finish(servers: Consul, lictor: Lictor, status: MigrationStatus, stop_consul
     echo(f"Requests were paused for {time.monotonic() - paused_at:.1f} s.")
 
 
-def _finish_on_leader(servers: Consul, lictor: Lictor, stop_consul: Hook) -> float:
+def _finish_on_leader(servers: Consul, lictor: Lictor, stop_consul: Stop) -> float:
     """Return when the pause began."""
     attempt = uuid.uuid4().hex
-    lictor.write(RequestHandover(Handover(attempt, servers.for_agents().urls, stop_consul.timeout_s)))
+    peers = len(servers.api().get("/v1/operator/raft/configuration").json()["Servers"])
+    lictor.write(RequestHandover(Handover(attempt, servers.for_agents().urls, stop_consul.timeout_s, peers=peers)))
     note(_COPYING)
     progress = _Progress(lictor, attempt)
     with _cancelled_on_failure(lictor):
         progress.wait_while(Stage.REQUESTED, Stage.LOADING)
         progress.advance(Stage.LOADED, Stage.STOPPING)
         try:
-            _stop(servers, stop_consul)
+            stop_consul.stop()
         except UserFacingError as error:
-            if lictor.status().migration is not None:
+            if patient_status(lictor).migration is not None:
                 raise
             note(f"Warning: {error}, but Consul has stopped. Make sure that it does not start again")
     progress.advance(Stage.STOPPING, Stage.STOPPED)
@@ -94,7 +150,7 @@ class _Progress:
 
     def _stage(self) -> Stage | None:
         """Return the stage; None once Lictor is the owner."""
-        status = self._lictor.status()
+        status = patient_status(self._lictor)
         if status.migration is None and self._may_have_finished:
             return None
         own = status.handover if status.handover and status.handover.attempt == self._attempt else None
@@ -108,12 +164,12 @@ class _Progress:
         return own.stage
 
 
-def _finish_here(servers: Consul, lictor: Lictor, stop_consul: Hook) -> float:
+def _finish_here(servers: Consul, lictor: Lictor, stop_consul: Stop) -> float:
     """Like `_finish_on_leader`, doing the leader's part too, as in a cluster with servers of 0.6.0."""
     attempt = handover.resume(lictor)
     note(_COPYING)
     with _cancelled_on_failure(lictor), handover.loaded(servers, lictor, attempt) as pause:
-        _stop(servers, stop_consul)
+        stop_consul.stop()
         pause.late_writes.join()
         pause.late_writes.require_none()
     _end(lictor, attempt)
@@ -132,17 +188,9 @@ def _cancelled_on_failure(lictor: Lictor) -> Iterator[None]:
         raise
 
 
-def _stop(servers: Consul, stop_consul: Hook) -> None:
-    def obstacle() -> str:
-        return "; ".join(f"Consul still runs at {server.address}" for server in servers.running())
-
-    stop_consul.run()
-    wait_for(obstacle, EXIT_WAIT_S)
-
-
 def _end(lictor: Lictor, attempt: str) -> None:
     try:
         lictor.write(EndMigration(attempt))
     except Rejected:
-        if lictor.status().migration is not None:  # otherwise the leader was first
+        if patient_status(lictor).migration is not None:  # otherwise the leader was first
             raise

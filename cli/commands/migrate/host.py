@@ -6,16 +6,12 @@ import os
 import time
 from contextlib import suppress
 from dataclasses import dataclass
-from enum import StrEnum
-from pathlib import Path
 
 import msgspec
 from msgspec.structs import replace
 
 from cli.client import Api
 from cli.commands.migrate import connection_hold
-from cli.commands.migrate.early_join import join_early
-from cli.commands.migrate.hooks import Hook
 from cli.commands.migrate.host_state import (
     DRAIN_REASON,
     MAINTENANCE,
@@ -26,14 +22,17 @@ from cli.commands.migrate.host_state import (
     move_warnings,
     read_host_state,
 )
+from cli.commands.migrate.programs import Programs, Side
 from cli.commands.migrate.replay import adopted_node, forget_registrations, replay_registrations
 from cli.errors import CliError, Rejected, UserFacingError
 from cli.output import echo, note, one_line
 from node.api_client.client import quote
 from node.api_client.errors import AgentDown
+from node.errors import NodeError
 from node.host.files import read_json_file, remove, write_private
-from node.migration.clusters import Lictor, wait_for
+from node.migration.clusters import StatusSource, wait_for
 from node.migration.consul_files import read_consul_registrations
+from node.migration.errors import NotJoined
 from node.protocol.migration_rpcs import Part
 from raftstate.model.catalog import PASSING, SERF_HEALTH
 from raftstate.model.migration import Phase
@@ -47,57 +46,43 @@ ALIAS_WAIT_S = 75.0
 """Consul takes up to a minute to update an alias check after maintenance mode ends."""
 
 
-class Side(StrEnum):
-    """The program that runs a host's agent."""
-
-    CONSUL = "Consul"
-    LICTOR = "Lictor"
-
-    @property
-    def other(self) -> Side:
-        """The opposite side."""
-        return Side.LICTOR if self is Side.CONSUL else Side.CONSUL
-
-
 @dataclass(frozen=True)
 class HostMove:
     """The settings and the steps of a move. Every step can be repeated."""
 
     agent: Api
-    cluster: Lictor
-    data_dir: Path
-    start: dict[Side, Hook]
-    stop: dict[Side, Hook]
-    agent_flags: list[str]
+    cluster: StatusSource
+    programs: Programs
     drain_s: float
     timeout_s: float
     holds_connections: bool
 
     def run(self, target: Side, *, dry_run: bool) -> None:
         """Move the host. If it does not work with Lictor, move it back. Raises UserFacingError."""
-        if not os.access(self.data_dir / "serf", os.W_OK):
-            raise CliError(f"-data-dir {self.data_dir} is not a data directory of Consul that this user may write")
-        file = self.data_dir / STATE_FILE
+        data_dir = self.programs.consul_dir
+        if not os.access(data_dir / "serf", os.W_OK):
+            raise CliError(f"-data-dir {data_dir} is not a data directory of Consul that this user may write")
+        file = data_dir / STATE_FILE
         state = read_json_file(file, HostState)
         if state is None and self._side() is target:
             echo(f"This host already runs {target}.")
             return
-        self._require_migration(target)
         if state is None:
             state = self._inspect(target)
         if dry_run:
-            echo(f"{state.node} can move to {target}. Nothing was changed.")
-            if target is Side.LICTOR:
-                note("Note: a dry run does not test whether Lictor's agent can join")
+            self._report_dry_run(state, target)
             return
         connection_hold.require_permission(self._held_ports(state))
-        if target is Side.LICTOR and not file.exists():
-            self._join()
-            forget_registrations(self.data_dir, state.node)  # the host may have been moved back by hand
+        is_new_move_to_lictor = target is Side.LICTOR and not file.exists()
+        if is_new_move_to_lictor:
+            self.programs.join()
+        self._require_migration(target)
+        if is_new_move_to_lictor:
+            forget_registrations(self.programs.lictor_dir, state.node)  # the host may have been moved back by hand
         write_private(file, msgspec.json.encode(state))
         try:
             self._move(state, target)
-        except UserFacingError as error:
+        except (UserFacingError, NodeError) as error:
             if target is Side.CONSUL:
                 raise CliError(f"{error}. Correct that, and run this command again") from None
             note(f"Going back to Consul: {error}")
@@ -109,11 +94,12 @@ class HostMove:
         remove(file)
         echo(f"{state.node} now runs {target}.")
 
-    def _join(self) -> None:
-        if self.agent_flags:
-            join_early(self.agent_flags, self.data_dir, self.timeout_s)
-        else:
-            note("Warning: without -agent-flags, Lictor's configuration is loaded only after Consul has stopped")
+    def _report_dry_run(self, state: HostState, target: Side) -> None:
+        with suppress(NotJoined):
+            self._require_migration(target)
+        echo(f"{state.node} can move to {target}. Nothing was changed.")
+        if target is Side.LICTOR:
+            note("Note: a dry run does not test whether Lictor's agent can join")
 
     def _side(self) -> Side | None:
         try:
@@ -133,16 +119,18 @@ class HostMove:
             note(f"Warning: moving back without Lictor's servers: {error}")
             return
         if migration is None or migration.phase is not Phase.RUNNING:
-            raise CliError("hosts can move only after lictor migrate run, and before lictor migrate finish")
+            raise CliError("hosts can move only after lictor migrate start or run, and before lictor migrate finish")
         if target is Side.LICTOR:
             wait_for(lambda: self.cluster.status().mirror_error(), MIRROR_WAIT_S)
 
     def _inspect(self, target: Side) -> HostState:
-        if target is Side.CONSUL and self._side() is None and (node := adopted_node(self.data_dir)):
+        if target is Side.CONSUL and self._side() is None and (node := adopted_node(self.programs.lictor_dir)):
             note("Warning: Lictor's agent is down, so this host's services are not verified after the move")
             return HostState(node)
         state = read_host_state(self.agent)
         if target is Side.LICTOR:
+            for line in self.programs.describe():
+                note(line)
             state = replace(state, published_services=state.services & self._published(state.node))
             if problems := self._adoption_problems(state):
                 raise CliError(
@@ -156,7 +144,7 @@ class HostMove:
         return state
 
     def _adoption_problems(self, state: HostState) -> list[str]:
-        saved = read_consul_registrations(self.data_dir)
+        saved = read_consul_registrations(self.programs.consul_dir)
         tokens = {id: item.token for id, item in saved.services.items() if id in state.published_services}
         deleted = {token for token in set(tokens.values()) if token and self._is_deleted(token)}
         orphans = [f"the token of service {id} no longer exists" for id, token in tokens.items() if token in deleted]
@@ -186,11 +174,12 @@ class HostMove:
         if side is not target:
             time.sleep(IN_FLIGHT_S)
             self._stop(target.other)
-        self.start[target].run()
+        note(f"Starting {target}")
+        self.programs.start(target)
         wait_for(lambda: "" if self._side() is target else f"{target}'s agent has not started", self.timeout_s)
         wait_for(lambda: self._unregistered(state, target), self.timeout_s)
         if target is Side.CONSUL:
-            replay_registrations(self.agent, self.data_dir, state.node)
+            replay_registrations(self.agent, self.programs.consul_dir, self.programs.lictor_dir, state.node)
         wait_for(lambda: missing_listeners(state, read_host_state(self.agent)), self.timeout_s)
         if target is Side.LICTOR:
             self._require_servers_default()
@@ -220,10 +209,8 @@ class HostMove:
         time.sleep(self.drain_s)
 
     def _stop(self, side: Side) -> None:
-        if side is Side.LICTOR:
-            with suppress(UserFacingError):  # otherwise it stays a member until its heartbeats are missed
-                self.agent.write("PUT", "/v1/agent/leave", once=True)
-        self.stop[side].run()
+        note(f"Stopping {side}")
+        self.programs.stop(side)
         wait_for(lambda: f"{side}'s agent still runs" if self._side() is side else "", self.timeout_s)
 
     def _require_servers_default(self) -> None:

@@ -17,8 +17,8 @@ from node.tls.pem_files import KeyPair, read_key_pair
 from raftstate.state.commands import DelegateMigration
 
 KEY_NOTICE = (
-    "lictor migrate run reads the private key of Consul's CA from a snapshot, to cross-sign Lictor's root. So does "
-    "Lictor's leader if Consul's root changes. The key is used in memory only, and is never stored."
+    "Linking the two sides reads the private key of Consul's CA from a snapshot, to cross-sign Lictor's root. "
+    "Lictor's leader does so again if Consul's root changes. The key is used in memory only, and is never stored."
 )
 _NEXT_STEP = "Next step: lictor migrate host, on each host"
 
@@ -31,9 +31,14 @@ def mirror_until_end(consul: Consul, lictor: Lictor) -> None:
         note(_NEXT_STEP)
         run_mirror(consul, lictor, uuid.uuid4().hex, lambda report: _print(describe(report)))
         return
-    lictor.write(DelegateMigration(), msgspec.json.encode(_access(consul, lictor, status)).decode())
+    delegate(consul, lictor)
     note(f"Lictor's leader runs the mirror, so you can stop this command with Ctrl-C. {_NEXT_STEP}")
     _follow(lictor)
+
+
+def delegate(consul: Consul, lictor: Lictor) -> None:
+    """Give the leader the credentials with which it runs the mirror. Raises UserFacingError."""
+    lictor.write(DelegateMigration(), msgspec.json.encode(_access(consul, lictor, lictor.status())).decode())
 
 
 def _access(consul: Consul, lictor: Lictor, status: MigrationStatus) -> MigrationAccess:

@@ -25,9 +25,9 @@ from raftstate.model.catalog import SIDECAR_SUFFIX
 from raftstate.model.durations import format_duration
 
 
-def replay_registrations(consul: Api, data_dir: Path, node: str) -> None:
+def replay_registrations(consul: Api, data_dir: Path, lictor_dir: Path, node: str) -> None:
     """Update the local Consul agent, and then delete Lictor's saved registrations. Raises UserFacingError."""
-    directory = HostDirectory(data_dir).states / node / "agent"
+    directory = HostDirectory(lictor_dir).states / node / "agent"
     if not (directory / MARKER).exists():
         return
     ours = _read_lictor_registrations(directory)
@@ -50,7 +50,7 @@ def replay_registrations(consul: Api, data_dir: Path, node: str) -> None:
         if check != theirs.checks.get(check_id):
             _register_check(_as_owner(consul, ours.services.get(check.service_id)), check)
     _replay_ttl_states(consul, ours)
-    forget_registrations(data_dir, node)
+    forget_registrations(lictor_dir, node)
 
 
 def _keep_consuls(ours: SavedRegistrations, theirs: SavedRegistrations, renewed: SavedRegistrations) -> None:

@@ -22,6 +22,7 @@ from node.host.host_tokens import MANAGEMENT, token_path
 from node.host.pipes import inheritance
 from node.tls.contexts import TlsFiles
 
+RECOVERY_FILE = "lictor-recovery.key"
 UNIT_DIRECTORY = Path("/var/lib/lictor-backup")
 
 

@@ -12,6 +12,7 @@ from typing import Any
 
 from cli.client import Api
 from cli.commands.setup import backups, https, install, lockout
+from cli.commands.setup.backups import RECOVERY_FILE
 from cli.commands.setup.changes import JSON_FLAG, reporting_changes
 from cli.commands.setup.directory import DATA_DIR_FLAG, as_owner, directory_of
 from cli.commands.setup.dns import command as dns
@@ -56,7 +57,6 @@ from node.tls.join_tokens import parse_token
 from raftstate.model.address import host_port
 from raftstate.model.reason_codes import TOKEN_NOT_FOUND
 
-RECOVERY_FILE = "lictor-recovery.key"
 SERVERS_MIN = 3
 _PORTS = ("rpc-port", "http-port", "dns-port")
 _FLAGS = (

@@ -12,6 +12,7 @@ from cli.flags import Args, Flag, port
 from node.config.file import parse_config
 from node.config.settings import ANY_ADDRESS, ClusterConfig, NodeConfig
 from node.config.toml_text import with_node_keys
+from node.host.directory import Author, HostDirectory
 from node.host.files import write_public
 from node.tls.contexts import TlsFiles
 
@@ -25,6 +26,10 @@ FLAGS = (
 
 def configure(args: Args, config: ClusterConfig, node: NodeConfig) -> bool:
     """Write the flags into the node's section. Return whether it has changed. Raises UserFacingError."""
+    if HostDirectory(config.path.parent).author() is Author.TRANSLATION:
+        raise CliError(
+            "this agent has a Consul configuration: set ports.https and its certificate in /etc/lictor/agent.d"
+        )
     keys = _removed_keys(args) if args.boolean("remove") else _changed_keys(args, node)
     old = config.path.read_text()
     new = with_node_keys(old, node.name, keys)

@@ -248,7 +248,7 @@ def remove(args: Args) -> None:
         supervisor.stop(redirect)
         echo(f"Stopped {redirect.name}, and any unit that requires it")
     if not service:
-        supervisor.stop(Unit(_unit_name(instance)))
+        supervisor.stop(Unit(sidecar_unit_name(instance)))
     if registration is not None:
         api.put(f"/v1/agent/service/deregister/{quote(instance)}")
     with as_owner(directory):
@@ -336,10 +336,11 @@ def _shared_unit(directory: Path) -> Unit:
 def _unit(directory: Path, instance: str) -> Unit:
     environment = {TOKEN_VARIABLE: str(token_path(directory, instance_token(instance)))}
     arguments = ("connect", "-sidecar-for", instance, "-http-addr", agent_address(directory))
-    return Unit(_unit_name(instance), arguments, environment)
+    return Unit(sidecar_unit_name(instance), arguments, environment)
 
 
-def _unit_name(instance: str) -> str:
+def sidecar_unit_name(instance: str) -> str:
+    """Return the name of an instance's unit, as ``systemctl`` takes it."""
     return f"lictor-sidecar@{instance}.service" if "." in instance else f"lictor-sidecar@{instance}"
 
 

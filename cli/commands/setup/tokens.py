@@ -79,13 +79,18 @@ def fetch_service_token(api: Api, directory: Path, service: str) -> str:
     return secret
 
 
+def create_management_token(api: Api, directory: Path) -> str:
+    """Like `create_host_token`, for a server's management token."""
+    return create_host_token(api, directory, MANAGEMENT, _MANAGEMENT_GRANT)
+
+
 def replace_management_token(api: Api, directory: Path) -> None:
     """Give this host a new management token, and delete the one in use and all others that it was issued."""
     host_id = _identity(directory)[0]
     rows = api.get("/v1/acl/tokens").json()
     own = [row for row in rows if _is_server_token(row) and host_id_in(row["AccessorID"]) == host_id]
     old = own + [row for row in rows if row.get("SecretID") == api.token and row not in own]
-    _delete(api.copy_with(token=create_host_token(api, directory, MANAGEMENT, _MANAGEMENT_GRANT)), old)
+    _delete(api.copy_with(token=create_management_token(api, directory)), old)
 
 
 def delete_tokens_of_other_servers(api: Api, directory: Path) -> None:

@@ -11,15 +11,17 @@ from node.migration.clusters import Lictor
 from node.migration.errors import MigrationError
 from node.migration.mirror.nodes import (
     Origin,
+    as_shared,
     copy_for_consul,
     copy_for_lictor,
     is_server,
     origin_of,
     parse_node,
+    shared_servers,
     without_rejected_services,
 )
 from raftstate.model.catalog import PASSING, SERF_HEALTH
-from raftstate.model.migration import LICTOR_HEALTH, WholeNode
+from raftstate.model.migration import LICTOR_HEALTH, WholeNode, copy_name
 from raftstate.state.commands import MirrorNode
 
 CATALOG_PATH = "/v1/internal/ui/nodes"
@@ -67,18 +69,21 @@ class CatalogMirror:
     def run(self, consul: ApiClient, catalog: ConsulCatalog, ours: dict[str, WholeNode]) -> list[str]:
         """Run one round, and return what could not be copied. Raises UserFacingError."""
         problems = []
+        shared = shared_servers(ours, catalog.nodes)
+        originals = {copy_name(name): as_shared(catalog.nodes[name]) for name in sorted(shared)}
+        originals |= {name: whole for name, whole in catalog.nodes.items() if name not in shared}
         # Removals come first, because a renamed node keeps its ID.
-        for name in (*sorted(ours.keys() - catalog.nodes.keys()), *catalog.nodes):
+        for name in (*sorted(ours.keys() - originals.keys() - shared), *originals):
+            theirs = originals.get(name)
             try:
-                problems += self._copy_to_lictor(name, ours.get(name), catalog)
-                _copy_to_consul(consul, name, ours.get(name), catalog.nodes.get(name))
+                problems += self._copy_to_lictor(name, ours.get(name), theirs, catalog.index)
+                _copy_to_consul(consul, theirs.node.node if theirs else name, ours.get(name), theirs)
             except Rejected as error:
                 problems.append(f"node {name}: {error}")
         return problems
 
-    def _copy_to_lictor(self, name: str, ours: WholeNode | None, catalog: ConsulCatalog) -> list[str]:
+    def _copy_to_lictor(self, name: str, ours: WholeNode | None, theirs: WholeNode | None, index: int) -> list[str]:
         """Copy a node, and return why any of its services were left out."""
-        theirs = catalog.nodes.get(name)
         if ours is None or _agent_status(ours):
             self._copied.pop(name, None)
         has_moved_back = _agent_status(theirs) == PASSING and _agent_status(ours) != PASSING
@@ -86,11 +91,11 @@ class CatalogMirror:
             return []
         if theirs is not None and origin_of(theirs) in (Origin.AGENT, Origin.EXTERNAL):
             copy, problems = without_rejected_services(copy_for_lictor(theirs))
-            if self._copied.get(name) != copy and self._lictor.write(MirrorNode(name, copy, catalog.index)):
+            if self._copied.get(name) != copy and self._lictor.write(MirrorNode(name, copy, index)):
                 self._copied[name] = copy
             return problems
         if ours is not None:
-            self._lictor.write(MirrorNode(name, None, catalog.index))
+            self._lictor.write(MirrorNode(name, None, index))
         return []
 
 

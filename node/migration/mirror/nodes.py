@@ -22,7 +22,7 @@ from raftstate.model.catalog import (
     Node,
     ServiceInstance,
 )
-from raftstate.model.migration import CONSUL_HEALTH, LICTOR_HEALTH, WholeNode
+from raftstate.model.migration import CONSUL_HEALTH, COPY_OF_META, LICTOR_HEALTH, WholeNode
 from raftstate.state.catalog_rules import catalog_problem
 
 _AGENT_META = "consul-network-segment"
@@ -52,6 +52,18 @@ def origin_of(whole: WholeNode) -> Origin:
 def is_server(whole: WholeNode) -> bool:
     """Whether a node is a server of its cluster."""
     return any(service.id == SERVER_SERVICE for service in whole.services)
+
+
+def shared_servers(ours: Mapping[str, WholeNode], theirs: Mapping[str, WholeNode]) -> set[str]:
+    """Return the names that both a Lictor server and a Consul agent have, as after ``lictor migrate start``."""
+    return {
+        name for name in ours.keys() & theirs.keys() if is_server(ours[name]) and theirs[name].status_of(SERF_HEALTH)
+    }
+
+
+def as_shared(whole: WholeNode) -> WholeNode:
+    """Mark the Consul node of one of the `shared_servers`. Its copy needs another name."""
+    return replace(whole, node=replace(whole.node, meta={**whole.node.meta, COPY_OF_META: whole.node.node}))
 
 
 def parse_node(row: Mapping[str, Any], datacenter: str) -> WholeNode:

@@ -29,6 +29,6 @@ def test_what_an_application_has_renewed_in_consul_is_left_alone(tmp_path: Path)
         os.utime(path, (written_at, written_at))
     consul = Mock()
     consul.get().json.return_value = {}
-    replay_registrations(consul, tmp_path, "host")
+    replay_registrations(consul, tmp_path, tmp_path, "host")
     assert [call.args[1]["ID"] for call in consul.put.call_args_list] == ["outdated"]
     assert [call.args[1] for call in consul.write.call_args_list] == ["/v1/agent/service/deregister/removed"]

@@ -1,0 +1,149 @@
+"""The units of a client agent's host, for ``lictor migrate host``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from cli.client import Api
+from cli.commands.agent.consul import config_messages
+from cli.commands.migrate.early_join import join_early
+from cli.commands.migrate.programs import Side, leave
+from cli.commands.migrate.units import lictor_host, stand_ins
+from cli.commands.migrate.units.consul_host import ConsulHost, find_consul, require_consul, require_package
+from cli.commands.migrate.units.lictor_host import AGENT_FLAGS, AGENT_SERVICE, FILES
+from cli.commands.migrate.units.record import Record, read_record, save_record
+from cli.commands.migrate.units.rpc_status import RpcStatus
+from cli.commands.migrate.units.settings import PORT_OFFSET
+from cli.commands.setup.directory import as_owner
+from cli.commands.setup.services import sidecar_units
+from cli.commands.setup.tokens import issue_token, valid_host_token
+from cli.commands.setup.units import AGENT_UNIT, Systemd, Unit
+from cli.errors import CliError, Rejected
+from cli.host_defaults import DATA_DIR
+from cli.output import note, one_line
+from node.host.files import remove
+from node.host.host_tokens import DNS, save_tokens
+from node.migration.clusters import wait_for
+from node.tls.certificates import host_id_of_file
+from node.tls.contexts import TlsFiles
+from raftstate.model.address import host_port
+
+HOST_POLICY = "lictor-host"
+_HOST_RULES = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }\n'
+_MEMBER_ALIVE = 1
+
+
+class ClientUnits:
+    """Implements `cli.commands.migrate.programs.Programs`. Its constructor raises UserFacingError."""
+
+    lictor_dir = DATA_DIR
+
+    def __init__(self, token: str, timeout_s: float) -> None:
+        require_package()
+        lictor_host.require_unused()
+        lictor_host.inherit_trust()
+        self._timeout_s = timeout_s
+        saved = read_record()
+        self._host = require_consul() if saved is None else self._unless_moving(saved)
+        record = self._host.record() if self._host is not None else saved
+        assert record is not None
+        if record.consul_servers or (self._host is not None and self._host.parsed.boolean("server")):
+            raise CliError(
+                "this is a server's host: run lictor migrate start here. Its services move at the handover"
+            )
+        self._record = record
+        self.consul_dir = Path(record.data_dir)
+        self.agent = record.local_api.api(token)
+        self.cluster = RpcStatus(FILES, record.node, token)
+
+    @staticmethod
+    def _unless_moving(saved: Record) -> ConsulHost | None:
+        """In the middle of a move, some of Consul's units have stopped, and only the record has them all."""
+        return None if any(map(stand_ins.is_replaced, saved.units)) else find_consul()
+
+    def describe(self) -> Iterator[str]:
+        if self._host is None:
+            return
+        agent = self._host.translated()
+        yield f"{AGENT_UNIT} replaces {self._record.unit}, with a copy of its files in {lictor_host.CONFIG_DIR}"
+        for unit, replacement in lictor_host.sidecar_replacements(self._record).items():
+            yield f"{replacement} replaces {unit}"
+        yield from map(one_line, config_messages({}, agent.warnings))
+
+    def join(self) -> None:
+        host = self._host or require_consul()
+        save_record(self._record)
+        lictor_host.install(host)
+        join_early([*AGENT_FLAGS, *self._join_flags()], DATA_DIR, self._timeout_s)
+        status = self.cluster.status()
+        if status.migration is None:
+            return  # the move reports that
+        acl: dict[str, Any] = {"enabled": bool(status.acl_default_policy)}
+        if status.acl_default_policy:
+            acl["default_policy"] = status.acl_default_policy
+            self._ensure_host_token()
+        # Consul's client agents leave these decisions to their servers, so their files often lack the settings.
+        lictor_host.install(
+            host.with_overrides({"acl": acl, "default_intention_policy": status.default_intention_policy})
+        )
+
+    def _join_flags(self) -> list[str]:
+        members = self.agent.get("/v1/agent/members").json()
+        servers = [row for row in members if row["Tags"].get("role") == "consul" and row["Status"] == _MEMBER_ALIVE]
+        if not servers:
+            raise CliError("Consul's agent lists no server: pass a management token with -token-file")
+        flags = [f"-retry-join={host_port(row['Addr'], row['Port'] + PORT_OFFSET)}" for row in servers]
+        return [f"-data-dir={DATA_DIR}", f"-serf-lan-port={servers[0]['Port'] + PORT_OFFSET}", *flags]
+
+    def _ensure_host_token(self) -> None:
+        """Create in Consul the token that ``lictor setup join`` gives a host."""
+        node = self._record.node
+        with as_owner(DATA_DIR):
+            host_id = host_id_of_file(TlsFiles(FILES.tls).cert(node))
+        try:
+            if valid_host_token(self.agent, DATA_DIR, DNS):
+                return
+            _ensure_policy(self.agent)
+            secret = issue_token(self.agent, host_id, node, DNS, {"Policies": [{"Name": HOST_POLICY}]})
+        except Rejected as error:
+            note(f"Warning: this host gets no token of its own, so commands here will need yours: {error}")
+            return
+        with as_owner(DATA_DIR):
+            save_tokens(DATA_DIR, {DNS: secret})
+
+    def stop(self, side: Side) -> None:
+        if side is Side.LICTOR:
+            for unit in sidecar_units(DATA_DIR).values():
+                Systemd().stop(unit)
+            leave(self.agent)
+            Systemd().stop(Unit(AGENT_UNIT))
+            return
+        stand_ins.install(lictor_host.sidecar_replacements(self._record) | {self._record.unit: AGENT_SERVICE})
+        stand_ins.kill(*self._record.sidecar_units.values())
+        leave(self.agent)
+        stand_ins.kill(self._record.unit)
+
+    def start(self, side: Side) -> None:
+        if side is Side.LICTOR:
+            lictor_host.adopt_registrations(self._record)
+            lictor_host.mark_as_set_up(self._record)
+            lictor_host.set_agent_flags(AGENT_FLAGS)
+            lictor_host.start_units(self._record)
+            return
+        with as_owner(DATA_DIR):
+            remove(FILES.api_address)
+        stand_ins.restore(self._record.unit)
+        wait_for(self._unavailable, self._timeout_s)  # Consul's proxies exit if they start first
+        stand_ins.restore(*self._record.sidecar_units.values())
+
+    def _unavailable(self) -> str:
+        self.agent.get("/v1/agent/self")
+        return ""
+
+
+def _ensure_policy(consul: Api) -> None:
+    if all(row["Name"] != HOST_POLICY for row in consul.get("/v1/acl/policies").json()):
+        policy = {"Name": HOST_POLICY, "Description": "Lets root on a Lictor host read the catalog"}
+        consul.put("/v1/acl/policy", policy | {"Rules": _HOST_RULES})

@@ -1,0 +1,143 @@
+"""Reads the configuration of the Consul agent that runs on this host. It changes nothing."""
+
+from __future__ import annotations
+
+import os
+from contextlib import chdir
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from cli.agent_flags import list_settings, override_settings
+from cli.commands.agent.command import commands as agent_commands
+from cli.commands.agent.consul import config_files, configuration
+from cli.commands.agent.watches import parse_watches
+from cli.commands.migrate.units import settings
+from cli.commands.migrate.units.discovery import MANUAL_ADVICE, Sidecar, agent_among, consul_programs, sidecars_among
+from cli.commands.migrate.units.record import Endpoint, Record
+from cli.commands.migrate.units.settings import Config
+from cli.commands.setup.units import Systemd, supervisor_of
+from cli.errors import CliError
+from cli.flags import parse
+from cli.host_defaults import DATA_DIR
+from cli.input.hcl_entry import hcl_to_dict
+from node.api_client.tls_settings import TlsSettings
+from node.config.settings import ANY_ADDRESS
+from node.consul_config.agent import ConsulAgent
+from node.consul_config.keyring import read_primary_key
+from node.consul_config.merge import merge
+from node.consul_config.parsed_config import ParsedConfig, classify_keys
+from node.consul_config.this_host import this_host
+from node.consul_config.translate import translate
+from raftstate.model.address import host_port
+from raftstate.model.input_warnings import lenient
+
+
+@dataclass(frozen=True)
+class ConsulHost:
+    """Consul's agent and sidecars, and the configuration of the Lictor agent that replaces them."""
+
+    unit: str
+    directory: Path
+    """The agent's working directory."""
+    files: dict[str, Path]
+    """The configuration files, by the names of their copies."""
+    config: Config
+    """The files and the flags, merged."""
+    flags: Config
+    sidecars: tuple[Sidecar, ...]
+    overrides: Config
+    """What differs for Lictor's agent."""
+
+    def with_overrides(self, overrides: Config) -> ConsulHost:
+        """Return the same host with further overrides."""
+        return replace(self, overrides=merge([self.overrides, overrides]))
+
+    @property
+    def parsed(self) -> ParsedConfig:
+        """Consul's own values, by their current names."""
+        return classify_keys(self.config)
+
+    @property
+    def data_dir(self) -> Path:
+        """Consul's data directory."""
+        return self.directory / self.parsed.text("data_dir")
+
+    @property
+    def lictor_config(self) -> Config:
+        """The whole configuration of Lictor's agent."""
+        return merge([self.config, self.overrides])
+
+    def translated(self) -> ConsulAgent:
+        """Return what Lictor's agent makes of it. Raises UserFacingError or NodeError if it would not start."""
+        with lenient():
+            agent = translate(self.lictor_config, this_host())
+        parse_watches(agent)
+        return agent
+
+    def https_file(self, name: str) -> str:
+        """Return the path of a TLS file of the HTTPS API, such as ``cert_file``; empty if there is none."""
+        key = self.parsed.tls_key(name)
+        return str(self.directory / self.parsed.text(key)) if key else ""
+
+    def local_api(self) -> Endpoint:
+        """Return the API that both agents serve. Raises UserFacingError."""
+        node = self.translated().tables["node"]
+        if node.get("http_socket"):
+            raise CliError(f"the package's units cannot serve the Unix socket in addresses.http. {MANUAL_ADVICE}")
+        for scheme in ("http", "https"):
+            if port := node.get(f"{scheme}_port"):
+                address = ANY_ADDRESS.get(node[f"{scheme}_address"], node[f"{scheme}_address"])
+                # The address is this host's own. The two agents' certificates may have different issuers.
+                tls = TlsSettings("", "", self.https_file("cert_file"), self.https_file("key_file"), verify=False)
+                return Endpoint(f"{scheme}://{host_port(address, port)}", tls if scheme == "https" else TlsSettings())
+        raise CliError("this host's Consul agent has no HTTP API that Lictor's would serve too: set ports.http")
+
+    def record(self) -> Record:
+        """Return what must be remembered. Raises UserFacingError."""
+        agent = self.translated()
+        ports = (agent.tables["node"].get(f"{scheme}_port") for scheme in ("http", "https"))
+        sidecar_units = {sidecar.instance: sidecar.unit for sidecar in self.sidecars}
+        return Record(
+            agent.node, self.unit, str(self.data_dir), self.local_api(), tuple(filter(None, ports)), sidecar_units
+        )
+
+
+def require_package() -> None:
+    """Raise CliError unless this is root, on a host with systemd and the package."""
+    if os.geteuid() != 0:
+        raise CliError("only root can replace Consul's units: run this with sudo")
+    if not isinstance(supervisor_of(DATA_DIR), Systemd):
+        raise CliError(f"this needs systemd and Lictor's package. {MANUAL_ADVICE}")
+
+
+def find_consul() -> ConsulHost | None:
+    """Return None if no unit runs Consul's agent. Raises UserFacingError."""
+    programs = consul_programs()
+    agent = agent_among(programs)
+    if agent is None:
+        return None
+    args = parse(agent_commands["agent"], "agent", agent.arguments[1:])
+    if args.boolean("dev"):
+        raise CliError(f"{agent.unit} runs a development agent, which has no files: run lictor agent -dev instead")
+    with chdir(agent.directory), lenient():
+        files = [file.absolute() for file in config_files(args)]
+        config = configuration(args)
+    host = ConsulHost(
+        unit=agent.unit,
+        directory=agent.directory,
+        files=dict(zip(settings.copy_names(files, args.text("config-format")), files, strict=True)),
+        config=config,
+        flags=merge([list_settings(args), override_settings(args), *map(hcl_to_dict, args.texts("hcl"))]),
+        sidecars=tuple(sidecars_among(programs)),
+        overrides=settings.for_package(config, DATA_DIR),
+    )
+    key = read_primary_key(host.data_dir)  # Consul ignores `encrypt` once it has a keyring
+    return host.with_overrides({"encrypt": key}) if key and key != config.get("encrypt") else host
+
+
+def require_consul() -> ConsulHost:
+    """Like `find_consul`, but raise CliError if there is none."""
+    host = find_consul()
+    if host is None:
+        raise CliError(f"no systemd unit on this host runs `consul agent`. Start it, if it has one. {MANUAL_ADVICE}")
+    return host

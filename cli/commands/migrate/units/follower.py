@@ -1,0 +1,172 @@
+"""``lictor-migrate.service``: does a Consul server's part of the handover, as root and without a terminal.
+
+The cluster tells it only when to act. What it stops and starts was decided on this host.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from cli.commands.migrate import connection_hold
+from cli.commands.migrate.units import lictor_host, stand_ins
+from cli.commands.migrate.units.consul_host import find_consul
+from cli.commands.migrate.units.duties import Duty, duty_of
+from cli.commands.migrate.units.lictor_host import AGENT_FLAGS, AGENT_SERVICE
+from cli.commands.migrate.units.record import Record, save_record
+from cli.commands.migrate.units.server import BESIDE_FILE, BESIDE_FLAGS, FOLLOWER_UNIT, own_api
+from cli.commands.migrate.units.settings import Config
+from cli.commands.migrate.units.systemctl import systemctl
+from cli.commands.setup.backups import schedule_backups
+from cli.commands.setup.tokens import create_management_token
+from cli.commands.setup.units import AGENT_UNIT, Systemd
+from cli.errors import PermanentError, Rejected, UserFacingError
+from cli.host_defaults import DATA_DIR
+from cli.output import note, one_line
+from node.api_client.client import quote
+from node.consul_config.parsed_config import classify_keys
+from node.errors import NodeError
+from node.host.files import read_json_file, remove
+from node.migration.clusters import Lictor, wait_for
+from node.migration.handover import DRAIN_S
+from raftstate.model.migration import copy_name
+
+IDLE_POLL_S = DRAIN_S / 2
+HANDOVER_POLL_S = 0.05
+HOLD_S_MAX = 300.0
+SYNC_WAIT_S = 60.0
+
+
+class Follower:
+    """Every step can be repeated, so a restart of this process or of its host loses nothing."""
+
+    def __init__(self, record: Record) -> None:
+        self._record = record
+        self._done: Duty | None = None
+        self._is_prepared = False
+        self._last_error = ""
+
+    def run(self) -> None:
+        """Return once this host has taken over from Consul. Raises PermanentError if its agent rejects that."""
+        while self._done is not Duty.TAKE_OVER:
+            try:
+                self._step()
+            except PermanentError:
+                raise
+            except (UserFacingError, NodeError) as error:
+                if str(error) != self._last_error:
+                    note(f"Retrying: {one_line(error)}")
+                self._last_error = str(error)
+            time.sleep(IDLE_POLL_S if self._done in (None, Duty.RUN_CONSUL) else HANDOVER_POLL_S)
+
+    def _step(self) -> None:
+        duty = (
+            Duty.TAKE_OVER if self._record.is_handed_over else duty_of(Lictor(own_api()).status(), self._record.node)
+        )
+        if duty is self._done:
+            return
+        if duty in (Duty.RUN_CONSUL, Duty.PREPARE):
+            self._run_consul()
+        if duty is Duty.HOLD_CLIENTS or (duty is Duty.STOP_CONSUL and self._done is not Duty.HOLD_CLIENTS):
+            connection_hold.hold_local_clients(self._record.api_ports, DATA_DIR.stat().st_uid, HOLD_S_MAX)
+        if duty in (Duty.PREPARE, Duty.HOLD_CLIENTS, Duty.STOP_CONSUL):
+            self._prepare()
+        if duty is Duty.STOP_CONSUL:
+            self._stop_consul()
+        if duty is Duty.TAKE_OVER:
+            self._take_over()
+        self._done = duty
+
+    def _run_consul(self) -> None:
+        self._is_prepared = False
+        connection_hold.release(self._record.api_ports)
+        if stand_ins.is_replaced(self._record.unit):
+            note("The handover is cancelled: starting Consul")
+            stand_ins.restore(self._record.unit)
+
+    def _prepare(self) -> None:
+        if self._is_prepared:
+            return
+        if (host := find_consul()) is not None:
+            overrides = self._record.server_overrides
+            host = host.with_overrides(overrides)
+            self._record = replace(
+                host.record(), consul_servers=self._record.consul_servers, server_overrides=overrides
+            )
+            lictor_host.install(host)
+            save_record(self._record)
+        self._is_prepared = True
+
+    def _stop_consul(self) -> None:
+        # If it left the cluster instead, its sessions would end, and a cancellation could not bring it back.
+        note("Stopping Consul")
+        stand_ins.install({self._record.unit: AGENT_SERVICE})
+        stand_ins.kill(self._record.unit)
+
+    def _take_over(self) -> None:
+        self._record = replace(self._record, is_handed_over=True)
+        save_record(self._record)
+        if self._done is not Duty.STOP_CONSUL:
+            self._stop_consul()
+        if not self._has_consuls_ports():
+            self._restart_with_consuls_ports()
+        connection_hold.release(self._record.api_ports)
+        stand_ins.install(lictor_host.sidecar_replacements(self._record))
+        stand_ins.kill(*self._record.sidecar_units.values())
+        lictor_host.start_units(self._record)
+        self._replace_copy()
+        schedule_backups(own_api(), Systemd(), DATA_DIR)
+        remove(BESIDE_FILE)
+        systemctl("disable", FOLLOWER_UNIT)
+        note("This host has taken over from Consul")
+
+    def _has_consuls_ports(self) -> bool:
+        return self._record.api_ports[0] in connection_hold.listening_ports()
+
+    def _restart_with_consuls_ports(self) -> None:
+        systemctl("stop", AGENT_UNIT)
+        try:
+            lictor_host.adopt_registrations(self._record)
+            lictor_host.set_agent_flags(AGENT_FLAGS)
+            systemctl("start", AGENT_UNIT)
+        except (UserFacingError, NodeError) as error:
+            lictor_host.set_agent_flags(BESIDE_FLAGS)  # the cluster needs this server's vote
+            systemctl("restart", "--no-block", AGENT_UNIT)
+            connection_hold.release(self._record.api_ports)
+            raise PermanentError(
+                f"the agent does not start with {lictor_host.CONFIG_DIR}, so it runs without Consul's ports: "
+                f"{error}. See journalctl -u {AGENT_UNIT}, correct that, and run: systemctl start {FOLLOWER_UNIT}"
+            ) from None
+
+    def _replace_copy(self) -> None:
+        """Remove the copy of Consul's node once the agent has registered its services, and the shared token."""
+        try:
+            wait_for(self._unpublished, SYNC_WAIT_S)
+        except UserFacingError as error:
+            note(f"Warning: {error}")
+        shared_token = classify_keys(read_json_file(BESIDE_FILE, Config) or {}).text("acl.tokens.initial_management")
+        if shared_token and own_api().token == shared_token:
+            create_management_token(own_api(), DATA_DIR)
+        api = own_api()
+        api.put("/v1/catalog/deregister", {"Node": copy_name(self._record.node)})
+        if shared_token and not Lictor(api).status().awaited_servers:
+            with suppress(Rejected):  # another server's host was faster
+                accessor_id = api.copy_with(token=shared_token).get("/v1/acl/token/self").json()["AccessorID"]
+                api.write("DELETE", f"/v1/acl/token/{accessor_id}")
+
+    def _unpublished(self) -> str:
+        api = own_api()
+
+        def services(node: str) -> set[str]:
+            found = api.get(f"/v1/catalog/node/{quote(node)}").json()
+            return set(found["Services"] or ()) if found else set()
+
+        registered = set(api.get("/v1/agent/services").json())
+        missing = (services(copy_name(self._record.node)) & registered) - services(self._record.node)
+        return (
+            f"the catalog lacks these services, so check their tokens: {', '.join(sorted(missing))}"
+            if missing
+            else ""
+        )

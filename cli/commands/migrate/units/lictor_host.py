@@ -1,0 +1,146 @@
+"""Installs the files of the Lictor agent that replaces this host's Consul agent, and swaps the units.
+
+Every function can be repeated, and raises UserFacingError or NodeError.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+from collections.abc import Sequence
+from pathlib import Path
+
+from cli.commands.agent.consul import configuration
+from cli.commands.migrate.units import settings, stand_ins
+from cli.commands.migrate.units.consul_host import ConsulHost
+from cli.commands.migrate.units.record import ETC, Record, read_record
+from cli.commands.migrate.units.systemctl import systemctl
+from cli.commands.setup.directory import as_owner
+from cli.commands.setup.services import sidecar_unit_name
+from cli.commands.setup.units import AGENT_UNIT, DEFAULTS_FILE
+from cli.errors import CliError
+from cli.flags import Args
+from cli.host_defaults import DATA_DIR
+from cli.input.files import read_bytes
+from cli.output import note
+from node.config.trusted_network import VARIABLE as TRUST_VARIABLE
+from node.config.trusted_network import trusts_network
+from node.consul_config.merge import merge
+from node.consul_config.this_host import this_host
+from node.consul_config.translate import translate
+from node.host.directory import HostDirectory, StateDirectory
+from node.host.files import remove, update_private, write_private, write_public
+from node.host.host_tokens import instance_token, save_tokens
+from node.migration.adoption import MARKER, save_adopted
+from node.migration.consul_files import read_consul_registrations
+from raftstate.model.input_warnings import lenient
+
+CONFIG_DIR = ETC / "agent.d"
+OVERRIDES_FILE = ETC / "overrides.json"
+LINKS = ETC / "credentials"
+AGENT_FLAGS = ("-config-dir", str(CONFIG_DIR), "-config-file", str(OVERRIDES_FILE))
+AGENT_SERVICE = f"{AGENT_UNIT}.service"
+FILES = HostDirectory(DATA_DIR)
+_PERSISTED_TOKENS = "acl-tokens.json"
+
+
+def require_unused() -> None:
+    """Raise CliError if the package's agent on this host is not part of the migration."""
+    if read_record() is None and FILES.config.exists():
+        raise CliError(
+            f"{DATA_DIR} belongs to another Lictor agent. If that is no longer needed, stop {AGENT_UNIT}, and empty "
+            "the directory"
+        )
+
+
+def install(host: ConsulHost) -> None:
+    """Copy Consul's configuration and tokens, and link to its certificates, so that their renewals are followed."""
+    copies = {CONFIG_DIR / name: read_bytes(str(file)) for name, file in host.files.items()}
+    for directory in (CONFIG_DIR, LINKS, settings.CREDENTIALS):
+        directory.mkdir(mode=0o755, exist_ok=True)
+        directory.chmod(0o755)
+    for stale in set(CONFIG_DIR.iterdir()) - copies.keys():
+        remove(stale)
+    for path, content in copies.items():
+        write_for_agent(path, content)
+    write_config(OVERRIDES_FILE, merge([host.flags, host.overrides]))
+    for key, file in settings.tls_files(host.config).items():
+        _link_credential(settings.credential_name(key), host.directory / file)
+    persisted = host.data_dir / _PERSISTED_TOKENS
+    tokens = persisted.read_bytes() if persisted.exists() else b"{}"
+    with as_owner(DATA_DIR):
+        update_private(DATA_DIR / _PERSISTED_TOKENS, tokens)
+        save_tokens(DATA_DIR, {instance_token(sidecar.instance): sidecar.token for sidecar in host.sidecars})
+
+
+def _link_credential(name: str, file: Path) -> None:
+    write_for_agent(settings.CREDENTIALS / name, read_bytes(str(file)))  # as the unit does at each start
+    (LINKS / name).unlink(missing_ok=True)
+    (LINKS / name).symlink_to(file)
+
+
+def write_config(path: Path, config: settings.Config) -> None:
+    """Write a configuration file."""
+    write_for_agent(path, json.dumps(config, indent=2).encode() + b"\n")
+
+
+def write_for_agent(path: Path, content: bytes) -> None:
+    """Write a file that only root can change, and that the agent's group can read."""
+    write_private(path, content)
+    shutil.chown(path, group=DATA_DIR.stat().st_gid)
+    path.chmod(0o640)
+
+
+def set_agent_flags(flags: Sequence[str]) -> None:
+    """Give the agent's unit these arguments, and the trust in the network that this command has."""
+    values = {"AGENT_OPTIONS": " ".join(flags)} | ({TRUST_VARIABLE: "1"} if trusts_network() else {})
+    before = DEFAULTS_FILE.read_text().splitlines() if DEFAULTS_FILE.exists() else []
+    lines = [line for line in before if line.strip().partition("=")[0] not in values]
+    lines += [f'{name}="{value}"' for name, value in values.items()]
+    write_public(DEFAULTS_FILE, "\n".join((*lines, "")).encode())
+
+
+def inherit_trust() -> None:
+    """Trust the network in this process if the agent's unit does."""
+    lines = DEFAULTS_FILE.read_text().splitlines() if DEFAULTS_FILE.exists() else []
+    for name, _, value in (line.strip().partition("=") for line in lines):
+        if name == TRUST_VARIABLE:
+            os.environ.setdefault(name, value.strip("\"'"))
+
+
+def mark_as_set_up(record: Record) -> None:
+    """Make the agent serve the host socket, and this host's commands use it, as after ``lictor setup``."""
+    is_plain = record.local_api.address.startswith("http://")
+    address = record.local_api.address.removeprefix("http://") if is_plain else f"unix://{FILES.socket}"
+    with as_owner(DATA_DIR):
+        update_private(FILES.api_address, f"{address}\n".encode())
+
+
+def adopt_registrations(record: Record) -> None:
+    """Give the stopped Lictor agent what was registered through the API of Consul's, unless it already has that."""
+    state_dir = FILES.states / record.node
+    if (state_dir / "agent" / MARKER).exists():
+        return
+    saved = read_consul_registrations(Path(record.data_dir))
+    for problem in saved.problems:
+        note(f"Warning: cannot adopt a registration, so register it again: {problem}")
+    with lenient():
+        agent = translate(configuration(Args({"config": [CONFIG_DIR, OVERRIDES_FILE]}, [], [])), this_host())
+    with as_owner(DATA_DIR):
+        remove(StateDirectory(state_dir).configured)  # without it, the agent also adopts Consul's persisted tokens
+        save_adopted(saved, DATA_DIR, state_dir, agent)
+
+
+def sidecar_replacements(record: Record) -> dict[str, str]:
+    """Return the unit that replaces each of Consul's sidecar units."""
+    names = {unit: sidecar_unit_name(instance) for instance, unit in record.sidecar_units.items()}
+    return {unit: f"{name.removesuffix('.service')}.service" for unit, name in names.items()}
+
+
+def start_units(record: Record) -> None:
+    """Start Lictor's agent and sidecars, now and at each boot."""
+    units = (AGENT_UNIT, *sidecar_replacements(record).values())
+    systemctl("start", "--", *units)
+    systemctl("enable", "--", *units)
+    stand_ins.activate(*record.units)

@@ -1,0 +1,124 @@
+"""The steps of ``lictor migrate start`` and ``finish`` on a server's host. They raise UserFacingError, NodeError."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from cli.commands.migrate import finish as finishing
+from cli.commands.migrate.link import link
+from cli.commands.migrate.mirror import delegate
+from cli.commands.migrate.units import lictor_host
+from cli.commands.migrate.units.consul_host import require_consul, require_package
+from cli.commands.migrate.units.record import Record, read_record
+from cli.commands.migrate.units.server import FOLLOWER_UNIT, Peer, missing_peers, own_api, start_beside
+from cli.commands.setup.backups import ensure_recovery
+from cli.commands.setup.directory import as_owner
+from cli.commands.setup.units import AGENT_UNIT
+from cli.errors import CliError, UserFacingError
+from cli.host_defaults import DATA_DIR
+from cli.output import echo, note
+from node.migration.clusters import Consul, Lictor, wait_for
+from node.migration.conclusion import EXIT_WAIT_S
+from node.protocol.migration_rpcs import Part
+from raftstate.model.catalog import PASSING, SERF_HEALTH
+
+CLUSTER_WAIT_S = 90.0
+FIRST_COPY_WAIT_S = 600.0
+TAKEOVER_WAIT_S = 120.0
+
+
+def server_record() -> Record:
+    """Return the record of a host on which ``lictor migrate start`` has run."""
+    require_package()
+    record = read_record()
+    if record is None or not record.consul_servers:
+        raise CliError("run this on a server's host, after lictor migrate start; or name Consul's servers with -from")
+    return record
+
+
+def clusters_of(record: Record) -> tuple[Consul, Lictor]:
+    """Return both sides, with the token that is valid on both."""
+    api = own_api()
+    return Consul([endpoint.api(api.token) for endpoint in record.consul_servers]), Lictor(api)
+
+
+def start(token: str) -> None:
+    """Start this host's server, and the migration once all servers run."""
+    require_package()
+    lictor_host.inherit_trust()
+    if (saved := read_record()) is not None and saved.is_handed_over:
+        echo("No changes: the migration is finished")
+        return
+    record, peers = start_beside(require_consul(), token)
+    own = next(peer for peer in peers if peer.node == record.node)
+    echo(
+        f"Lictor's server runs beside Consul's. All hosts must reach its TCP ports {own.rpc_port} and {own.join_port}"
+    )
+    if missing := missing_peers(peers):
+        echo(f"Next step: lictor migrate start, on {', '.join(peer.node for peer in missing)}")
+        return
+    note("Waiting for Lictor's servers to elect a leader")
+    consul, lictor = clusters_of(record)
+    try:
+        wait_for(lambda: _incomplete(lictor, peers), CLUSTER_WAIT_S)
+    except UserFacingError as error:
+        raise CliError(f"{error}. See journalctl -u {AGENT_UNIT} on each server, and repeat this command") from None
+    link(consul, lictor)
+    delegate(consul, lictor)
+    note("Copying Consul's catalog, ACLs, intentions and configuration entries")
+    lictor.wait_for_mirror(*Part, timeout_s=FIRST_COPY_WAIT_S)
+    echo("Both sides are in sync. Next step: lictor migrate host, on each host that runs a client agent")
+
+
+def _incomplete(lictor: Lictor, peers: list[Peer]) -> str:
+    nodes = lictor.nodes()
+    for peer in peers:
+        if peer.node not in nodes or nodes[peer.node].status_of(SERF_HEALTH) != PASSING:
+            return f"{peer.node} has not joined"
+    return "" if lictor.status().can_delegate else "the servers have not agreed on their feature level"
+
+
+def finish(record: Record, recovery_file: Path, timeout_s: float) -> None:
+    """Hand over, and wait until each server's host has taken over from Consul."""
+    consul, lictor = clusters_of(record)
+    status = finishing.patient_status(lictor)
+    if status.migration is None and not (status.awaited_servers or record.is_handed_over):
+        raise CliError("no migration is in progress: run lictor migrate start on each server")
+    if status.migration is not None:
+        finishing.require_ready(consul, lictor, status)
+        ensure_recovery(own_api(), recovery_file)
+        finishing.finish(consul, lictor, status, _Followers(consul, timeout_s))
+    note("Waiting for Lictor's servers to restart with Consul's ports and services")
+    try:
+        wait_for(_awaited_servers, TAKEOVER_WAIT_S)
+    except UserFacingError as error:
+        raise CliError(
+            f"Lictor owns all data, but this step has {error}. See journalctl -u {FOLLOWER_UNIT} there"
+        ) from None
+    echo("The migration is finished. Each server saves an encrypted backup to /var/lib/lictor-backup every hour.")
+    if status.migration is not None and status.migration.root_ids:
+        echo(finishing.ROOT_NOTICE)
+    echo(f"Next step, to replace the keys that Consul's secrets reveal: lictor secure -recovery-file {recovery_file}")
+
+
+def _awaited_servers() -> str:
+    servers = Lictor(own_api()).status().awaited_servers  # this host's token changes meanwhile
+    return f"waiting for {', '.join(servers)}" if servers else ""
+
+
+class _Followers:
+    """Implements `finishing.Stop`. Each server's host stops its own Consul once the handover's stage says so."""
+
+    def __init__(self, consul: Consul, timeout_s: float) -> None:
+        self._consul = consul
+        self.timeout_s = timeout_s
+
+    def stop(self) -> None:
+        with as_owner(DATA_DIR):  # this host holds the connections of all other users
+            wait_for(self._obstacle, EXIT_WAIT_S)
+
+    def _obstacle(self) -> str:
+        listening = [server.address for server in self._consul.listening()]
+        if listening:
+            return f"Consul still runs at {', '.join(listening)}: see journalctl -u {FOLLOWER_UNIT} there"
+        return "" if self._consul.has_lost_quorum(len(self._consul.servers)) else "Consul's servers are unreachable"

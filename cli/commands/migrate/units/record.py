@@ -1,0 +1,63 @@
+"""What the migration remembers about this host's Consul, for when it no longer runs.
+
+Only root can write it, because it names units that root's commands stop and start.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from cli.client import Api
+from node.api_client.tls_settings import TlsSettings
+from node.host.files import read_json_file, write_private
+
+ETC = Path("/etc/lictor")
+FILE = ETC / "migration.json"
+
+
+class Endpoint(msgspec.Struct, frozen=True):
+    """An HTTP API."""
+
+    address: str
+    tls: TlsSettings = TlsSettings()
+
+    def api(self, token: str) -> Api:
+        """Return a client."""
+        return Api(self.address, token=token, tls=self.tls, unreachable_advice="Check that the agent is running")
+
+
+class Record(msgspec.Struct, frozen=True):
+    """One host."""
+
+    node: str
+    unit: str
+    data_dir: str
+    local_api: Endpoint
+    api_ports: tuple[int, ...]
+    sidecar_units: dict[str, str]
+    """Consul's, by instance."""
+    consul_servers: tuple[Endpoint, ...] = ()
+    """Only a server has them."""
+    server_overrides: dict[str, Any] = {}
+    """The settings of Lictor's server that do not follow from Consul's files."""
+    is_handed_over: bool = False
+    """Set on a server once it has learned that Lictor is the owner."""
+
+    @property
+    def units(self) -> tuple[str, ...]:
+        """All of Consul's units."""
+        return self.unit, *self.sidecar_units.values()
+
+
+def read_record() -> Record | None:
+    """Raises NodeError."""
+    return read_json_file(FILE, Record)
+
+
+def save_record(record: Record) -> None:
+    """Raises NodeError."""
+    ETC.mkdir(mode=0o755, exist_ok=True)
+    write_private(FILE, msgspec.json.encode(record))

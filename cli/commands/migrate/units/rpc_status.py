@@ -1,0 +1,54 @@
+"""Reads the migration's status from Lictor's servers, on a host that has joined but may not run an agent yet.
+
+Servers beside Consul have no HTTP port, so this uses the RPC port and the host's node certificate.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import closing
+
+import msgspec
+
+from cli.errors import CliError, Rejected
+from node.backend import QUERY_TIMEOUT_S
+from node.config.file import load_config
+from node.errors import NodeError, Refused
+from node.host.directory import HostDirectory
+from node.migration.clusters import StatusSource
+from node.migration.errors import NotJoined
+from node.protocol import wire
+from node.protocol.migration_rpcs import GetMigration, MigrationStatus
+from node.rpc.client import dial
+from node.tls.contexts import ALPN_RPC, TlsFiles, client_context
+
+
+class RpcStatus(StatusSource):
+    """Asks each server in turn."""
+
+    def __init__(self, files: HostDirectory, node: str, token: str) -> None:
+        self._files = files
+        self._node = node
+        self._token = token
+
+    def status(self) -> MigrationStatus:
+        if not TlsFiles(self._files.tls).cert(self._node).exists():
+            raise NotJoined("this host has not joined Lictor's cluster")
+        return asyncio.run(self._ask_any())
+
+    async def _ask_any(self) -> MigrationStatus:
+        config = load_config(self._files.config)
+        context = client_context(TlsFiles(self._files.tls), self._node, ALPN_RPC)
+        body = wire.encode(wire.OperatorRequest(GetMigration.spec.name, token=self._token))
+        problem = "none is known"
+        for server in config.servers():
+            try:
+                address = server.advertise_address, server.rpc_port
+                with closing(await dial(address, context, config.datacenter)) as connection:
+                    response = await connection.call(wire.OPERATOR, body, QUERY_TIMEOUT_S)
+                return msgspec.convert(msgspec.msgpack.decode(response), MigrationStatus)
+            except NodeError as error:
+                if isinstance(error, Refused) and error.http_status == 403:
+                    raise Rejected(f"{error}. Pass a management token of Consul with -token-file", 403) from None
+                problem = f"{server.name}: {error}"
+        raise CliError(f"no Lictor server responds ({problem})")

@@ -1,0 +1,23 @@
+"""Runs ``systemctl``."""
+
+from __future__ import annotations
+
+import subprocess
+
+from cli.errors import CliError
+
+
+def systemctl(*words: str) -> str:
+    """Return its output. Raises CliError."""
+    done = subprocess.run(["systemctl", *words], check=False, capture_output=True, text=True, errors="replace")
+    if done.returncode:
+        raise CliError(f"systemctl {' '.join(words)} failed: {done.stderr.strip()}")
+    return done.stdout
+
+
+def running_services(*properties: str) -> list[dict[str, str]]:
+    """Return these properties of each running service. Raises CliError."""
+    rows = systemctl("list-units", "--type=service", "--state=running,start", "--plain", "--no-legend", "--full")
+    units = [row.split()[0] for row in rows.splitlines()]
+    blocks = systemctl("show", f"--property={','.join(properties)}", "--", *units).split("\n\n")
+    return [dict(line.split("=", 1) for line in block.splitlines() if "=" in line) for block in blocks]

@@ -1,0 +1,156 @@
+"""The migration guide's commands, from real Consul under systemd. Each test continues where the one before ended."""
+
+from __future__ import annotations
+
+import base64
+import time
+from collections.abc import Callable, Iterator
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+
+from tests.hosts.support_migration import until
+from tests.packages.consul_datacenter import CLIENTS, PROGRAMS, SERVERS, SERVICES, Datacenter, curl, programs_layer
+from tests.packages.guides import steps
+from tests.support.machines import Machine, Machines
+
+pytestmark = [
+    pytest.mark.external,
+    pytest.mark.skipif(not all(PROGRAMS.values()), reason="CONSUL_, VAULT_ or NOMAD_PROGRAM names no program"),
+]
+
+START, MOVE, FINISH = steps("getting-started/migrate-from-consul.md")
+RUNS_CONSUL = "pgrep -x consul"
+
+
+@pytest.fixture(scope="module")
+def dc(installed: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Datacenter]:
+    directory = tmp_path_factory.mktemp("migration")
+    with Machines(Path(f"{programs_layer(directory / 'programs')}:{installed}")) as machines:
+        datacenter = Datacenter(machines, directory)
+        datacenter.start()
+        wait_for_traffic(datacenter)
+        yield datacenter
+
+
+def wait_for_traffic(dc: Datacenter) -> None:
+    """Wait until every application has called both instances, written and locked, and Vault has stored a secret."""
+    since = time.monotonic()
+    expected = {(host, "call", callee) for host in SERVICES for callee in ("server-1", "host-1")}
+    expected |= {(host, kind, "") for host in SERVICES for kind in ("write", "lock")} | {("host-1", "secret", "")}
+
+    def missing() -> set[tuple[str, str, str]]:
+        recent = [item for item in dc.attempts() if item.succeeded and item.started > since]
+        return expected - {(item.host, item.kind, item.detail if item.kind == "call" else "") for item in recent}
+
+    try:
+        until(lambda: not missing(), "traffic")
+    except AssertionError:
+        pytest.fail(f"no success: {sorted(missing())}")
+
+
+def wait_for_services(dc: Datacenter, host: str) -> None:
+    for name, nodes in (("vault", 3), ("nomad", 3), ("nomad-client", 1), ("api", 2)):
+        until(
+            lambda: len({row["Node"]["Node"] for row in dc.api(host, f"health/service/{name}?passing")}) == nodes,  # noqa: B023
+            f"{nodes} nodes with {name}",
+        )
+
+
+def outages(dc: Datacenter, since: float) -> dict[str, float]:
+    """Return the longest time between two successes, for each host's API and DNS."""
+    times: dict[str, list[float]] = {}
+    for probe in dc.attempts("probes"):
+        if probe.succeeded and probe.ended > since - 1:
+            times.setdefault(f"{probe.host} {probe.kind}", []).append(probe.ended)
+    return {name: round(max(b - a for a, b in pairwise(ends)), 1) for name, ends in sorted(times.items())}
+
+
+def require_nothing_lost(dc: Datacenter) -> None:
+    attempts = dc.attempts()
+
+    def acknowledged(kind: str) -> list[str]:
+        return [item.detail for item in attempts if item.succeeded and item.kind == kind]
+
+    stored = {base64.b64decode(row["Value"]).decode() for row in dc.api("host-2", "kv/app/written?recurse")}
+    assert set(acknowledged("write")) - stored == set()
+    assert set(acknowledged("secret")) - dc.secrets() == set()
+    assert [(a, b) for a, b in pairwise(sorted(acknowledged("lock"))) if b[0] < a[1]] == []
+    assert acknowledged("denied") == []
+
+
+def test_lictor_starts_beside_consuls_servers(dc: Datacenter) -> None:
+    first = dc.hosts["server-1"]
+    assert "management token" in first.shell("lictor migrate start -token wrong", check=False).stderr
+    assert "lictor migrate start, on server-2, server-3" in first.shell(START.script).stdout
+    dc.on_each(SERVERS[1:], lambda machine: machine.shell(START.script))
+    assert "Both sides are in sync" in first.shell(START.script).stdout
+    assert "On Consul: host-1, host-2" in first.shell("lictor status", check=False).stdout
+    assert "still run Consul" in first.shell(FINISH.script, check=False).stderr
+
+
+def test_hosts_move_and_can_go_back(dc: Datacenter, record_property: Callable[[str, object], None]) -> None:
+    wait_for_services(dc, "host-1")
+    first = dc.hosts["host-1"]
+    move = MOVE.script.strip()
+    assert "lictor-sidecar@app.service replaces app-proxy.service" in first.shell(f"{move} -dry-run").stderr
+    first.shell(f"{move} -drain 1s; ! {RUNS_CONSUL}")
+    wait_for_traffic(dc)
+    first.shell(f"{move} -drain 1s -back; {RUNS_CONSUL}; ! pgrep -u lictor")
+
+    began_at = time.monotonic()
+    dc.machines.type(MOVE.where, MOVE.script)
+    wait_for_traffic(dc)
+    wait_for_services(dc, "host-1")
+    record_property("outages_s", outages(dc, began_at))
+    print(outages(dc, began_at))
+    assert [
+        item for item in dc.attempts() if item.kind == "call" and item.started > began_at and not item.succeeded
+    ] == []
+
+
+def test_consul_returns_if_a_server_does_not_stop_it(dc: Datacenter) -> None:
+    dc.hosts["server-3"].shell("systemctl stop lictor-migrate; systemctl stop vault")
+    failed = dc.hosts["server-1"].shell(FINISH.script, check=False)
+    assert "Consul still runs at" in failed.stderr, failed.stderr
+    dc.hosts["server-3"].shell("systemctl start lictor-migrate vault")
+    dc.unseal(dc.hosts["server-3"])
+    wait_for_traffic(dc)
+    require_nothing_lost(dc)
+
+
+def test_the_handover_loses_nothing(dc: Datacenter, record_property: Callable[[str, object], None]) -> None:
+    wait_for_services(dc, "host-1")
+    began_at = time.monotonic()
+    output = dc.machines.type(FINISH.where, FINISH.script)
+    assert "lictor secure" in output
+    wait_for_traffic(dc)
+    record_property("outages_s", outages(dc, began_at))
+    print(output, outages(dc, began_at))
+    require_nothing_lost(dc)
+    wait_for_services(dc, "server-2")
+    assert sorted(row["Node"] for row in dc.api("host-1", "catalog/nodes")) == [*CLIENTS, *SERVERS]
+
+
+def test_everything_works_after_a_reboot_of_every_host(dc: Datacenter) -> None:
+    dc.on_each(SERVERS, lambda machine: machine.wait_for("! systemctl is-enabled lictor-migrate"))
+    dc.on_each((*SERVERS, *CLIENTS), Machine.reboot)
+    dc.on_each(SERVERS, dc.unseal)
+    wait_for_traffic(dc)
+    wait_for_services(dc, "host-2")
+    require_nothing_lost(dc)
+    dc.machines.type("every host", f"! {RUNS_CONSUL} && systemctl reload consul")
+    registered = "curl -sf --cacert /etc/nomad.pem https://127.0.0.1:8501/v1/catalog/service/nomad-client"
+    dc.hosts["host-2"].wait_for(f"{registered} | grep host-2")
+
+
+def test_the_cluster_is_like_one_from_setup(dc: Datacenter) -> None:
+    server = dc.hosts["server-1"]
+    dc.on_each(SERVERS, lambda machine: machine.wait_for("ls /var/lib/lictor-backup/*"))
+    assert "lictor migrate" not in server.shell(curl("acl/tokens")).stdout
+    server.shell("lictor services allow shop -node host-1; lictor intentions create shop api")
+    dc.hosts["host-1"].shell("lictor services add shop -upstream api:21500")
+    dc.hosts["host-1"].wait_for("exec 3<>/dev/tcp/127.0.0.1/21500; echo >&3; head -c 4 <&3 | grep -E 'host|serv'")
+    assert "/etc/lictor/agent.d" in server.shell("lictor setup https", check=False).stderr
+    server.shell("lictor secure -dry-run -recovery-file lictor-recovery.key")
