@@ -65,6 +65,7 @@ acl {{
   tokens {{ agent = "{APP_TOKEN}" }}
 }}
 """
+DENY = 'acl { default_policy = "deny" }'
 VAULT = f"""
 storage "consul" {{
   address = "127.0.0.1:8501"
@@ -156,6 +157,8 @@ class Datacenter:
         joins = json.dumps([self.hosts[name].host.address for name in SERVERS])
         machine.write("/etc/consul.d/consul.hcl", f'{COMMON}retry_join = {joins}\nretry_interval = "1s"\n'.encode())
         machine.write("/etc/consul.d/role.hcl", (SERVER if is_server else CLIENT).encode())
+        if machine.host.name == "host-2":  # host-1 lacks it, as client agents often do
+            machine.write("/etc/consul.d/policy.hcl", DENY.encode())
         machine.shell("chown -R consul: /etc/consul.d /opt/consul; chmod -R go= /etc/consul.d /opt/consul")
         service = (
             "User=consul\nEnvironment=FLAGS=-log-level=warn\nExecStop=/usr/local/bin/consul leave\nKillMode=process"

@@ -11,7 +11,16 @@ from pathlib import Path
 import pytest
 
 from tests.hosts.support_migration import until
-from tests.packages.consul_datacenter import CLIENTS, PROGRAMS, SERVERS, SERVICES, Datacenter, curl, programs_layer
+from tests.packages.consul_datacenter import (
+    CLIENTS,
+    DENY,
+    PROGRAMS,
+    SERVERS,
+    SERVICES,
+    Datacenter,
+    curl,
+    programs_layer,
+)
 from tests.packages.guides import steps
 from tests.support.machines import Machine, Machines
 
@@ -80,6 +89,15 @@ def require_nothing_lost(dc: Datacenter) -> None:
     assert acknowledged("denied") == []
 
 
+def kill_at(machine: Machine, command: str, line: str) -> None:
+    """Run a command, and kill it once it has printed a line."""
+    machine.shell(f"""
+        {command} >output 2>&1 &
+        until grep -q '{line}' output; do kill -0 $! || {{ cat output; exit 1; }}; sleep 0.05; done
+        kill -9 $!
+    """)
+
+
 def test_lictor_starts_beside_consuls_servers(dc: Datacenter) -> None:
     first = dc.hosts["server-1"]
     assert "management token" in first.shell("lictor migrate start -token wrong", check=False).stderr
@@ -95,6 +113,10 @@ def test_hosts_move_and_can_go_back(dc: Datacenter, record_property: Callable[[s
     first = dc.hosts["host-1"]
     move = MOVE.script.strip()
     assert "lictor-sidecar@app.service replaces app-proxy.service" in first.shell(f"{move} -dry-run").stderr
+    assert "get allow from this host's files" in first.shell(move, check=False).stderr
+    first.write("/etc/consul.d/policy.hcl", DENY.encode())
+    for step in ("Draining", "Stopping Consul", "Starting Lictor"):
+        kill_at(first, f"{move} -drain 1s", step)
     first.shell(f"{move} -drain 1s; ! {RUNS_CONSUL}")
     wait_for_traffic(dc)
     first.shell(f"{move} -drain 1s -back; {RUNS_CONSUL}; ! pgrep -u lictor")
@@ -108,6 +130,22 @@ def test_hosts_move_and_can_go_back(dc: Datacenter, record_property: Callable[[s
     assert [
         item for item in dc.attempts() if item.kind == "call" and item.started > began_at and not item.succeeded
     ] == []
+
+
+def test_a_handover_is_cancelled_if_the_command_or_the_leader_is_killed(dc: Datacenter) -> None:
+    first = dc.hosts["server-1"]
+    kill_at(first, FINISH.script.strip(), "Copying keys")
+    first.wait_for("{ lictor status || true; } | grep 'cancelled: lictor migrate finish has not begun'")
+    wait_for_traffic(dc)
+
+    address = first.shell("lictor operator raft list-peers | awk '/leader/ { print $3 }'").stdout.partition(":")[0]
+    (leader,) = (machine for machine in dc.hosts.values() if machine.host.address == address)
+    kill_at(first, FINISH.script.strip(), "Copying keys")
+    leader.wait_for("nft list table inet lictor_migrate")
+    leader.shell("systemctl kill --signal=KILL lictor-agent")
+    dc.on_each(SERVERS, lambda machine: machine.wait_for("! nft list table inet lictor_migrate 2>/dev/null"))
+    wait_for_traffic(dc)
+    require_nothing_lost(dc)
 
 
 def test_consul_returns_if_a_server_does_not_stop_it(dc: Datacenter) -> None:

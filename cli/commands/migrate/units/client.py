@@ -29,6 +29,7 @@ from node.migration.clusters import wait_for
 from node.tls.certificates import host_id_of_file
 from node.tls.contexts import TlsFiles
 from raftstate.model.address import host_port
+from raftstate.model.catalog import KIND_CONNECT_PROXY
 
 HOST_POLICY = "lictor-host"
 _HOST_RULES = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }\n'
@@ -80,14 +81,26 @@ class ClientUnits:
         status = self.cluster.status()
         if status.migration is None:
             return  # the move reports that
+        self._require_same_default(host, status.default_intention_policy)
         acl: dict[str, Any] = {"enabled": bool(status.acl_default_policy)}
         if status.acl_default_policy:
             acl["default_policy"] = status.acl_default_policy
             self._ensure_host_token()
-        # Consul's client agents leave these decisions to their servers, so their files often lack the settings.
+        # Consul's client agents have their servers authorize most requests, so their files often lack these.
         lictor_host.install(
             host.with_overrides({"acl": acl, "default_intention_policy": status.default_intention_policy})
         )
+
+    def _require_same_default(self, host: ConsulHost, expected: str) -> None:
+        """Consul's agent applies its own default to its sidecars' calls, so the move could begin to deny some."""
+        own = host.translated().tables["cluster"]["default_intention_policy"]
+        services = self.agent.get("/v1/agent/services").json().values()
+        if own != expected and any(service.get("Kind") == KIND_CONNECT_PROXY for service in services):
+            raise CliError(
+                f"calls without an intention get {own} from this host's files, but {expected} from the servers', "
+                "which Lictor applies everywhere. Create the intentions that this host's services need, give its "
+                "files the servers' acl.enabled and acl.default_policy, and repeat this command"
+            )
 
     def _join_flags(self) -> list[str]:
         members = self.agent.get("/v1/agent/members").json()

@@ -126,6 +126,8 @@ class Follower:
         return self._record.api_ports[0] in connection_hold.listening_ports()
 
     def _restart_with_consuls_ports(self) -> None:
+        with suppress(UserFacingError):  # a leader would first wait for the other servers, which restart too
+            systemctl("kill", "--signal=SIGKILL", AGENT_UNIT)
         systemctl("stop", AGENT_UNIT)
         try:
             lictor_host.adopt_registrations(self._record)

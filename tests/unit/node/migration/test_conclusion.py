@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import socket
+
 import pytest
 
+from node.api_client.client import ApiClient
+from node.migration.clusters import Consul
 from node.migration.conclusion import Decision, decide
 from raftstate.model.migration import Handover, Stage
 
@@ -25,3 +29,11 @@ from raftstate.model.migration import Handover, Stage
 def test_decision(stage: Stage, stage_s: float, is_running: bool, refusing_s: float, expected: Decision) -> None:
     handover = Handover("first", ("http://consul.example:8500",), 60.0, stage)
     assert decide(handover, stage_s=stage_s, is_running=is_running, refusing_s=refusing_s) is expected
+
+
+@pytest.mark.parametrize(("peers", "has_lost_quorum"), [(0, False), (3, True), (4, True), (5, False)])
+def test_consul_has_stopped_once_the_rest_cannot_form_a_quorum(peers: int, has_lost_quorum: bool) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        servers = [ApiClient(f"127.0.0.1:{item.getsockname()[1]}") for item in (silent, closed, closed)]
+        assert Consul(servers).has_lost_quorum(peers) is has_lost_quorum

@@ -6,10 +6,20 @@ import pytest
 
 from raftstate.model.catalog import CRITICAL, PASSING, SERF_HEALTH, Check, Node
 from raftstate.model.kv import KVEntry, Session
-from raftstate.model.migration import CONSUL_HEALTH, ConsulServers, Handover, Phase, Stage, WholeNode
+from raftstate.model.migration import (
+    CONSUL_HEALTH,
+    COPY_OF_META,
+    ConsulServers,
+    Handover,
+    Phase,
+    Stage,
+    WholeNode,
+    copy_name,
+)
 from raftstate.state import commands as c
 from raftstate.state.families import run_query
 from raftstate.state.machine import StateMachine
+from raftstate.state.migration import awaited_servers
 from raftstate.state.migration_tables import OwnedByConsul, handover_in_progress, job_of, migration_of
 from tests.support.state_log import Log
 
@@ -60,6 +70,20 @@ def test_it_does_not_start_over_existing_keys() -> None:
     log = Log()
     log.do(c.KVSet("a"))
     assert log.refused(START)[0] == "conflict"
+
+
+@pytest.mark.parametrize(("last_phase", "awaited"), [(Phase.LOADED, ("n1",)), (Phase.ABORTING, ())])
+def test_the_copy_of_a_shared_server_outlasts_only_a_handover(last_phase: Phase, awaited: tuple[str, ...]) -> None:
+    log = loaded()
+    log.do(c.DelegateMigration(b"sealed"))
+    for name, meta in ((copy_name("n1"), {COPY_OF_META: "n1"}), (copy_name("n2"), {})):
+        copy = WholeNode(Node(name, "10.0.0.1", meta=meta), checks=(Check(name, CONSUL_HEALTH, status=PASSING),))
+        log.do(c.MirrorNode(name, copy, 1))
+    if last_phase is Phase.ABORTING:
+        log.do(c.SetMigrationPhase(Phase.ABORTING, "first"))
+    log.do(c.EndMigration("first"))
+    assert awaited_servers(log.machine.store, ("n1", "n2")) == awaited
+    assert set(log.machine.store.nodes.rows) == {"n1", "n2", *map(copy_name, awaited)}
 
 
 def test_locks_and_indexes_survive_the_handover_and_a_restart() -> None:
