@@ -19,6 +19,7 @@ from typing import Any, NamedTuple, Self, TypedDict, Unpack
 from node.api_client.address import DEFAULT_ADDRESS, AgentAddress
 from node.api_client.errors import AgentDown, ApiError, NoAgent, NoLeader, OutcomeUnknown, Rejected
 from node.api_client.exchange import Headers, ResponseStream, send_request
+from node.api_client.idle_connections import IdleConnections
 from node.api_client.tls_settings import TlsSettings
 from node.consul_fallback import FORWARDED_HEADER
 from proxy.logs.console import note
@@ -115,6 +116,7 @@ class ClientOptions(TypedDict, total=False):
     before_write: Callable[[], None] | None
     unreachable_advice: str
     connect: Connect | None
+    idle: IdleConnections | None
 
 
 class ClientSettings(ClientOptions, total=False):
@@ -143,6 +145,7 @@ class ApiClient:
         before_write: Callable[[], None] | None = None,
         unreachable_advice: str = UNREACHABLE_ADVICE,
         connect: Connect | None = None,
+        idle: IdleConnections | None = None,
     ) -> None:
         self.address = address
         """``host:port``, ``http://host:port``, ``https://host:port`` or ``unix:///path``."""
@@ -161,6 +164,8 @@ class ApiClient:
         self.unreachable_advice = unreachable_advice
         self.connect = connect
         """If set, it replaces connecting to the address."""
+        self.idle = idle
+        """If set, reads reuse connections. A write never does: its outcome would be unknown if that was stale."""
 
     def _settings(self) -> dict[str, Any]:
         """Return the arguments that create a copy of this client."""
@@ -176,6 +181,7 @@ class ApiClient:
             "before_write": self.before_write,
             "unreachable_advice": self.unreachable_advice,
             "connect": self.connect,
+            "idle": self.idle,
         }
 
     def copy_with(self, **changes: Unpack[ClientSettings]) -> Self:
@@ -388,7 +394,7 @@ class ApiClient:
     def _exchange(
         self, request: Request, *, timeout_s: float, on_connect: OnConnect = None
     ) -> Iterator[ResponseStream]:
-        """Send one request, follow its redirects, and close the connection once the response is read.
+        """Send one request, follow its redirects, and release the connection once the response is read.
 
         Raises :class:`NoAgent` if nothing was sent, and :class:`_ConnectionLost` for a later failure.
         """
@@ -411,19 +417,52 @@ class ApiClient:
 
     @contextmanager
     def _send(self, request: Request, timeout_s: float, on_connect: OnConnect) -> Iterator[ResponseStream]:
+        response = None
         try:
-            sock = self.connect(timeout_s) if self.connect else self.endpoint.connect(self.tls, timeout_s)
+            response = self._send_on_idle(request, timeout_s, on_connect)
+            response = response or self._send_on(self._connect(timeout_s), request, on_connect)
+            yield response
+        except OSError as error:
+            raise self._exchange_error(error) from error
+        finally:
+            if response is not None:
+                self._release(response)
+
+    def _connect(self, timeout_s: float) -> socket.socket:
+        try:
+            return self.connect(timeout_s) if self.connect else self.endpoint.connect(self.tls, timeout_s)
         except (OSError, UnicodeError) as error:
             raise self._connect_error(error) from None
+
+    def _send_on_idle(self, request: Request, timeout_s: float, on_connect: OnConnect) -> ResponseStream | None:
+        """Return None if the request needs a new connection. Raises TimeoutError."""
+        sock = self.idle.take(self.address) if self.idle is not None and request.method == "GET" else None
+        if sock is None:
+            return None
+        try:
+            sock.settimeout(timeout_s)
+            return self._send_on(sock, request, on_connect)
+        except TimeoutError:
+            raise
+        except OSError:
+            return None  # the agent has closed it
+
+    def _send_on(self, sock: socket.socket, request: Request, on_connect: OnConnect) -> ResponseStream:
+        """Return the response, which then owns the socket. Raises OSError."""
         try:
             if on_connect is not None:
                 on_connect(sock)
             send_request(sock, request.method, self._target(request), self._headers(request), request.body)
-            yield ResponseStream(sock)
-        except OSError as error:
-            raise self._exchange_error(error) from error
-        finally:
+            return ResponseStream(sock)
+        except BaseException:
             sock.close()
+            raise
+
+    def _release(self, response: ResponseStream) -> None:
+        if self.idle is not None and response.is_reusable:
+            self.idle.keep(self.address, response.sock)
+        else:
+            response.sock.close()
 
     def _redirected(self, request: Request, response: ResponseStream) -> Self:
         """Return the client that repeats a redirected request. Raises NoAgent."""

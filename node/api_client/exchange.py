@@ -94,6 +94,8 @@ class ResponseStream:
         self._fields: list[tuple[str, str]] = []
         self._blocks: deque[bytes] = deque()
         self._is_complete = False
+        self.is_reusable = False
+        """Whether the response has been received, and the connection can carry another request."""
         self._parser = httptools.HttpResponseParser(self)
         head_bytes = 0
         while not self.status:
@@ -121,6 +123,7 @@ class ResponseStream:
         try:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
+            self.is_reusable = False
             if not self._is_complete:
                 raise HttpError(f"the response is not valid HTTP: {error}") from None
         return len(data)
@@ -133,6 +136,9 @@ class ResponseStream:
         self._is_complete = True
 
     # The parser's callbacks
+
+    def on_message_begin(self) -> None:
+        self.is_reusable = False
 
     def on_header(self, name: bytes, value: bytes) -> None:
         self._fields.append((name.decode("latin-1"), value.decode("latin-1")))
@@ -149,4 +155,5 @@ class ResponseStream:
             self._blocks.append(block)
 
     def on_message_complete(self) -> None:
+        self.is_reusable = bool(self.status) and not self._is_complete and self._parser.should_keep_alive()
         self._is_complete = bool(self.status)

@@ -12,6 +12,7 @@ from pathlib import Path
 import msgspec
 
 from node.api_client.client import PROBE_TIMEOUT_S, ApiClient
+from node.api_client.idle_connections import IdleConnections
 from node.migration.errors import MigrationError
 from node.protocol.migration_rpcs import (
     ROUNDS_TO_COPY,
@@ -86,6 +87,10 @@ class Consul:
     def at(self, urls: Sequence[str]) -> Consul:
         """Return the servers with these addresses, with the same credentials."""
         return Consul([self._preferred.copy_with(address=url) for url in urls])
+
+    def reusing(self, idle: IdleConnections) -> Consul:
+        """Return the same servers for one thread, whose reads reuse connections."""
+        return Consul([server.copy_with(idle=idle) for server in self.servers])
 
     def for_agents(self) -> ConsulServers:
         """Return what Lictor's agents need to reach the servers."""

@@ -7,10 +7,11 @@ import time
 import uuid
 from collections.abc import Callable
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
-from contextlib import suppress
+from contextlib import closing, suppress
 
 from msgspec.structs import replace
 
+from node.api_client.idle_connections import IdleConnections
 from node.migration.clusters import Consul, Lictor
 from node.migration.mirror.catalog import CatalogMirror, ConsulCatalog
 from node.migration.mirror.nodes import Origin, incomplete_copies
@@ -38,9 +39,15 @@ def describe(report: MirrorReport) -> str:
 def run_mirror(consul: Consul, lictor: Lictor, mirror_id: str, on_change: OnChange) -> None:
     """Return when the migration has ended. ``on_change`` gets the reports whose error has changed."""
     stop = threading.Event()
+
+    def run(part: Part) -> None:
+        with closing(IdleConnections()) as to_consul, closing(IdleConnections()) as to_lictor:
+            clusters = consul.reusing(to_consul), Lictor(lictor.api.copy_with(idle=to_lictor))
+            _PartRunner(*clusters, mirror_id, part, on_change).run(stop)
+
     with ThreadPoolExecutor() as pool:
         try:
-            parts = [pool.submit(_PartRunner(consul, lictor, mirror_id, part, on_change).run, stop) for part in Part]
+            parts = [pool.submit(run, part) for part in Part]
             wait(parts, return_when=FIRST_COMPLETED)
         finally:
             stop.set()

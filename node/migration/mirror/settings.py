@@ -23,7 +23,7 @@ _ACL_PATHS = ("/v1/acl/policies", "/v1/acl/roles", "/v1/acl/auth-methods", "/v1/
 
 def settings_paths(consul: ApiClient, status: MigrationStatus) -> tuple[str, ...]:
     """Return the lists of Consul's settings."""
-    return all_settings_paths(status, with_intentions=_has_intentions(consul))
+    return all_settings_paths(status, with_intentions=bool(_index_of(consul, _INTENTIONS_PATH)))
 
 
 def all_settings_paths(status: MigrationStatus, *, with_intentions: bool = True) -> tuple[str, ...]:
@@ -32,15 +32,14 @@ def all_settings_paths(status: MigrationStatus, *, with_intentions: bool = True)
     return (*paths, *_ACL_PATHS) if status.acl_default_policy else paths
 
 
-def _has_intentions(consul: ApiClient) -> bool:
-    """Whether Consul lists intentions. Newer versions reject that while the mesh is off."""
+def _index_of(consul: ApiClient, path: str) -> str:
+    """Return a list's index. It is empty for intentions if the mesh is off, because newer versions reject them."""
     try:
-        consul.get(_INTENTIONS_PATH)
+        return consul.get(path).headers["X-Consul-Index"]
     except Rejected as error:
-        if error.reason != reasons.UNSUPPORTED:
+        if path != _INTENTIONS_PATH or error.reason != reasons.UNSUPPORTED:
             raise
-        return False
-    return True
+        return ""
 
 
 class SettingsMirror:
@@ -54,7 +53,7 @@ class SettingsMirror:
     def run(self, consul: ApiClient, status: MigrationStatus, migration: Migration) -> list[str]:
         """Run one round, and return what could not be copied. Raises UserFacingError."""
         consul = consul.copy_with(query={"consistent": ""})
-        indexes = {path: consul.get(path).headers["X-Consul-Index"] for path in settings_paths(consul, status)}
+        indexes = {path: _index_of(consul, path) for path in all_settings_paths(status)}
         changed = {path for path, index in indexes.items() if index != self._indexes.get(path)}
         problems = []
         if changed - {TOKENS_PATH}:

@@ -10,7 +10,7 @@ from tests.support.fake_agent import agent
 
 
 def watches_intentions(status, body):
-    with agent(lambda number, path: (status, body)) as consul:
+    with agent(lambda number, path: (status, body, {"X-Consul-Index": "1"})) as consul:
         return "/v1/connect/intentions" in settings_paths(Api(consul.address), MigrationStatus(None, (), (), "", ""))
 
 
