@@ -88,6 +88,11 @@ def _warn_of_combinations(parsed: ParsedConfig, flat: Mapping[str, Any]) -> None
             parsed.ignore("acl.default_policy", disabled)
         if parsed.is_set("acl.tokens.initial_management"):
             parsed.ignore("acl.tokens.initial_management", disabled)
+    if flat.get("verify_incoming") is True and flat.get("verify_incoming_https") is False:
+        parsed.warnings.append(
+            "HTTPS does not require client certificates, because verify_incoming_https is false. Up to Consul 1.11, "
+            "verify_incoming took precedence: to keep that, remove verify_incoming_https"
+        )
     inherits_verify = parsed.boolean("tls.defaults.verify_incoming") and "tls.grpc.verify_incoming" not in flat
     if inherits_verify and parsed.integer("ports.grpc_tls") > 0:
         parsed.ignore("tls.defaults.verify_incoming (for gRPC)", NO_CLIENT_CERTIFICATES)

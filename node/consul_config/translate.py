@@ -325,10 +325,10 @@ class _Translation:
             self._set(f"node.{protocol}_more_addresses", key, resolved[1:])
         return resolved
 
-    def _expose_api(self, description: str) -> None:
+    def _expose_api(self, description: str, *, verifies_clients: bool = False) -> None:
         """Expose the API to the network, as Consul does with this configuration."""
         self._set("node.api_open_to_network", "client_addr", True)
-        if not self._parsed.boolean("acl.enabled"):
+        if not (verifies_clients or self._parsed.boolean("acl.enabled")):
             self._warnings.append(
                 f"the API is exposed to the network without ACLs ({description}): anyone who can reach it "
                 "controls the mesh. Set acl.enabled, or set client_addr to 127.0.0.1"
@@ -402,13 +402,14 @@ class _Translation:
         address = self._https_address()
         self._set("node.https_port", "ports.https", port)
         self._set("node.https_address", "addresses.https", address)
+        verify_key = self._parsed.tls_key("verify_incoming")
+        verifies_clients = self._parsed.boolean(verify_key)
         if not is_loopback(address):
-            self._expose_api(f"HTTPS at {address}:{port}")
+            self._expose_api(f"HTTPS at {address}:{port}", verifies_clients=verifies_clients)
         for name in ("cert_file", "key_file"):
             if source_key := self._parsed.tls_key(name):
                 self._set(f"node.https_{name}", source_key, self._path(source_key))
-        verify_key = self._parsed.tls_key("verify_incoming")
-        if verify_key and self._parsed.boolean(verify_key):
+        if verifies_clients:
             if ca_file := self._parsed.tls_key("ca_file") or self._parsed.tls_key("ca_path"):
                 self._set("node.https_client_ca_file", ca_file, self._path(ca_file))
             else:

@@ -95,10 +95,12 @@ class Consul:
     def for_agents(self) -> ConsulServers:
         """Return what Lictor's agents need to reach the servers."""
         tls = self._preferred.tls
+        files = [Path(tls.ca_file)] if tls.ca_file else []
         try:
-            ca_pem = pem.certificates(Path(tls.ca_file).read_bytes()) if tls.ca_file else ""
+            files += filter(Path.is_file, sorted(Path(tls.ca_path).iterdir())) if tls.ca_path else ()
+            ca_pem = "".join(pem.certificates(file.read_bytes()) for file in files)
         except OSError as error:
-            raise MigrationError(f"-from-ca-file {tls.ca_file}: {error.strerror}") from None
+            raise MigrationError(f"cannot read the CA certificates in {error.filename}: {error.strerror}") from None
         return ConsulServers(tuple(server.endpoint.url for server in self.servers), ca_pem, tls.server_name)
 
     def require_source_of(self, migration: Migration) -> None:

@@ -7,7 +7,7 @@ import time
 import uuid
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from node.api_client.client import ApiClient
 from node.api_client.errors import Rejected
@@ -119,20 +119,31 @@ def require_only_servers(servers: Consul, lictor: Lictor) -> None:
             )
     if programs := list(programs_on_servers(consul, catalog, lictor)):
         raise MigrationError(
-            f"Consul's servers have services or sessions. Move them to a Lictor agent: {'; '.join(programs)}"
+            f"Consul's servers have services or sessions. Stop them, or move them to a Lictor agent: "
+            f"{'; '.join(programs)}"
         )
 
 
 def programs_on_servers(consul: ApiClient, catalog: ConsulCatalog, lictor: Lictor) -> Iterator[str]:
     """Yield the services and sessions that would end with Consul's servers, because no Lictor server takes over."""
-    servers = sorted(set(catalog.servers()) - shared_servers(lictor.nodes(), catalog.nodes))
-    for name in servers:
+    shared = shared_servers(lictor.nodes(), catalog.nodes)
+    for name in sorted(set(catalog.servers()) - shared):
         for service in catalog.nodes[name].services:
             if service.id != SERVER_SERVICE:
                 yield f"service {service.id} on Consul's server {name}"
     for session in consul.get("/v1/session/list").json():
-        if session["Node"] in servers:
-            yield f"session {session['Name'] or session['ID']} on Consul's server {session['Node']}"
+        subject = f"session {session['Name'] or session['ID']} on Consul's server {session['Node']}"
+        if session["Node"] in shared:
+            if checks := _other_checks(session):  # they get to Lictor's server only after the handover
+                yield f"{subject}, which depends on the check {checks[0]}"
+        elif session["Node"] in catalog.servers():
+            yield subject
+
+
+def _other_checks(session: Any) -> list[str]:
+    node_checks = (*(session.get("Checks") or ()), *(session.get("NodeChecks") or ()))
+    service_checks = (check["ID"] for check in session.get("ServiceChecks") or ())
+    return [check_id for check_id in (*node_checks, *service_checks) if check_id != SERF_HEALTH]
 
 
 def _stage_keys(lictor: Lictor, attempt: str, staged: ConsulSnapshot, snapshot: ConsulSnapshot) -> None:

@@ -73,6 +73,8 @@ class MigrationStatus(Wire, frozen=True):
     is_delegated: bool = False
     handover: Handover | None = None
     """The latest one that was requested from the leader."""
+    is_handed_over: bool = False
+    """Whether the leader has completed a handover."""
     awaited_servers: tuple[str, ...] = ()
     """The servers that run beside Consul's, and have not taken over their services yet."""
 

@@ -19,7 +19,7 @@ from raftstate.model.cluster_keys import MIGRATION_NAME
 from raftstate.state import migration
 from raftstate.state.commands import DelegateMigration, MigrationCommand, MirrorToken
 from raftstate.state.levels import level_of
-from raftstate.state.migration_tables import job_of, migration_of
+from raftstate.state.migration_tables import CompletedHandovers, job_of, migration_of
 
 
 class MigrationHandlers:
@@ -55,6 +55,7 @@ class MigrationHandlers:
             can_delegate=level_of(self._nodes.store) >= DelegateMigration.since_level,
             is_delegated=job is not None,
             handover=job.handover if job is not None else None,
+            is_handed_over=bool(self._nodes.store.of(CompletedHandovers).rows),
             awaited_servers=migration.awaited_servers(self._nodes.store, servers),
         )
         return msgspec.to_builtins(status)

@@ -100,6 +100,10 @@ class MigrationJob(Row, frozen=True):
     """The latest one. It is in progress only while the migration has its ``attempt``."""
 
 
+class HandedOver(Row, frozen=True):
+    """Records that the leader has completed a handover, for hosts that must tell that from an abort."""
+
+
 class WholeNode(Wire, frozen=True):
     """A node with all its instances and checks."""
 

@@ -301,7 +301,10 @@ FAMILIES: dict[str, Family] = {
         queries={"hosts.bans": hosts.bans},
     ),
     "migration": Family(
-        tables=(migration_tables.Migrations, migration_tables.MigrationJobs, migration_tables.StagedSessions),
+        tables=(
+            migration_tables.Migrations, migration_tables.MigrationJobs, migration_tables.CompletedHandovers,
+            migration_tables.StagedSessions,
+        ),
         commands={
             c.StartMigration: migration.start, c.SetMigrationPhase: migration.set_phase,
             c.MirrorRoots: migration.mirror_roots, c.MirrorNode: migration.mirror_node,

@@ -12,6 +12,7 @@ from raftstate.model.migration import (
     CONSUL_HEALTH,
     COPY_OF_META,
     TOKEN_VERSION,
+    HandedOver,
     Migration,
     MigrationJob,
     Phase,
@@ -24,6 +25,7 @@ from raftstate.state import commands as c
 from raftstate.state.certificate_authority import active_root
 from raftstate.state.kv_tables import check_ids
 from raftstate.state.migration_tables import (
+    CompletedHandovers,
     MigrationJobs,
     Migrations,
     StagedSessions,
@@ -53,6 +55,7 @@ def start(step: Step, command: c.StartMigration) -> bool:
         return True
     if store.sessions.rows or _shared_keys(store):
         raise Refused(CONFLICT, "this cluster has keys or sessions, which Consul's would replace: delete them first")
+    step.remove(store.of(CompletedHandovers), "")
     _save(step, Migration(command.consul, command.own_objects))
     step.touch(*ROOTS)
     return True
@@ -217,6 +220,8 @@ def end(step: Step, command: c.EndMigration) -> bool:
         if own is not None and is_handover_of_leader:
             step.put(store.ca_roots, replace(own, consul_chain=own.intermediate_certs), ROOTS)
         mirror_roots(step, c.MirrorRoots())
+    if is_handover_of_leader:
+        step.put(store.of(CompletedHandovers), HandedOver())
     step.remove(store.of(MigrationJobs), "")
     step.remove(store.of(Migrations), "", MIGRATION, ROOTS)
     return True

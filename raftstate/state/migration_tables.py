@@ -6,7 +6,7 @@ from typing import Any
 
 from raftstate.errors import RaftError
 from raftstate.model.kv import RESERVED_PREFIX, Session
-from raftstate.model.migration import Handover, Migration, MigrationJob
+from raftstate.model.migration import HandedOver, Handover, Migration, MigrationJob
 from raftstate.state import commands as c
 from raftstate.state.refusal import CONFLICT, Refused
 from raftstate.state.store import Store
@@ -32,6 +32,15 @@ class MigrationJobs(Table[str, MigrationJob]):
 
     name = "migration-job"
     row_type = MigrationJob
+    keyed_by = ""
+    since_level = 5
+
+
+class CompletedHandovers(Table[str, HandedOver]):
+    """One row or none."""
+
+    name = "migration-completed"
+    row_type = HandedOver
     keyed_by = ""
     since_level = 5
 

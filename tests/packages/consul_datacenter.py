@@ -173,7 +173,7 @@ class Datacenter:
             self._start_application(machine)
         if name in SERVERS:
             machine.write("/etc/vault.hcl", VAULT.replace("ADDRESS", machine.host.address).encode())
-            requires = "Requires=consul.service\nAfter=consul.service"
+            requires = "BindsTo=consul.service\nAfter=consul.service"
             add_unit(machine, "vault", "/usr/local/bin/vault server -config=/etc/vault.hcl", unit=requires)
         if name != "host-1":
             self._start_nomad(machine)

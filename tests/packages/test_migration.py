@@ -18,7 +18,6 @@ from tests.packages.consul_datacenter import (
     SERVERS,
     SERVICES,
     Datacenter,
-    curl,
     programs_layer,
 )
 from tests.packages.guides import steps
@@ -119,6 +118,9 @@ def test_hosts_move_and_can_go_back(dc: Datacenter, record_property: Callable[[s
         kill_at(first, f"{move} -drain 1s", step)
     first.shell(f"{move} -drain 1s; ! {RUNS_CONSUL}")
     wait_for_traffic(dc)
+    first.shell("""echo 'service { name = "added" }' >/etc/lictor/agent.d/added.hcl; systemctl reload consul""")
+    assert "added.hcl" in first.shell(f"{move} -back", check=False).stderr
+    first.shell("cp /etc/lictor/agent.d/added.hcl /etc/consul.d; chown consul /etc/consul.d/added.hcl")
     first.shell(f"{move} -drain 1s -back; {RUNS_CONSUL}; ! pgrep -u lictor")
 
     began_at = time.monotonic()
@@ -186,7 +188,9 @@ def test_everything_works_after_a_reboot_of_every_host(dc: Datacenter) -> None:
 def test_the_cluster_is_like_one_from_setup(dc: Datacenter) -> None:
     server = dc.hosts["server-1"]
     dc.on_each(SERVERS, lambda machine: machine.wait_for("ls /var/lib/lictor-backup/*"))
-    assert "lictor migrate" not in server.shell(curl("acl/tokens")).stdout
+    tokens = dc.api("server-1", "acl/tokens")
+    managing = [row["Description"] for row in tokens if "global-management" in str(row.get("Policies"))]
+    assert sorted(managing) == [*(f"Host {name}: management" for name in SERVERS), "Master Token"]
     server.shell("lictor services allow shop -node host-1; lictor intentions create shop api")
     dc.hosts["host-1"].shell("lictor services add shop -upstream api:21500")
     dc.hosts["host-1"].wait_for("exec 3<>/dev/tcp/127.0.0.1/21500; echo >&3; head -c 4 <&3 | grep -E 'host|serv'")

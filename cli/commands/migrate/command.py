@@ -18,9 +18,9 @@ from cli.commands.migrate.link import link, print_findings
 from cli.commands.migrate.mirror import KEY_NOTICE, mirror_until_end
 from cli.commands.migrate.programs import Programs, ShellCommands, Side
 from cli.commands.migrate.units import procedures as on_server
+from cli.commands.migrate.units import shared_token
 from cli.commands.migrate.units.client import ClientUnits
 from cli.commands.migrate.units.follower import Follower
-from cli.commands.migrate.units.server import SHARED_TOKEN_ID
 from cli.commands.setup.backups import RECOVERY_FILE
 from cli.connection import given_token, resolve_token
 from cli.errors import EXIT_FAILED, CliError, UsageError
@@ -268,4 +268,4 @@ def abort(args: Args) -> None:
     handover.abort(consul, lictor)
     echo("The migration is aborted. Lictor still has copies of Consul's tokens: delete its servers' data.")
     if not args.given("from") and lictor.api.token:
-        echo(f"Also delete their token in Consul: consul acl token delete -id {SHARED_TOKEN_ID}")
+        echo(f"Also delete their token in Consul: consul acl token delete -id {shared_token.ACCESSOR_ID}")

@@ -27,8 +27,9 @@ def join_early(agent_flags: Sequence[str], owned: Path, timeout_s: float) -> Non
     """Join as the owner of a directory, so that the agent can read the files. Raises CliError."""
     note("Joining Lictor's cluster")
     command = (*LICTOR, "agent", "-join-only", *agent_flags)
+    environment = {name: value for name, value in os.environ.items() if "_HTTP_TOKEN" not in name}
     try:
-        subprocess.run(command, timeout=timeout_s, check=True, **_as_owner_of(owned))
+        subprocess.run(command, timeout=timeout_s, check=True, env=environment, **_as_owner_of(owned))
     except subprocess.CalledProcessError:
         problem = "see its error above"
     except subprocess.TimeoutExpired:

@@ -37,7 +37,6 @@ from node.protocol.migration_rpcs import Part
 from raftstate.model.catalog import PASSING, SERF_HEALTH
 from raftstate.model.migration import Phase
 
-STATE_FILE = "lictor-move.json"
 IN_FLIGHT_S = 1.0
 """The time for calls that began just before the hold."""
 MIRROR_WAIT_S = 20.0
@@ -62,7 +61,7 @@ class HostMove:
         data_dir = self.programs.consul_dir
         if not os.access(data_dir / "serf", os.W_OK):
             raise CliError(f"-data-dir {data_dir} is not a data directory of Consul that this user may write")
-        file = data_dir / STATE_FILE
+        file = self.programs.state_file
         state = read_json_file(file, HostState)
         if state is None and self._side() is target:
             echo(f"This host already runs {target}.")
@@ -76,17 +75,19 @@ class HostMove:
         is_new_move_to_lictor = target is Side.LICTOR and not file.exists()
         if is_new_move_to_lictor:
             self.programs.join()
-        self._require_migration(target)
+        is_mirrored = self._require_migration(target)
         if is_new_move_to_lictor:
             forget_registrations(self.programs.lictor_dir, state.node)  # the host may have been moved back by hand
         write_private(file, msgspec.json.encode(state))
         try:
-            self._move(state, target)
+            self._move(state, target, is_mirrored=is_mirrored)
         except (UserFacingError, NodeError) as error:
-            if target is Side.CONSUL:
-                raise CliError(f"{error}. Correct that, and run this command again") from None
+            if target is Side.CONSUL or not self._can_go_back():
+                raise CliError(
+                    f"{error}. The host stays in maintenance mode until you correct that, and run this command again"
+                ) from None
             note(f"Going back to Consul: {error}")
-            self._move(state, Side.CONSUL)
+            self._move(state, Side.CONSUL, is_mirrored=True)
             remove(file)
             raise CliError(f"{state.node} still runs Consul: {error}") from None
         finally:
@@ -110,20 +111,34 @@ class HostMove:
     def _held_ports(self, state: HostState) -> frozenset[int]:
         return state.upstream_ports if self.holds_connections else frozenset()
 
-    def _require_migration(self, target: Side) -> None:
+    def _require_migration(self, target: Side) -> bool:
+        """Return whether Consul is still there. A move that a handover has overtaken can only be completed."""
         try:
-            migration = self.cluster.status().migration
+            status = self.cluster.status()
         except UserFacingError as error:
             if target is Side.LICTOR or isinstance(error, Rejected):
                 raise
             note(f"Warning: moving back without Lictor's servers: {error}")
-            return
-        if migration is None or migration.phase is not Phase.RUNNING:
+            return True
+        if status.is_handed_over and target is Side.LICTOR:
+            return False
+        if status.migration is None or status.migration.phase is not Phase.RUNNING:
             raise CliError("hosts can move only after lictor migrate start or run, and before lictor migrate finish")
         if target is Side.LICTOR:
             wait_for(lambda: self.cluster.status().mirror_error(), MIRROR_WAIT_S)
+        return True
+
+    def _can_go_back(self) -> bool:
+        """Once this host's Consul agent has left, nothing keeps the handover from beginning."""
+        try:
+            migration = self.cluster.status().migration
+        except UserFacingError:
+            return True
+        return migration is not None and migration.phase is Phase.RUNNING
 
     def _inspect(self, target: Side) -> HostState:
+        if target is Side.CONSUL:
+            self.programs.require_reversible()
         if target is Side.CONSUL and self._side() is None and (node := adopted_node(self.programs.lictor_dir)):
             note("Warning: Lictor's agent is down, so this host's services are not verified after the move")
             return HostState(node)
@@ -165,9 +180,9 @@ class HostMove:
             return f"Lictor's catalog lacks these services, so check their tokens: {', '.join(sorted(missing))}"
         return ""
 
-    def _move(self, state: HostState, target: Side) -> None:
+    def _move(self, state: HostState, target: Side, *, is_mirrored: bool) -> None:
         side = self._side()
-        if side is target.other:
+        if side is target.other and is_mirrored:
             note(f"Draining {state.node}")
             self._drain(state, target)
         connection_hold.hold(self._held_ports(state), self.timeout_s)
@@ -188,12 +203,14 @@ class HostMove:
         wait_for(lambda: failing_services(state, read_host_state(self.agent)), self.timeout_s)
         if target is Side.LICTOR:
             wait_for(lambda: self._unpublished(state), self.timeout_s)
+        if target is Side.LICTOR and is_mirrored:
             wait_for(lambda: self._unknown_to_consul(state), self.timeout_s)
         if not state.in_maintenance:
             self.agent.put("/v1/agent/maintenance", params={"enable": "false"})
         try:
             wait_for(lambda: failing_aliases(state, read_host_state(self.agent)), ALIAS_WAIT_S)
-            self._wait_for_catalogs(state, in_maintenance=state.in_maintenance)
+            if is_mirrored:
+                self._wait_for_catalogs(state, in_maintenance=state.in_maintenance)
         except UserFacingError as error:
             note(f"Warning: check this host before you move the next, because it may not get calls yet: {error}")
 

@@ -45,8 +45,15 @@ class Programs(Protocol):
     def lictor_dir(self) -> Path:
         """The data directory of Lictor's agent."""
 
+    @property
+    def state_file(self) -> Path:
+        """The file that exists during a move."""
+
     def describe(self) -> Iterable[str]:
         """Return what a move to Lictor changes on this host."""
+
+    def require_reversible(self) -> None:
+        """Raise an error if going back to Consul would lose changes to the configuration."""
 
     def join(self) -> None:
         """Have Lictor's agent load its configuration and join, while Consul's still runs."""
@@ -73,8 +80,15 @@ class ShellCommands:
     def lictor_dir(self) -> Path:
         return self.consul_dir
 
+    @property
+    def state_file(self) -> Path:
+        return self.consul_dir / "lictor-move.json"
+
     def describe(self) -> Iterable[str]:
         return ()
+
+    def require_reversible(self) -> None:
+        pass  # the operator maintains both sides' files
 
     def join(self) -> None:
         if self.agent_flags:

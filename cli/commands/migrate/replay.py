@@ -11,6 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cli.client import Api
+from cli.commands.migrate.users import User
 from node.agent.checks.ttl_states import TtlState
 from node.agent.definitions import CheckDefinition, ServiceDefinition
 from node.agent.store import AgentStore, SavedCheck, SavedService
@@ -30,7 +31,8 @@ def replay_registrations(consul: Api, data_dir: Path, lictor_dir: Path, node: st
     directory = HostDirectory(lictor_dir).states / node / "agent"
     if not (directory / MARKER).exists():
         return
-    ours = _read_lictor_registrations(directory)
+    with _agent_user(lictor_dir).acting():
+        ours = _read_lictor_registrations(directory)
     theirs = read_consul_registrations(data_dir)
     renewed = read_consul_registrations(data_dir, since=(directory / MARKER).stat().st_mtime)
     _keep_consuls(ours, theirs, renewed)
@@ -72,9 +74,14 @@ def adopted_node(data_dir: Path) -> str:
 def forget_registrations(data_dir: Path, node: str) -> None:
     """Delete Lictor's saved registrations, because Consul's are newer."""
     directory = HostDirectory(data_dir).states / node / "agent"
-    (directory / MARKER).unlink(missing_ok=True)
-    for folder in (SavedService.folder, SavedCheck.folder):
-        shutil.rmtree(directory / folder, ignore_errors=True)
+    with _agent_user(data_dir).acting():
+        (directory / MARKER).unlink(missing_ok=True)
+        for folder in (SavedService.folder, SavedCheck.folder):
+            shutil.rmtree(directory / folder, ignore_errors=True)
+
+
+def _agent_user(data_dir: Path) -> User:
+    return User.owning(HostDirectory(data_dir).states)
 
 
 def _read_lictor_registrations(directory: Path) -> SavedRegistrations:

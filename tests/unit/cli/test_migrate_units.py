@@ -7,8 +7,10 @@ from pathlib import Path
 import pytest
 
 from cli.commands.migrate.units import settings
+from cli.commands.migrate.units.consul_host import ConsulHost
 from cli.commands.migrate.units.discovery import Program, Sidecar, sidecars_among
 from cli.commands.migrate.units.duties import Duty, duty_of
+from cli.commands.migrate.users import User
 from cli.errors import CliError
 from node.consul_config.host import Host
 from node.consul_config.merge import merge
@@ -76,13 +78,15 @@ def test_copies_are_merged_in_the_same_order(files: list[str], config_format: st
 )
 def test_a_sidecar_keeps_its_token(words: str, environment: dict[str, str], token: str, tmp_path: Path) -> None:
     (tmp_path / "token").write_text("file\n")
-    programs = [Program("a.service", text.split(), environment, tmp_path) for text in ("agent", words)]
+    programs = [Program("a.service", text.split(), environment, tmp_path, User()) for text in ("agent", words)]
     assert list(sidecars_among(programs)) == [Sidecar("a.service", "web", token)]
 
 
 def test_a_gateway_is_not_left_behind_silently(tmp_path: Path) -> None:
     with pytest.raises(CliError, match=r"edge\.service runs a gateway"):
-        list(sidecars_among([Program("edge.service", ["connect", "envoy", "-gateway=ingress"], {}, tmp_path)]))
+        list(
+            sidecars_among([Program("edge.service", ["connect", "envoy", "-gateway=ingress"], {}, tmp_path, User())])
+        )
 
 
 @pytest.mark.parametrize(
@@ -99,9 +103,20 @@ def test_a_gateway_is_not_left_behind_silently(tmp_path: Path) -> None:
 def test_the_duty_during_a_handover(phase: Phase, attempt: str, stage: Stage, expected: Duty) -> None:
     migration = Migration(ConsulServers(()), phase=phase, attempt=attempt)
     status = MigrationStatus(migration, (), (), "", "allow", handover=Handover("first", (), 60.0, stage))
-    assert duty_of(status, "n1") is expected
+    assert duty_of(status) is expected
 
 
-def test_only_an_awaited_server_takes_over() -> None:
-    status = MigrationStatus(None, (), (), "", "allow", awaited_servers=("n1",))
-    assert (duty_of(status, "n1"), duty_of(status, "n2")) == (Duty.TAKE_OVER, Duty.RUN_CONSUL)
+@pytest.mark.parametrize(("is_handed_over", "expected"), [(True, Duty.TAKE_OVER), (False, Duty.RUN_CONSUL)])
+def test_a_host_that_was_off_tells_a_handover_from_an_abort(is_handed_over: bool, expected: Duty) -> None:
+    assert duty_of(MigrationStatus(None, (), (), "", "allow", is_handed_over=is_handed_over)) is expected
+
+
+@pytest.mark.parametrize(("debug_config", "is_required"), [({"VerifyIncoming": True}, True), ({"TLS": {}}, False)])
+def test_https_requires_client_certificates_if_consuls_version_does(debug_config: dict, is_required: bool) -> None:
+    config = merge([SERVER, {"verify_incoming": True, "verify_incoming_https": False}])
+    host = ConsulHost(
+        "consul.service", User(), Path("/"), {}, config, {}, (), settings.for_package(config, Path("/d"))
+    )
+    agent = translate(host.as_reported(debug_config).lictor_config, Host("n1", [], "/"))
+    assert ("https_client_ca_file" in agent.tables["node"]) is is_required
+    assert any("Up to Consul 1.11" in warning for warning in agent.warnings) is not is_required

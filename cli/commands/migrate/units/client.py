@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from cli.agent_flags import SUFFIXES
 from cli.client import Api
 from cli.commands.agent.consul import config_messages
 from cli.commands.migrate.early_join import join_early
 from cli.commands.migrate.programs import Side, leave
 from cli.commands.migrate.units import lictor_host, stand_ins
 from cli.commands.migrate.units.consul_host import ConsulHost, find_consul, require_consul, require_package
-from cli.commands.migrate.units.lictor_host import AGENT_FLAGS, AGENT_SERVICE, FILES
-from cli.commands.migrate.units.record import Record, read_record, save_record
+from cli.commands.migrate.units.lictor_host import AGENT_FLAGS, AGENT_SERVICE, CONFIG_DIR, FILES
+from cli.commands.migrate.units.record import ETC, Record, read_record, save_record
 from cli.commands.migrate.units.rpc_status import RpcStatus
 from cli.commands.migrate.units.settings import PORT_OFFSET
 from cli.commands.setup.directory import as_owner
@@ -22,6 +24,7 @@ from cli.commands.setup.tokens import issue_token, valid_host_token
 from cli.commands.setup.units import AGENT_UNIT, Systemd, Unit
 from cli.errors import CliError, Rejected
 from cli.host_defaults import DATA_DIR
+from cli.input.files import files_in, read_bytes
 from cli.output import note, one_line
 from node.host.files import remove
 from node.host.host_tokens import DNS, save_tokens
@@ -40,6 +43,7 @@ class ClientUnits:
     """Implements `cli.commands.migrate.programs.Programs`. Its constructor raises UserFacingError."""
 
     lictor_dir = DATA_DIR
+    state_file = ETC / "move.json"
 
     def __init__(self, token: str, timeout_s: float) -> None:
         require_package()
@@ -67,16 +71,28 @@ class ClientUnits:
     def describe(self) -> Iterator[str]:
         if self._host is None:
             return
-        agent = self._host.translated()
-        yield f"{AGENT_UNIT} replaces {self._record.unit}, with a copy of its files in {lictor_host.CONFIG_DIR}"
+        yield f"{AGENT_UNIT} replaces {self._record.unit}, and reads copies of its files: edit those, in {CONFIG_DIR}"
         for unit, replacement in lictor_host.sidecar_replacements(self._record).items():
             yield f"{replacement} replaces {unit}"
-        yield from map(one_line, config_messages({}, agent.warnings))
+        yield from map(one_line, config_messages({}, list(self._host.warnings())))
+
+    def require_reversible(self) -> None:
+        directories = [Path(name) for name in self._record.config_dirs]
+        with self._record.user.acting():
+            files = [file for directory in directories for file in files_in(directory, ())]
+            originals = {read_bytes(str(file)) for file in files if os.access(file, os.R_OK, effective_ids=True)}
+        if changed := [str(file) for file in files_in(CONFIG_DIR, SUFFIXES) if file.read_bytes() not in originals]:
+            raise CliError(
+                f"Consul lacks your changes to {', '.join(changed)}: first copy those files to "
+                f"{' or '.join(self._record.config_dirs)}, where Consul's user can read them"
+            )
 
     def join(self) -> None:
         host = self._host or require_consul()
+        host = host.as_reported(self.agent.get("/v1/agent/self").json()["DebugConfig"])
         save_record(self._record)
         lictor_host.install(host)
+        lictor_host.set_agent_flags(AGENT_FLAGS)
         join_early([*AGENT_FLAGS, *self._join_flags()], DATA_DIR, self._timeout_s)
         status = self.cluster.status()
         if status.migration is None:
@@ -142,7 +158,6 @@ class ClientUnits:
         if side is Side.LICTOR:
             lictor_host.adopt_registrations(self._record)
             lictor_host.mark_as_set_up(self._record)
-            lictor_host.set_agent_flags(AGENT_FLAGS)
             lictor_host.start_units(self._record)
             return
         with as_owner(DATA_DIR):

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator, Mapping
 from contextlib import chdir
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Any
 
 from cli.agent_flags import list_settings, override_settings
 from cli.commands.agent.command import commands as agent_commands
@@ -15,6 +17,7 @@ from cli.commands.migrate.units import settings
 from cli.commands.migrate.units.discovery import MANUAL_ADVICE, Sidecar, agent_among, consul_programs, sidecars_among
 from cli.commands.migrate.units.record import Endpoint, Record
 from cli.commands.migrate.units.settings import Config
+from cli.commands.migrate.users import User
 from cli.commands.setup.units import Systemd, supervisor_of
 from cli.errors import CliError
 from cli.flags import parse
@@ -28,6 +31,7 @@ from node.consul_config.merge import merge
 from node.consul_config.parsed_config import ParsedConfig, classify_keys
 from node.consul_config.this_host import this_host
 from node.consul_config.translate import translate
+from node.migration.consul_files import read_consul_registrations
 from raftstate.model.address import host_port
 from raftstate.model.input_warnings import lenient
 
@@ -37,6 +41,7 @@ class ConsulHost:
     """Consul's agent and sidecars, and the configuration of the Lictor agent that replaces them."""
 
     unit: str
+    user: User
     directory: Path
     """The agent's working directory."""
     files: dict[str, Path]
@@ -45,12 +50,19 @@ class ConsulHost:
     """The files and the flags, merged."""
     flags: Config
     sidecars: tuple[Sidecar, ...]
-    overrides: Config
-    """What differs for Lictor's agent."""
+    for_package: Config
+    """The overrides that follow from the files."""
+    added: Config = field(default_factory=dict)
+    """The overrides that follow from the running clusters."""
+
+    @property
+    def overrides(self) -> Config:
+        """What differs for Lictor's agent."""
+        return merge([self.for_package, self.added])
 
     def with_overrides(self, overrides: Config) -> ConsulHost:
         """Return the same host with further overrides."""
-        return replace(self, overrides=merge([self.overrides, overrides]))
+        return replace(self, added=merge([self.added, overrides]))
 
     @property
     def parsed(self) -> ParsedConfig:
@@ -73,6 +85,29 @@ class ConsulHost:
             agent = translate(self.lictor_config, this_host())
         parse_watches(agent)
         return agent
+
+    def warnings(self) -> Iterator[str]:
+        """Yield what Lictor's agent does differently. Raises UserFacingError."""
+        agent = self.translated()
+        yield from agent.warnings
+        with self.user.acting():
+            checks = [*read_consul_registrations(self.data_dir).checks.values()]
+        checks += [check.definition for check in agent.checks]
+        checks += [check for service in agent.services for check in service.definition.all_checks()]
+        commands = [check.args for check in checks]
+        commands += [watch.get("args") or [watch.get("handler")] for watch in agent.watches]
+        for program in dict.fromkeys(command[0] for command in commands if command and command[0]):
+            yield (
+                f"{program}, which a check or a watch runs, will run as the user lictor, in a sandbox that lets it "
+                "write almost nowhere: see docs/reference/units.md"
+            )
+
+    def as_reported(self, debug_config: Mapping[str, Any]) -> ConsulHost:
+        """Apply what depends on Consul's version: up to 1.11, ``verify_incoming`` overrides its narrower keys."""
+        if not debug_config.get("VerifyIncoming"):
+            return self
+        narrower = {key: True for key in ("verify_incoming_https", "verify_incoming_rpc") if key in self.config}
+        return replace(self, config=self.config | narrower).with_overrides(narrower)
 
     def https_file(self, name: str) -> str:
         """Return the path of a TLS file of the HTTPS API, such as ``cert_file``; empty if there is none."""
@@ -98,7 +133,14 @@ class ConsulHost:
         ports = (agent.tables["node"].get(f"{scheme}_port") for scheme in ("http", "https"))
         sidecar_units = {sidecar.instance: sidecar.unit for sidecar in self.sidecars}
         return Record(
-            agent.node, self.unit, str(self.data_dir), self.local_api(), tuple(filter(None, ports)), sidecar_units
+            agent.node,
+            self.unit,
+            self.user,
+            str(self.data_dir),
+            tuple(sorted({str(file.parent) for file in self.files.values()})),
+            self.local_api(),
+            tuple(filter(None, ports)),
+            sidecar_units,
         )
 
 
@@ -119,20 +161,24 @@ def find_consul() -> ConsulHost | None:
     args = parse(agent_commands["agent"], "agent", agent.arguments[1:])
     if args.boolean("dev"):
         raise CliError(f"{agent.unit} runs a development agent, which has no files: run lictor agent -dev instead")
-    with chdir(agent.directory), lenient():
+    with chdir(agent.directory), agent.user.acting(), lenient():
         files = [file.absolute() for file in config_files(args)]
         config = configuration(args)
     host = ConsulHost(
         unit=agent.unit,
+        user=agent.user,
         directory=agent.directory,
         files=dict(zip(settings.copy_names(files, args.text("config-format")), files, strict=True)),
         config=config,
         flags=merge([list_settings(args), override_settings(args), *map(hcl_to_dict, args.texts("hcl"))]),
         sidecars=tuple(sidecars_among(programs)),
-        overrides=settings.for_package(config, DATA_DIR),
+        for_package=settings.for_package(config, DATA_DIR),
     )
-    key = read_primary_key(host.data_dir)  # Consul ignores `encrypt` once it has a keyring
-    return host.with_overrides({"encrypt": key}) if key and key != config.get("encrypt") else host
+    with host.user.acting():
+        key = read_primary_key(host.data_dir)  # Consul ignores `encrypt` once it has a keyring
+    if key in ("", config.get("encrypt")):
+        return host
+    return replace(host, for_package=host.for_package | {"encrypt": key})
 
 
 def require_consul() -> ConsulHost:

@@ -13,6 +13,7 @@ from typing import NamedTuple
 import psutil
 
 from cli.commands.migrate.units.systemctl import running_services
+from cli.commands.migrate.users import User
 from cli.errors import CliError
 from cli.input.files import read_text
 from node.host.host_tokens import file_name_problem
@@ -30,6 +31,7 @@ class Program(NamedTuple):
     """Those after the binary's name."""
     environment: Mapping[str, str]
     directory: Path
+    user: User
 
 
 class Sidecar(NamedTuple):
@@ -44,12 +46,14 @@ def consul_programs() -> list[Program]:
     """Return the services whose only job is to run Consul's binary. Raises CliError."""
     programs = []
     for service in running_services("Id", "MainPID", "ExecStart"):
-        with suppress(psutil.Error):  # it has exited
+        with suppress(psutil.Error, OSError):  # it has exited
             process = _main_process(int(service["MainPID"]))
             environment = process.environ()
             words = _started_with(process, service.get("ExecStart", ""), environment)
             if arguments := consul_arguments(words):
-                programs.append(Program(service["Id"], arguments, environment, Path(process.cwd())))
+                programs.append(
+                    Program(service["Id"], arguments, environment, Path(process.cwd()), _user_of(process))
+                )
     return programs
 
 
@@ -58,6 +62,12 @@ def _main_process(pid: int) -> psutil.Process:
     process = psutil.Process(pid)
     children = process.children() if Path(process.exe()).name in _SHELLS else []
     return children[0] if len(children) == 1 else process
+
+
+def _user_of(process: psutil.Process) -> User:
+    status = Path(f"/proc/{process.pid}/status").read_text()
+    groups = status.partition("\nGroups:")[2].partition("\n")[0].split()
+    return User(process.uids().effective, process.gids().effective, tuple(map(int, groups)))
 
 
 def _started_with(process: psutil.Process, exec_start: str, environment: Mapping[str, str]) -> list[str]:
@@ -101,7 +111,8 @@ def _token_of(program: Program) -> str:
     if token := _flag(program, "token"):
         return token
     if file := _flag(program, "token-file") or program.environment.get("CONSUL_HTTP_TOKEN_FILE", ""):
-        return read_text(str(program.directory / file)).strip()
+        with program.user.acting():
+            return read_text(str(program.directory / file)).strip()
     return program.environment.get("CONSUL_HTTP_TOKEN", "")
 
 

@@ -9,7 +9,7 @@ from raftstate.model.migration import Phase, Stage
 
 
 class Duty(Enum):
-    """Each includes what is left to do of the one before."""
+    """In the order of a handover. A cancellation leads back to the first."""
 
     RUN_CONSUL = auto()
     PREPARE = auto()
@@ -21,10 +21,10 @@ class Duty(Enum):
     """Restart Lictor's server with Consul's ports and services."""
 
 
-def duty_of(status: MigrationStatus, node: str) -> Duty:
-    """Return the duty of one server's host."""
+def duty_of(status: MigrationStatus) -> Duty:
+    """Return the duty of every server's host."""
     if status.migration is None:
-        return Duty.TAKE_OVER if node in status.awaited_servers else Duty.RUN_CONSUL
+        return Duty.TAKE_OVER if status.is_handed_over else Duty.RUN_CONSUL
     handover = status.handover
     if handover is None or handover.attempt != status.migration.attempt:
         return Duty.RUN_CONSUL

@@ -11,24 +11,21 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from cli.commands.migrate import connection_hold
-from cli.commands.migrate.units import lictor_host, stand_ins
+from cli.commands.migrate.units import lictor_host, shared_token, stand_ins
 from cli.commands.migrate.units.consul_host import find_consul
 from cli.commands.migrate.units.duties import Duty, duty_of
 from cli.commands.migrate.units.lictor_host import AGENT_FLAGS, AGENT_SERVICE
-from cli.commands.migrate.units.record import Record, save_record
-from cli.commands.migrate.units.server import BESIDE_FILE, BESIDE_FLAGS, FOLLOWER_UNIT, own_api
-from cli.commands.migrate.units.settings import Config
+from cli.commands.migrate.units.record import Record, read_record, save_record
+from cli.commands.migrate.units.server import BESIDE_FILE, BESIDE_FLAGS, FOLLOWER_UNIT, own_api, shared_secret
 from cli.commands.migrate.units.systemctl import systemctl
-from cli.commands.setup.backups import schedule_backups
 from cli.commands.setup.tokens import create_management_token
-from cli.commands.setup.units import AGENT_UNIT, Systemd
-from cli.errors import PermanentError, Rejected, UserFacingError
+from cli.commands.setup.units import AGENT_UNIT, BACKUP_UNIT, Systemd, Unit
+from cli.errors import CliError, PermanentError, UserFacingError
 from cli.host_defaults import DATA_DIR
 from cli.output import note, one_line
 from node.api_client.client import quote
-from node.consul_config.parsed_config import classify_keys
 from node.errors import NodeError
-from node.host.files import read_json_file, remove
+from node.host.files import remove
 from node.migration.clusters import Lictor, wait_for
 from node.migration.handover import DRAIN_S
 from raftstate.model.migration import copy_name
@@ -62,21 +59,23 @@ class Follower:
             time.sleep(IDLE_POLL_S if self._done in (None, Duty.RUN_CONSUL) else HANDOVER_POLL_S)
 
     def _step(self) -> None:
-        duty = (
-            Duty.TAKE_OVER if self._record.is_handed_over else duty_of(Lictor(own_api()).status(), self._record.node)
-        )
+        duty = Duty.TAKE_OVER if self._record.is_handed_over else duty_of(Lictor(own_api()).status())
         if duty is self._done:
             return
-        if duty in (Duty.RUN_CONSUL, Duty.PREPARE):
-            self._run_consul()
-        if duty is Duty.HOLD_CLIENTS or (duty is Duty.STOP_CONSUL and self._done is not Duty.HOLD_CLIENTS):
-            connection_hold.hold_local_clients(self._record.api_ports, DATA_DIR.stat().st_uid, HOLD_S_MAX)
-        if duty in (Duty.PREPARE, Duty.HOLD_CLIENTS, Duty.STOP_CONSUL):
-            self._prepare()
-        if duty is Duty.STOP_CONSUL:
-            self._stop_consul()
-        if duty is Duty.TAKE_OVER:
-            self._take_over()
+        match duty:
+            case Duty.RUN_CONSUL:
+                self._run_consul()
+            case Duty.PREPARE:
+                self._run_consul()
+                self._prepare()
+            case Duty.HOLD_CLIENTS:
+                connection_hold.hold_local_clients(self._record.api_ports, DATA_DIR.stat().st_uid, HOLD_S_MAX)
+                self._prepare()
+            case Duty.STOP_CONSUL:
+                self._require_hold()
+                self._stop_consul()
+            case Duty.TAKE_OVER:
+                self._take_over()
         self._done = duty
 
     def _run_consul(self) -> None:
@@ -89,15 +88,19 @@ class Follower:
     def _prepare(self) -> None:
         if self._is_prepared:
             return
-        if (host := find_consul()) is not None:
-            overrides = self._record.server_overrides
-            host = host.with_overrides(overrides)
-            self._record = replace(
-                host.record(), consul_servers=self._record.consul_servers, server_overrides=overrides
-            )
+        saved = read_record() or self._record  # `migrate start` may have been repeated
+        if not stand_ins.is_replaced(saved.unit) and (host := find_consul()) is not None:
+            host = host.with_overrides(saved.server_overrides)
+            saved = replace(host.record(), consul_servers=saved.consul_servers, server_overrides=host.added)
             lictor_host.install(host)
-            save_record(self._record)
+            save_record(saved)
+        self._record = saved
         self._is_prepared = True
+
+    def _require_hold(self) -> None:
+        """After a reboot, Consul may have acknowledged writes that nobody has watched for. The leader then cancels."""
+        if self._done is not Duty.HOLD_CLIENTS and not stand_ins.is_replaced(self._record.unit):
+            raise CliError("Consul is not stopped, because this host was not ready for it during the pause")
 
     def _stop_consul(self) -> None:
         # If it left the cluster instead, its sessions would end, and a cancellation could not bring it back.
@@ -106,6 +109,10 @@ class Follower:
         stand_ins.kill(self._record.unit)
 
     def _take_over(self) -> None:
+        try:
+            self._prepare()
+        except (UserFacingError, NodeError) as error:
+            note(f"Warning: using Consul's configuration from lictor migrate start: {one_line(error)}")
         self._record = replace(self._record, is_handed_over=True)
         save_record(self._record)
         if self._done is not Duty.STOP_CONSUL:
@@ -116,8 +123,9 @@ class Follower:
         stand_ins.install(lictor_host.sidecar_replacements(self._record))
         stand_ins.kill(*self._record.sidecar_units.values())
         lictor_host.start_units(self._record)
-        self._replace_copy()
-        schedule_backups(own_api(), Systemd(), DATA_DIR)
+        self._replace_shared_token()
+        Systemd().start(Unit(BACKUP_UNIT))
+        self._remove_copy()
         remove(BESIDE_FILE)
         systemctl("disable", FOLLOWER_UNIT)
         note("This host has taken over from Consul")
@@ -142,21 +150,21 @@ class Follower:
                 f"{error}. See journalctl -u {AGENT_UNIT}, correct that, and run: systemctl start {FOLLOWER_UNIT}"
             ) from None
 
-    def _replace_copy(self) -> None:
-        """Remove the copy of Consul's node once the agent has registered its services, and the shared token."""
+    def _replace_shared_token(self) -> None:
+        secret = shared_secret()
+        if not secret:
+            return
+        if own_api().token == secret:
+            create_management_token(own_api(), DATA_DIR)
+        shared_token.delete_if_unused(own_api(), secret)
+
+    def _remove_copy(self) -> None:
+        """Remove the copy of Consul's node once the agent has registered its services."""
         try:
             wait_for(self._unpublished, SYNC_WAIT_S)
         except UserFacingError as error:
             note(f"Warning: {error}")
-        shared_token = classify_keys(read_json_file(BESIDE_FILE, Config) or {}).text("acl.tokens.initial_management")
-        if shared_token and own_api().token == shared_token:
-            create_management_token(own_api(), DATA_DIR)
-        api = own_api()
-        api.put("/v1/catalog/deregister", {"Node": copy_name(self._record.node)})
-        if shared_token and not Lictor(api).status().awaited_servers:
-            with suppress(Rejected):  # another server's host was faster
-                accessor_id = api.copy_with(token=shared_token).get("/v1/acl/token/self").json()["AccessorID"]
-                api.write("DELETE", f"/v1/acl/token/{accessor_id}")
+        own_api().put("/v1/catalog/deregister", {"Node": copy_name(self._record.node)})
 
     def _unpublished(self) -> str:
         api = own_api()
@@ -167,8 +175,6 @@ class Follower:
 
         registered = set(api.get("/v1/agent/services").json())
         missing = (services(copy_name(self._record.node)) & registered) - services(self._record.node)
-        return (
-            f"the catalog lacks these services, so check their tokens: {', '.join(sorted(missing))}"
-            if missing
-            else ""
-        )
+        if missing:
+            return f"the catalog lacks these services, so check their tokens: {', '.join(sorted(missing))}"
+        return ""

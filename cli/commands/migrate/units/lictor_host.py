@@ -22,7 +22,7 @@ from cli.commands.setup.units import AGENT_UNIT, DEFAULTS_FILE
 from cli.errors import CliError
 from cli.flags import Args
 from cli.host_defaults import DATA_DIR
-from cli.input.files import read_bytes
+from cli.input.files import files_in, read_bytes
 from cli.output import note
 from node.config.trusted_network import VARIABLE as TRUST_VARIABLE
 from node.config.trusted_network import trusts_network
@@ -56,28 +56,39 @@ def require_unused() -> None:
 
 def install(host: ConsulHost) -> None:
     """Copy Consul's configuration and tokens, and link to its certificates, so that their renewals are followed."""
-    copies = {CONFIG_DIR / name: read_bytes(str(file)) for name, file in host.files.items()}
+    tls_files = {key: host.directory / file for key, file in settings.tls_files(host.config).items()}
+    persisted = host.data_dir / _PERSISTED_TOKENS
+    with host.user.acting():
+        copies = {CONFIG_DIR / name: read_bytes(str(file)) for name, file in host.files.items()}
+        credentials = {key: _read_credential(path) for key, path in tls_files.items()}
+        tokens = read_bytes(str(persisted)) if persisted.exists() else b"{}"
     for directory in (CONFIG_DIR, LINKS, settings.CREDENTIALS):
-        directory.mkdir(mode=0o755, exist_ok=True)
+        directory.mkdir(exist_ok=True)
         directory.chmod(0o755)
     for stale in set(CONFIG_DIR.iterdir()) - copies.keys():
         remove(stale)
     for path, content in copies.items():
         write_for_agent(path, content)
     write_config(OVERRIDES_FILE, merge([host.flags, host.overrides]))
-    for key, file in settings.tls_files(host.config).items():
-        _link_credential(settings.credential_name(key), host.directory / file)
-    persisted = host.data_dir / _PERSISTED_TOKENS
-    tokens = persisted.read_bytes() if persisted.exists() else b"{}"
+    for key, content in credentials.items():
+        _install_credential(settings.credential_name(key), tls_files[key], content)
     with as_owner(DATA_DIR):
         update_private(DATA_DIR / _PERSISTED_TOKENS, tokens)
         save_tokens(DATA_DIR, {instance_token(sidecar.instance): sidecar.token for sidecar in host.sidecars})
 
 
-def _link_credential(name: str, file: Path) -> None:
-    write_for_agent(settings.CREDENTIALS / name, read_bytes(str(file)))  # as the unit does at each start
-    (LINKS / name).unlink(missing_ok=True)
-    (LINKS / name).symlink_to(file)
+def _read_credential(path: Path) -> bytes:
+    files = files_in(path, ()) if path.is_dir() else [path]
+    return b"\n".join(read_bytes(str(file)) for file in files)
+
+
+def _install_credential(name: str, path: Path, content: bytes) -> None:
+    write_for_agent(settings.CREDENTIALS / name, content)  # as the unit does at each start
+    if path.is_dir():
+        write_for_agent(LINKS / name, content)
+    else:
+        (LINKS / name).unlink(missing_ok=True)
+        (LINKS / name).symlink_to(path)
 
 
 def write_config(path: Path, config: settings.Config) -> None:
@@ -118,11 +129,13 @@ def mark_as_set_up(record: Record) -> None:
 
 
 def adopt_registrations(record: Record) -> None:
-    """Give the stopped Lictor agent what was registered through the API of Consul's, unless it already has that."""
+    """Stop Lictor's agent, and give it what was registered through the API of Consul's, unless it has that."""
     state_dir = FILES.states / record.node
     if (state_dir / "agent" / MARKER).exists():
         return
-    saved = read_consul_registrations(Path(record.data_dir))
+    systemctl("stop", AGENT_UNIT)
+    with record.user.acting():
+        saved = read_consul_registrations(Path(record.data_dir))
     for problem in saved.problems:
         note(f"Warning: cannot adopt a registration, so register it again: {problem}")
     with lenient():
@@ -140,7 +153,9 @@ def sidecar_replacements(record: Record) -> dict[str, str]:
 
 def start_units(record: Record) -> None:
     """Start Lictor's agent and sidecars, now and at each boot."""
-    units = (AGENT_UNIT, *sidecar_replacements(record).values())
-    systemctl("start", "--", *units)
-    systemctl("enable", "--", *units)
+    sidecars = sidecar_replacements(record).values()
+    systemctl("start", AGENT_UNIT)
+    systemctl("enable", "--", AGENT_UNIT, *sidecars)
+    for unit in sidecars:
+        systemctl("start", "--no-block", "--", unit)
     stand_ins.activate(*record.units)

@@ -2,25 +2,36 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 
 from cli.commands.migrate import finish as finishing
 from cli.commands.migrate.link import link
 from cli.commands.migrate.mirror import delegate
-from cli.commands.migrate.units import lictor_host
+from cli.commands.migrate.units import lictor_host, shared_token
 from cli.commands.migrate.units.consul_host import require_consul, require_package
 from cli.commands.migrate.units.record import Record, read_record
-from cli.commands.migrate.units.server import FOLLOWER_UNIT, Peer, missing_peers, own_api, start_beside
+from cli.commands.migrate.units.server import (
+    BESIDE_FILE,
+    FOLLOWER_UNIT,
+    Peer,
+    missing_peers,
+    own_api,
+    shared_secret,
+    start_beside,
+)
 from cli.commands.setup.backups import ensure_recovery
 from cli.commands.setup.directory import as_owner
 from cli.commands.setup.units import AGENT_UNIT
-from cli.errors import CliError, UserFacingError
+from cli.errors import CliError, Rejected, UserFacingError
 from cli.host_defaults import DATA_DIR
 from cli.output import echo, note
+from node.api_client.client import quote
 from node.migration.clusters import Consul, Lictor, wait_for
 from node.migration.conclusion import EXIT_WAIT_S
 from node.protocol.migration_rpcs import Part
 from raftstate.model.catalog import PASSING, SERF_HEALTH
+from raftstate.model.migration import Phase, copy_name
 
 CLUSTER_WAIT_S = 90.0
 FIRST_COPY_WAIT_S = 600.0
@@ -47,6 +58,8 @@ def start(token: str) -> None:
     require_package()
     lictor_host.inherit_trust()
     if (saved := read_record()) is not None and saved.is_handed_over:
+        if BESIDE_FILE.exists():
+            raise CliError(f"this host has yet to take over from Consul: see journalctl -u {FOLLOWER_UNIT}")
         echo("No changes: the migration is finished")
         return
     record, peers = start_beside(require_consul(), token)
@@ -81,29 +94,54 @@ def _incomplete(lictor: Lictor, peers: list[Peer]) -> str:
 def finish(record: Record, recovery_file: Path, timeout_s: float) -> None:
     """Hand over, and wait until each server's host has taken over from Consul."""
     consul, lictor = clusters_of(record)
-    status = finishing.patient_status(lictor)
-    if status.migration is None and not (status.awaited_servers or record.is_handed_over):
+    secret = shared_secret()
+    wait_for(_other_handover, TAKEOVER_WAIT_S)
+    status = finishing.patient_status(Lictor(own_api()))
+    if status.migration is None and not status.is_handed_over:
         raise CliError("no migration is in progress: run lictor migrate start on each server")
     if status.migration is not None:
         finishing.require_ready(consul, lictor, status)
         ensure_recovery(own_api(), recovery_file)
         finishing.finish(consul, lictor, status, _Followers(consul, timeout_s))
-    note("Waiting for Lictor's servers to restart with Consul's ports and services")
+        note("Waiting for Lictor's servers to restart with Consul's ports and services")
     try:
         wait_for(_awaited_servers, TAKEOVER_WAIT_S)
     except UserFacingError as error:
-        raise CliError(
-            f"Lictor owns all data, but this step has {error}. See journalctl -u {FOLLOWER_UNIT} there"
-        ) from None
+        raise CliError(f"Lictor owns all data, but {error}. See journalctl -u {FOLLOWER_UNIT} there") from None
     echo("The migration is finished. Each server saves an encrypted backup to /var/lib/lictor-backup every hour.")
+    _warn_of_shared_token(secret)
     if status.migration is not None and status.migration.root_ids:
         echo(finishing.ROOT_NOTICE)
     echo(f"Next step, to replace the keys that Consul's secrets reveal: lictor secure -recovery-file {recovery_file}")
 
 
+def _other_handover() -> str:
+    """While one is in progress, this host keeps root from reaching its Consul."""
+    migration = Lictor(own_api()).status().migration
+    return "an earlier handover has not ended" if migration and migration.phase is not Phase.RUNNING else ""
+
+
 def _awaited_servers() -> str:
-    servers = Lictor(own_api()).status().awaited_servers  # this host's token changes meanwhile
-    return f"waiting for {', '.join(servers)}" if servers else ""
+    api = own_api()  # this host's token changes meanwhile
+    servers = []
+    for name in Lictor(api).status().awaited_servers:
+        checks = api.get(f"/v1/health/node/{quote(name)}").json()
+        if any(check["CheckID"] == SERF_HEALTH and check["Status"] == PASSING for check in checks):
+            servers.append(name)
+        else:
+            note(f"Warning: {name} is down. It takes over from Consul when it is back")
+            api.put("/v1/catalog/deregister", {"Node": copy_name(name)})
+    return f"{', '.join(servers)} must take over from Consul" if servers else ""
+
+
+def _warn_of_shared_token(secret: str) -> None:
+    with suppress(Rejected):  # it is deleted
+        if secret:
+            accessor_id = shared_token.accessor_id_in(own_api(), secret)
+            note(
+                "Warning: a server that is down still needs the migration's management token. If it never returns, "
+                f"run: lictor acl token delete -id {accessor_id}"
+            )
 
 
 class _Followers:

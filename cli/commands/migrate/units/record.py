@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from cli.client import Api
+from cli.commands.migrate.users import User
 from node.api_client.tls_settings import TlsSettings
 from node.host.files import read_json_file, write_private
 
@@ -34,7 +35,9 @@ class Record(msgspec.Struct, frozen=True):
 
     node: str
     unit: str
+    user: User
     data_dir: str
+    config_dirs: tuple[str, ...]
     local_api: Endpoint
     api_ports: tuple[int, ...]
     sidecar_units: dict[str, str]
@@ -59,5 +62,6 @@ def read_record() -> Record | None:
 
 def save_record(record: Record) -> None:
     """Raises NodeError."""
-    ETC.mkdir(mode=0o755, exist_ok=True)
+    ETC.mkdir(exist_ok=True)
+    ETC.chmod(0o755)
     write_private(FILE, msgspec.json.encode(record))

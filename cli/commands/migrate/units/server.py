@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import socket
 import time
-from collections.abc import Iterator
-from contextlib import suppress
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -14,17 +12,20 @@ from cli.client import Api
 from cli.commands.agent.consul import config_messages
 from cli.commands.migrate import connection_hold
 from cli.commands.migrate.check import has_mesh
-from cli.commands.migrate.units import lictor_host, settings
+from cli.commands.migrate.units import lictor_host, settings, shared_token
 from cli.commands.migrate.units.consul_host import ConsulHost
 from cli.commands.migrate.units.record import ETC, Endpoint, Record, save_record
 from cli.commands.migrate.units.settings import PORT_OFFSET
 from cli.commands.migrate.units.systemctl import systemctl
 from cli.commands.setup.directory import as_owner
 from cli.commands.setup.units import AGENT_UNIT
-from cli.errors import CliError, Rejected, UserFacingError
+from cli.errors import CliError, UserFacingError
 from cli.host_defaults import DATA_DIR
 from cli.output import note, one_line
 from node.api_client.tls_settings import TlsSettings
+from node.config.settings import is_loopback
+from node.consul_config.parsed_config import classify_keys
+from node.host.files import read_json_file
 from node.host.host_tokens import MANAGEMENT, read_token, save_tokens
 from node.migration.mirror.trust import ROOTS_PATH
 from raftstate.model.acl import MANAGEMENT_ID
@@ -33,8 +34,6 @@ from raftstate.model.address import host_port, split_host_port
 FOLLOWER_UNIT = "lictor-migrate"
 BESIDE_FILE = ETC / "beside-consul.json"
 BESIDE_FLAGS = ("-config-file", str(BESIDE_FILE))
-SHARED_TOKEN_ID = "6c696374-6f72-4d69-8772-6174696f6e00"  # noqa: S105 - an accessor ID
-"""The management token that Lictor's servers share until the handover. It is valid on both sides."""
 PROBE_S = 2.0
 PROBE_ROUNDS = 3
 
@@ -54,8 +53,13 @@ def own_api() -> Api:
         return Api(f"unix://{lictor_host.FILES.socket}", token=read_token(DATA_DIR, MANAGEMENT))
 
 
-def _server_overrides(host: ConsulHost, consul: Api) -> settings.Config:
-    node = consul.get("/v1/agent/self").json()["Config"]["NodeName"]
+def shared_secret() -> str:
+    """Return the secret of the `shared_token`, until this host has taken over; empty without ACLs."""
+    config = read_json_file(BESIDE_FILE, settings.Config) or {}
+    return classify_keys(config).text("acl.tokens.initial_management")
+
+
+def _server_overrides(host: ConsulHost, consul: Api, node: str) -> settings.Config:
     overrides = {"node_name": node, "ports": {"server": host.parsed.integer("ports.server", 8300) + PORT_OFFSET}}
     if not has_mesh(consul):
         return overrides
@@ -74,27 +78,28 @@ def start_beside(host: ConsulHost, token: str) -> tuple[Record, list[Peer]]:
     has_acls = host.parsed.boolean("acl.enabled")
     if has_acls:
         _require_management(consul)
-    overrides = _server_overrides(host, consul)
-    host = host.with_overrides(overrides)
-    for message in config_messages({}, host.translated().warnings):
+    agent = consul.get("/v1/agent/self").json()
+    host = host.as_reported(agent["DebugConfig"])
+    host = host.with_overrides(_server_overrides(host, consul, agent["Config"]["NodeName"]))
+    for message in config_messages({}, list(host.warnings())):
         note(one_line(message))
     peers = _peers(host, consul)
-    record = replace(host.record(), consul_servers=_endpoints(host, consul, peers), server_overrides=overrides)
+    record = replace(host.record(), consul_servers=_endpoints(host, consul, peers), server_overrides=host.added)
     connection_hold.require_permission(record.api_ports, advice="The handover needs that")
-    shared_token = _shared_token(consul) if has_acls else ""
+    secret = shared_token.ensure_in_consul(consul) if has_acls else ""
     save_record(record)
     lictor_host.install(host)
     lictor_host.mark_as_set_up(record)
     with as_owner(DATA_DIR):
-        save_tokens(DATA_DIR, {MANAGEMENT: shared_token} if has_acls else {})
-    _start_units(host, peers, shared_token)
+        save_tokens(DATA_DIR, {MANAGEMENT: secret} if has_acls else {})
+    _start_units(host, peers, secret)
     return record, peers
 
 
-def _start_units(host: ConsulHost, peers: list[Peer], shared_token: str) -> None:
+def _start_units(host: ConsulHost, peers: list[Peer], secret: str) -> None:
     addresses = [host_port(peer.address, peer.join_port) for peer in peers]
     before = BESIDE_FILE.read_bytes() if BESIDE_FILE.exists() else b""
-    config = settings.beside_consul(host.lictor_config, peers[0].join_port, addresses, shared_token)
+    config = settings.beside_consul(host.lictor_config, peers[0].join_port, addresses, secret)
     lictor_host.write_config(BESIDE_FILE, config)
     lictor_host.set_agent_flags(BESIDE_FLAGS)
     if BESIDE_FILE.read_bytes() != before:
@@ -109,15 +114,6 @@ def _require_management(consul: Api) -> None:
         raise CliError("this needs a management token of Consul: pass one with -token-file or CONSUL_HTTP_TOKEN")
 
 
-def _shared_token(consul: Api) -> str:
-    path = f"/v1/acl/token/{SHARED_TOKEN_ID}"
-    if consul.get(path, {"consistent": ""}, accepted=(403, 404)).status != 200:
-        token = {"AccessorID": SHARED_TOKEN_ID, "Description": "lictor migrate", "Policies": [{"ID": MANAGEMENT_ID}]}
-        with suppress(Rejected):  # another server's host was faster
-            consul.put("/v1/acl/token", token)
-    return str(consul.get(path, {"consistent": ""}).json()["SecretID"])
-
-
 def _peers(host: ConsulHost, consul: Api) -> list[Peer]:
     join_port = host.parsed.integer("ports.serf_lan", 8301) + PORT_OFFSET
     peers = []
@@ -128,41 +124,43 @@ def _peers(host: ConsulHost, consul: Api) -> list[Peer]:
 
 
 def _endpoints(host: ConsulHost, consul: Api, peers: list[Peer]) -> tuple[Endpoint, ...]:
-    """Return the most secure way in which every host can reach the API of Consul's servers."""
-    problems = []
-    for scheme, port, tls in _ways(host):
+    """Return how every host reaches the API of Consul's servers."""
+    scheme, port, tls_choices = _exposed_api(host)
+    problem = ""
+    for tls in tls_choices:
         endpoints = tuple(Endpoint(f"{scheme}://{host_port(peer.address, port)}", tls) for peer in peers)
         try:
             for endpoint in endpoints:
                 endpoint.api(consul.token).get("/v1/status/leader")
         except UserFacingError as error:
-            problems.append(one_line(error))
-            continue
-        if scheme == "http":
-            note("Warning: until the handover, tokens and keys cross the network to Consul's servers in plain HTTP")
-        return endpoints
+            problem = problem or one_line(error)
+        else:
+            return endpoints
     raise CliError(
-        "until the handover, Lictor's hosts need the API of each Consul server at its advertised address. Start any "
-        "server that is down, or remove it. Otherwise set client_addr or addresses.https on each, and restart them "
-        f"one at a time. With auto_encrypt, HTTPS must not require client certificates. {'. '.join(problems[-1:])}"
+        f"the migration needs the API of each Consul server, so start or remove any that is down: {problem}"
     )
 
 
-def _ways(host: ConsulHost) -> Iterator[tuple[str, int, TlsSettings]]:
+def _exposed_api(host: ConsulHost) -> tuple[str, int, list[TlsSettings]]:
+    """Return the scheme, the port, and the TLS settings to try. It is HTTPS if all hosts can use that."""
+    node = host.translated().tables["node"]
     parsed = host.parsed
-    lacks_client_certificates = parsed.boolean("auto_encrypt.allow_tls")
-    needs_one = parsed.boolean(parsed.tls_key("verify_incoming"))
-    if parsed.integer("ports.https") > 0 and not (needs_one and lacks_client_certificates):
-        pair = (host.https_file("cert_file"), host.https_file("key_file")) if needs_one else ("", "")
+    needs_certificate = parsed.boolean(parsed.tls_key("verify_incoming"))
+    has_https = node.get("https_port") and not is_loopback(node["https_address"])
+    if has_https and not (needs_certificate and parsed.boolean("auto_encrypt.allow_tls")):
+        pair = (host.https_file("cert_file"), host.https_file("key_file")) if needs_certificate else ("", "")
+        tls = TlsSettings(host.https_file("ca_file"), host.https_file("ca_path"), *pair)
         name = f"server.{parsed.text('datacenter', 'dc1')}.{parsed.text('domain', 'consul').rstrip('.')}"
-        for server_name in (name, ""):
-            yield (
-                "https",
-                parsed.integer("ports.https"),
-                TlsSettings(host.https_file("ca_file"), "", *pair, server_name),
-            )
-    if parsed.integer("ports.http", 8500) > 0:
-        yield "http", parsed.integer("ports.http", 8500), TlsSettings()
+        return "https", node["https_port"], [tls._replace(server_name=name), tls]
+    if node.get("http_port") and not all(
+        map(is_loopback, (node["http_address"], *node.get("http_more_addresses", ())))
+    ):
+        note("Warning: until the handover, tokens and keys cross the network to Consul's servers in plain HTTP")
+        return "http", node["http_port"], [TlsSettings()]
+    raise CliError(
+        "until the handover, Lictor's hosts need the API of Consul's servers. Set client_addr or addresses.https on "
+        "each, and restart them one at a time. With auto_encrypt, HTTPS must not require client certificates"
+    )
 
 
 def missing_peers(peers: list[Peer]) -> list[Peer]:

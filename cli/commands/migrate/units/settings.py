@@ -14,7 +14,7 @@ PORT_OFFSET = 10
 """Lictor's servers use Consul's RPC and Serf LAN ports plus this. They keep that RPC port after the migration."""
 CREDENTIALS = Path("/run/lictor-credentials")
 LOGS = Path("/var/log/lictor")
-_TLS_FILES = ("ca_file", "cert_file", "key_file")
+_TLS_FILES = ("ca_file", "ca_path", "cert_file", "key_file")
 _FIRST_TOKEN = "acl.tokens.initial_management"  # noqa: S105 - a key
 _FOR_LOCAL_PROGRAMS = ("service", "services", "check", "checks", "watches", "addresses", "client_addr", "ports")
 _NOT_BESIDE_CONSUL = (

@@ -7,10 +7,15 @@ with it. A stand-in keeps their order at boot, and passes on ``systemctl reload`
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from cli.commands.migrate.units.systemctl import systemctl
+from cli.errors import UserFacingError
 from node.host.files import remove, write_public
+from node.migration.clusters import wait_for
+from node.migration.conclusion import EXIT_WAIT_S
 
 UNITS = Path("/etc/systemd/system")
 _ALONE = "--job-mode=ignore-dependencies"
@@ -36,6 +41,7 @@ ExecReload=
 ExecReload=+systemctl reload {replacement}
 ExecStop=
 ExecStopPost=
+KillMode=control-group
 KillSignal=SIGKILL
 SuccessExitStatus=SIGKILL
 """
@@ -64,9 +70,19 @@ def install(replacements: Mapping[str, str]) -> None:
 
 
 def kill(*units: str) -> None:
-    """End what still runs in stand-ins. Consul survives that, and frees its ports at once. Raises UserFacingError."""
+    """End what still runs in stand-ins. Consul survives that, and frees its ports at once. Raises UserFacingError.
+
+    The units stay active, so nothing that depends on them stops.
+    """
     for unit in units:
-        systemctl("stop", _ALONE, "--", unit)
+        with suppress(UserFacingError):  # nothing runs in it
+            systemctl("kill", "--signal=SIGKILL", "--", unit)
+        wait_for(partial(_remaining_process, unit), EXIT_WAIT_S)
+
+
+def _remaining_process(unit: str) -> str:
+    has_exited = systemctl("show", "--property=MainPID", "--value", "--", unit).strip() == "0"
+    return "" if has_exited else f"{unit} still runs"
 
 
 def activate(*units: str) -> None:
@@ -81,6 +97,6 @@ def restore(*units: str) -> None:
             kill(unit)
             _drop_in(unit).replace(_undone_drop_in(unit))
     systemctl("daemon-reload")
-    for unit in units:
-        systemctl("start", "--no-block", _ALONE, "--", unit)
+    for unit in filter(is_replaced, units):
+        systemctl("restart", "--no-block", _ALONE, "--", unit)
         remove(_undone_drop_in(unit))

@@ -20,7 +20,13 @@ from raftstate.state import commands as c
 from raftstate.state.families import run_query
 from raftstate.state.machine import StateMachine
 from raftstate.state.migration import awaited_servers
-from raftstate.state.migration_tables import OwnedByConsul, handover_in_progress, job_of, migration_of
+from raftstate.state.migration_tables import (
+    CompletedHandovers,
+    OwnedByConsul,
+    handover_in_progress,
+    job_of,
+    migration_of,
+)
 from tests.support.state_log import Log
 
 START = c.StartMigration(ConsulServers(("http://consul.example:8500",)))
@@ -83,6 +89,7 @@ def test_the_copy_of_a_shared_server_outlasts_only_a_handover(last_phase: Phase,
         log.do(c.SetMigrationPhase(Phase.ABORTING, "first"))
     log.do(c.EndMigration("first"))
     assert awaited_servers(log.machine.store, ("n1", "n2")) == awaited
+    assert bool(log.machine.store.of(CompletedHandovers).rows) is (last_phase is Phase.LOADED)
     assert set(log.machine.store.nodes.rows) == {"n1", "n2", *map(copy_name, awaited)}
 
 

@@ -1,0 +1,38 @@
+"""The management token that Lictor's servers share until each has its own. It is valid on both sides."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from cli.client import Api
+from cli.errors import Rejected
+from node.host.host_tokens import MANAGEMENT
+from raftstate.model.acl import MANAGEMENT_ID
+from raftstate.model.hosts import token_description
+
+ACCESSOR_ID = "6c696374-6f72-4d69-8772-6174696f6e00"
+"""In Consul. It is fixed, so that every server's host finds the same token."""
+
+
+def ensure_in_consul(consul: Api) -> str:
+    """Create the token unless it exists, and return its secret. Raises UserFacingError."""
+    path = f"/v1/acl/token/{ACCESSOR_ID}"
+    if consul.get(path, {"consistent": ""}, accepted=(403, 404)).status != 200:
+        token = {"AccessorID": ACCESSOR_ID, "Description": "lictor migrate", "Policies": [{"ID": MANAGEMENT_ID}]}
+        with suppress(Rejected):  # another server's host was faster
+            consul.put("/v1/acl/token", token)
+    return str(consul.get(path, {"consistent": ""}).json()["SecretID"])
+
+
+def delete_if_unused(lictor: Api, secret: str) -> None:
+    """Delete the token if every server has its own. Raises UserFacingError."""
+    servers = lictor.get("/v1/operator/raft/configuration").json()["Servers"]
+    descriptions = {row.get("Description") for row in lictor.get("/v1/acl/tokens").json()}
+    if all(token_description(server["Node"], MANAGEMENT) in descriptions for server in servers):
+        with suppress(Rejected):  # another server's host was faster
+            lictor.write("DELETE", f"/v1/acl/token/{accessor_id_in(lictor, secret)}")
+
+
+def accessor_id_in(lictor: Api, secret: str) -> str:
+    """Return the token's accessor ID in Lictor. Raises UserFacingError."""
+    return str(lictor.copy_with(token=secret).get("/v1/acl/token/self").json()["AccessorID"])
