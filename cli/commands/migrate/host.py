@@ -146,7 +146,10 @@ class HostMove:
         if target is Side.LICTOR:
             for line in self.programs.describe():
                 note(line)
-            state = replace(state, published_services=state.services & self._published(state.node))
+            published = state.services & self._published(state.node)
+            for service_id in sorted(state.services - published):
+                note(f"Warning: {one_line(service_id)} is not in Consul's catalog, and is not verified")
+            state = replace(state, services=published, published_services=published)
             if problems := self._adoption_problems(state):
                 raise CliError(
                     f"Lictor cannot adopt these registrations, so change them first: {'; '.join(problems)}"

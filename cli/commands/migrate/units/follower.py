@@ -98,9 +98,9 @@ class Follower:
         self._is_prepared = True
 
     def _require_hold(self) -> None:
-        """After a reboot, Consul may have acknowledged writes that nobody has watched for. The leader then cancels."""
+        """After a reboot, Consul may have acknowledged writes that nobody saw. The leader then cancels."""
         if self._done is not Duty.HOLD_CLIENTS and not stand_ins.is_replaced(self._record.unit):
-            raise CliError("Consul is not stopped, because this host was not ready for it during the pause")
+            raise CliError("Consul is not stopped, because this host was not ready during the pause")
 
     def _stop_consul(self) -> None:
         # If it left the cluster instead, its sessions would end, and a cancellation could not bring it back.
