@@ -257,7 +257,7 @@ class MeshCa:
         return "".join(pem for root in needed for pem in root.intermediate_certs)
 
     def _intermediates_for_clients(self, roots: tuple[CARoot, ...]) -> str:
-        """Like `_intermediates`, for clients outside the mesh, which may trust only Consul's root."""
+        """Like `_intermediates`, for ingress and API clients, which may trust only Consul's root."""
         chain = self._intermediates(roots)
         return chain + "".join(pem for pem in roots[0].consul_chain if pem not in chain)
 

@@ -33,6 +33,7 @@ from node.config.workloads import Workloads, read_workloads
 from node.errors import ConfigErrors
 from node.host.pipes import base_directory
 from node.host.text_files import NotText, read_text
+from node.tls.https_names import is_reserved
 from raftstate.model.address import host_port
 
 EMPTY: Mapping[str, str] = MappingProxyType({})
@@ -253,7 +254,7 @@ def _is_invalid_https_name(name: str) -> bool:
     try:
         ipaddress.ip_address(name)
     except ValueError:
-        return not is_domain(name.removeprefix("*.")) or name.lower().rstrip(".").endswith(".lictor")
+        return not is_domain(name.removeprefix("*.")) or is_reserved(name)
     return False
 
 

@@ -91,7 +91,7 @@ class LeafEntry(Observable):
         self.error: NodeError | None = None
         """Why there is no leaf (yet), or why it could not be renewed."""
         self.hosts: frozenset[str] = frozenset()
-        """Additional SANs that the leaf needs, for clients outside the mesh."""
+        """Additional SANs that the leaf needs, for ingress clients."""
         self.leaf_hosts: frozenset[str] = frozenset()
         """The additional SANs of the current leaf."""
         self.external_chain = ""

@@ -20,8 +20,7 @@ async def find_service_token(nodes: KnownNodes, secrets: TokenSecrets, request: 
         return {"SecretID": ""}
     if not is_described_as(proof.description, DNS):  # one service's token must not yield another's
         return {"SecretID": ""}
-    host_id = host_id_in(proof.accessor_id)
-    own = (row for id, row in store.tokens.rows.items() if host_id_in(id) == host_id)
+    own = store.tokens.by_host_id[host_id_in(proof.accessor_id)].values()
     token = next((row for row in own if _is_only_for(row, request.service)), None)
     try:
         return {"SecretID": secrets.decrypt(token.accessor_id, token.sealed_secret) if token else ""}

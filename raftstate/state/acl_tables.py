@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TypeVar
 
 from raftstate.model.acl import Bootstrap, Policy, Role, Token
+from raftstate.model.hosts import host_id_in
 from raftstate.state.result import ReadResult
-from raftstate.state.table import Table, UndoLog
+from raftstate.state.table import Group, Table, UndoLog
 
 RESOLVED_MAX = 4096
 Named = TypeVar("Named", Policy, Role)
@@ -20,10 +22,15 @@ class Tokens(Table[str, Token]):
     def __init__(self, undo_log: UndoLog) -> None:
         super().__init__(undo_log)
         self.by_secret_hash: dict[str, Token] = {}
+        self.by_host_id: dict[str, dict[str, Token]] = {}
         self.resolved: dict[str, tuple[int, ReadResult]] = {}
         """Cache of resolved secrets, each with the index of the last ACL change at the time. Not replicated."""
 
+    def groups(self, row: Token) -> Iterable[Group[str, Token]]:
+        return [(self.by_host_id, host_id_in(row.accessor_id))]
+
     def reindex(self, key: str, old: Token | None, new: Token | None) -> None:
+        super().reindex(key, old, new)
         if old is not None:
             self.by_secret_hash.pop(old.secret_hash, None)
         if new is not None and new.secret_hash:

@@ -194,7 +194,7 @@ def _revoke_credentials(step: Step, hosts: Iterable[Host]) -> None:
             ids.add(host.id)
             reason = expulsion_reason("".join(host.names[-1:]))
             certificate_authority.revoke(step, c.Revoke("serial", host_pattern(host.id), reason=reason))
-    for accessor_id in sorted(id for id in step.store.tokens.rows if host_id_in(id) in ids):
+    for accessor_id in sorted(accessor for id in ids for accessor in step.store.tokens.by_host_id.get(id, ())):
         acl.delete(step, c.DeleteToken(accessor_id))
 
 
