@@ -339,7 +339,9 @@ STATIC_PERMISSIONS: dict[type, Callable[[Any], tuple[Permission, ...]]] = {
     c.SetEntryJwt: lambda command: (intention_permission(command.service, WRITE),),
     c.KVDeleteTree: lambda command: (Permission("key", WRITE, command.prefix, BELOW),),
     c.SessionCreate: lambda command: (Permission("session", WRITE, command.session.node),),
-    **dict.fromkeys((c.SetCAConfig, c.Revoke, c.Unrevoke), lambda command: (Permission("operator", WRITE),)),
+    **dict.fromkeys(
+        (c.SetCAConfig, c.Revoke, c.RevokeOnNode, c.Unrevoke), lambda command: (Permission("operator", WRITE),)
+    ),
     **dict.fromkeys(
         (c.KVSet, c.KVDelete, c.KVCas, c.KVLock, c.KVUnlock), lambda command: (Permission("key", WRITE, command.key),)
     ),

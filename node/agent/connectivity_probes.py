@@ -33,6 +33,8 @@ async def run_probes(
     backend: Backend, leaves: LeafManager, probes: SidecarProbes, request: AgentProbeRequest
 ) -> tuple[ProbeResult, ...]:
     """Look up the target instances in the catalog, probe them and return the results. Raises NodeError."""
+    if request.serials_of:
+        return tuple(ProbeResult(text=serial) for serial in await leaves.serials_of(request.serials_of))
     if request.upstreams:
         return await probes.probe_upstreams(request.upstreams)
     if request.listeners:

@@ -103,7 +103,7 @@ def authorize(
     if request.instance:
         _check_name("instance", request.instance)
     for instance in (request.instance,) if request.instance else ("", *local_instances):
-        _check_revoked(request.service, instance, revocations)
+        _check_revoked(request, instance, revocations)
     _check_registered(request, registered_service)
     key = verified_public_key(csr)
     expected = SpiffeId(trust_domain=trust_domain, service=request.service, datacenter=datacenter)
@@ -131,15 +131,16 @@ def _check_name(kind: str, name: str) -> None:
         )
 
 
-def _check_revoked(service: str, instance: str, revocations: Iterable[Revocation]) -> None:
+def _check_revoked(request: LeafRequest, instance: str, revocations: Iterable[Revocation]) -> None:
+    service = request.service
     for row in revocations:
         matches = (row.kind == "service" and row.value == service) or (
             row.kind == "instance" and instance != "" and row.value == instance and row.service in ("", service)
         )
-        if matches:
+        if matches or row.is_for(request.node, instance):
+            name = f"instance {instance!r} on {row.node}" if row.node else f"{row.kind} {row.value!r}"
             raise LeafRejected(
-                f"{row.kind} {row.value!r} is revoked ({row.reason or 'no reason given'}): undo this with `lictor "
-                "identity restore`",
+                f"{name} is revoked ({row.reason or 'no reason given'}): undo this with `lictor identity restore`",
                 reason="revoked",
                 http_status=403,
             )

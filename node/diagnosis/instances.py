@@ -63,6 +63,8 @@ class InstanceStatus(Wire, frozen=True):
     """A description of the revocation that applies to its identity."""
     is_service_revoked: bool = False
     """Whether ``revocation`` applies to the whole service."""
+    is_revoked_on_node: bool = False
+    """Whether ``revocation`` spares the instances with its ID on other nodes."""
     ejection_reason: str = ""
     """Callees only: why the caller's sidecar has ejected it."""
     reduced_share_reason: str = ""

@@ -237,6 +237,8 @@ class AgentProbeRequest(_Row, frozen=True):
     """If set, the agent tests the ports of these upstreams instead. Each is an instance ID and an upstream's name."""
     apps: tuple[str, ...] = ()
     """If set, the agent checks instead whether the applications of these instances are stopped or hung."""
+    serials_of: str = ""
+    """If set, each result's text is instead the serial number of one of this instance's valid certificates."""
 
 
 class AgentProbeReply(_Row, frozen=True):

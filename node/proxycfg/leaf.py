@@ -58,6 +58,8 @@ IDLE_TIMEOUT_S = 3 * 24 * 3600.0
 """A leaf that has not been requested for this long is no longer renewed."""
 SWEEPS = 20
 """How many times to scan for unused leaves during the retention period of their files."""
+SERIALS_MAX = 64
+"""How many valid certificates of an instance are remembered, so that they can be revoked."""
 
 Key = tuple[str, str]
 """A leaf's service and instance."""
@@ -71,6 +73,13 @@ class _SavedLeaf(NamedTuple):
     leaf: msgspec.Raw
     was_registered: bool = False
     """For the leaf of a whole service: whether the service has been registered here."""
+
+
+class _LeafHistory(Leaf, frozen=True):
+    """A leaf as it is saved. Agents up to 0.6.0 ignore the additional field."""
+
+    replaced: dict[str, str] = {}
+    """The end of each earlier leaf's validity, by serial number."""
 
 
 def with_external_chain(leaf_pem: str, external_chain: str) -> str:
@@ -228,6 +237,31 @@ class LeafManager:
         entry = self._entries.get((service, instance))
         return entry.leaf if entry is not None else None
 
+    async def serials_of(self, instance: str) -> list[str]:
+        """Return the serial numbers of an instance's unexpired leaves, including those that were replaced."""
+        serials = set()
+        for key in [key for key in self._unused_s if key[1] == instance]:
+            serials.update(await asyncio.to_thread(self._saved_serials, key))
+            if (leaf := self.cached(*key)) is not None:
+                serials.add(leaf.serial_number)
+        return sorted(serials)
+
+    def _saved_serials(self, key: Key) -> dict[str, str]:
+        """Return when each unexpired leaf in a file ends, by serial number and oldest first. Blocks on the disk."""
+        try:
+            raw = msgspec.json.decode(self._path(key).read_bytes(), type=_SavedLeaf).leaf
+            saved = msgspec.json.decode(raw, type=_LeafHistory)
+            ends = saved.replaced | {saved.serial_number: saved.valid_before}
+            return {serial: end for serial, end in list(ends.items())[-SERIALS_MAX:] if _parse_time(end) > utc_now()}
+        except (OSError, ValueError):
+            return {}
+
+    def _save(self, key: Key, leaf: Leaf, *, was_registered: bool) -> None:
+        """Write a leaf's file. Blocks on the disk. Raises OSError."""
+        history = _LeafHistory(**msgspec.structs.asdict(leaf), replaced=self._saved_serials(key))
+        saved = (*key, history, True) if was_registered else (*key, history)
+        write_private(self._path(key), msgspec.json.encode(saved))
+
     def _roots_changed(self) -> None:
         self.root_changes.notify()
         for entry in self._entries.values():
@@ -383,9 +417,8 @@ class LeafManager:
                 "and the leader differ; keeping the current one until they agree"
             )
         name = (entry.service, entry.instance)
-        saved = (*name, leaf, True) if name in self._is_gone else (*name, leaf)
         try:
-            await asyncio.to_thread(write_private, self._path(name), msgspec.json.encode(saved))
+            await asyncio.to_thread(self._save, name, leaf, was_registered=name in self._is_gone)
         except OSError as error:
             # The file is needed only after a restart: a full disk must not prevent a renewal.
             log.warning("cannot save the leaf certificate of %s %s: %s", entry.service, entry.instance, error)

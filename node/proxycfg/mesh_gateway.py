@@ -130,11 +130,23 @@ def _subsets_by_service(resolvers: Iterable[dict[str, Any]]) -> dict[str, Subset
     }
 
 
-def _revoked_instances(view: View) -> frozenset[tuple[str, str]]:
-    return frozenset((row.service, row.value) for row in view.typed(Revocation) if row.kind == "instance")
+_Revoked = frozenset[tuple[str, str, str]]
+"""The node, service and ID of revoked instances. An empty node or service matches any."""
 
 
-def _routes_of(service: str, view: View, subsets: Subsets, revoked: frozenset[tuple[str, str]]) -> dict[str, Route]:
+def _revoked_instances(view: View) -> _Revoked:
+    rows = view.typed(Revocation)
+    on_all_nodes = [("", row.service, row.value) for row in rows if row.kind == "instance"]
+    on_one_node = [(row.node, "", row.service_id) for row in rows if row.node]
+    return frozenset(on_all_nodes + on_one_node)
+
+
+def _is_revoked(item: Endpoint, revoked: _Revoked) -> bool:
+    id = item.service_id
+    return not revoked.isdisjoint((("", item.service, id), ("", "", id), (item.node, "", id)))
+
+
+def _routes_of(service: str, view: View, subsets: Subsets, revoked: _Revoked) -> dict[str, Route]:
     """Return the routes to each instance of a service, to the whole service, and to its subsets.
 
     Service and subset routes exclude instances that are revoked or in maintenance, because the gateway picks the
@@ -149,7 +161,7 @@ def _routes_of(service: str, view: View, subsets: Subsets, revoked: frozenset[tu
             endpoints = [
                 item
                 for item in endpoints_in(view, Target("", service, filter=subset_filter, only_passing=only_passing))
-                if item.in_service and revoked.isdisjoint(((item.service, item.service_id), ("", item.service_id)))
+                if item.in_service and not _is_revoked(item, revoked)
             ]
             healthy = [endpoint for endpoint in endpoints if endpoint.healthy]
             routes[service_route(service, subset_filter, only_passing=only_passing)] = _route(

@@ -191,7 +191,10 @@ def is_revoked(service: str, instance: str, revocations: Iterable[Revocation]) -
 
 def is_endpoint_revoked(endpoint: Endpoint, snapshot: Snapshot) -> bool:
     """Whether an upstream's instance is revoked by its own cluster."""
-    return is_revoked(endpoint.service, endpoint.service_id, snapshot.revocations_of(endpoint.cluster))
+    revocations = snapshot.revocations_of(endpoint.cluster)
+    if any(row.is_for(endpoint.node, endpoint.service_id) for row in revocations):
+        return True
+    return is_revoked(endpoint.service, endpoint.service_id, revocations)
 
 
 def principal(source: Source, snapshot: Snapshot) -> EnvoyConfig:

@@ -38,6 +38,7 @@ def revocations_for(upstream: SidecarUpstream, revocations: Iterable[Revocation]
         (row.kind, row.service, row.value)
         for row in revocations
         if (row.kind == "service" and row.value in services)
+        or (row.node and row.service_id in instances)
         or (row.kind == "instance" and (row.service in services or (not row.service and row.value in instances)))
     )
 

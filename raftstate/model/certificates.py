@@ -61,13 +61,23 @@ class Revocation(Row, frozen=True):
 
     For ``instance``, ``value`` matches that instance ID in any service, unless ``service`` is set. A ``serial`` that
     ends with ``*`` matches all certificates of an expelled host; see `raftstate.model.hosts`.
+
+    An instance on one node is revoked by a ``serial`` row for each of its certificates, which every proxy enforces.
+    These rows have ``node`` and ``service_id``, so that the instance gets no new certificate.
     """
 
+    field_levels: ClassVar[Mapping[str, int]] = {"node": 5, "service_id": 5}
     kind: str
     value: str
     service: str = ""
     reason: str = ""
     created_at: str = ""
+    node: str = ""
+    service_id: str = ""
+
+    def is_for(self, node: str, instance: str) -> bool:
+        """Whether it revokes this instance, and none with its ID on other nodes."""
+        return bool(self.node) and (self.node, self.service_id) == (node, instance)
 
 
 class CAConfig(Row, frozen=True):

@@ -5,7 +5,15 @@ from __future__ import annotations
 import msgspec
 
 from raftstate.model.certificates import CAConfig, CARoot, CARoots, ExternalCaState, Revocation, SigningMaterial
-from raftstate.state.commands import AddCARoot, RetireCARoot, Revoke, SetCAConfig, SetExternalCa, Unrevoke
+from raftstate.state.commands import (
+    AddCARoot,
+    RetireCARoot,
+    Revoke,
+    RevokeOnNode,
+    SetCAConfig,
+    SetExternalCa,
+    Unrevoke,
+)
 from raftstate.state.migration_tables import migration_of
 from raftstate.state.names import require_name, require_text
 from raftstate.state.refusal import CONFLICT, INVALID, Refused
@@ -114,10 +122,22 @@ def revoke(step: Step, command: Revoke) -> bool:
     if command.service and command.kind != "instance":
         raise Refused(INVALID, f"a service can be specified only when revoking an instance, not a {command.kind}")
     key = (command.kind, command.service, command.value)
-    old = step.store.revocations.rows.get(key)
-    created_at = old.created_at if old else step.at
-    revocation = Revocation(command.kind, command.value, command.service, command.reason, created_at)
-    step.put(step.store.revocations, revocation, ("revocations",))
+    new = Revocation(command.kind, command.value, command.service, created_at=step.at)
+    row = step.store.revocations.rows.get(key, new)
+    step.put(step.store.revocations, msgspec.structs.replace(row, reason=command.reason), ("revocations",))
+    return True
+
+
+def revoke_on_node(step: Step, command: RevokeOnNode) -> bool:
+    """Revoke the certificates of one node's instance."""
+    require_name(command.node, "node name")
+    require_name(command.service_id, "instance to revoke")
+    table = step.store.revocations
+    for serial in command.serials:
+        revoke(step, Revoke("serial", serial, reason=command.reason))
+        row = table.rows["serial", "", serial]
+        row = msgspec.structs.replace(row, node=command.node, service_id=command.service_id)
+        step.put(table, row, ("revocations",))
     return True
 
 

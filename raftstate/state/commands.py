@@ -206,6 +206,16 @@ class Revoke(Command, frozen=True):
     reason: str = ""
 
 
+class RevokeOnNode(Command, frozen=True):
+    """Revoke these certificates of the instance on one node, and issue it no others. Result: True."""
+
+    since_level: ClassVar[int] = 5
+    node: str
+    service_id: str
+    serials: tuple[str, ...]
+    reason: str = ""
+
+
 class Unrevoke(Command, frozen=True, tag="Restore"):
     """Lift a revocation. Result: whether there was one."""
 

@@ -137,6 +137,7 @@ FAMILIES: dict[str, Family] = {
         commands={
             c.SetCAConfig: ca.set_ca_config, c.AddCARoot: ca.add_ca_root, c.RetireCARoot: ca.retire_ca_root,
             c.Revoke: ca.revoke, c.Unrevoke: ca.unrevoke, c.SetExternalCa: ca.set_external_ca,
+            c.RevokeOnNode: ca.revoke_on_node,
         },
         queries={
             "connect.roots": ca.roots, "connect.ca_config": ca.ca_config, "connect.revocations": ca.revocations,

@@ -55,6 +55,9 @@ class Revocations(Table[RevocationKey, Revocation]):
 
     name, row_type, keyed_by = "revocations", Revocation, "kind service value"
 
+    def digest_input(self, key: RevocationKey, row: Revocation) -> Any:
+        return without_unused_fields(row)
+
 
 class Autopilot(Table[str, AutopilotConfig]):
     """Autopilot's settings: one row or none."""

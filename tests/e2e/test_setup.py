@@ -167,6 +167,7 @@ def test_removing_a_service_from_a_server_deletes_its_token(mesh: Mesh) -> None:
     server.shell(f"lictor services add cart -sidecar-port {free_ports(1)[0]}")
     secret = server.token("service/cart")
     assert "Deleted this host's token" in server.shell("lictor services remove cart")
+    assert json.loads(server.shell("lictor services remove cart -json 2>/dev/null")) == {"Changed": False}
     with pytest.raises(Rejected):
         server.api(secret).get("/v1/acl/token/self")
     assert not (server.directory / "tokens/service/cart").exists()
@@ -246,6 +247,24 @@ def test_a_consul_configuration_joins_with_a_token_file(mesh: Mesh, tmp_path: Pa
         assert wait_until(lambda: resolves(host, "api.service.consul"), PATIENCE_S)
         with pytest.raises(Rejected, match="Permission denied"):
             host.api().put("/v1/kv/key", b"value")
+
+
+def test_an_instance_is_revoked_on_one_node(mesh: Mesh) -> None:
+    server, revoked = mesh.server, mesh.webs[1]
+    assert "reported no certificate" in server.shell("lictor identity revoke -service-id api -node web-2", status=1)
+    with closing(call(mesh.ports[0])) as spared, closing(call(mesh.ports[1])) as cut:
+        assert (echoes(spared), echoes(cut)) == (True, True)
+        server.shell("lictor identity revoke -service-id web -node web-2")
+        assert wait_until(lambda: not echoes(cut), PATIENCE_S)
+        assert echoes(spared)
+    assert "lictor identity restore -service-id web -node web-2" in server.shell("lictor why web api -json || true")
+    with pytest.raises(Rejected, match="instance 'web' on web-2 is revoked"):
+        revoked.api(revoked.token("service/web")).get("/v1/agent/connect/ca/leaf/web")
+    assert (is_allowed(mesh.ports[0]), is_allowed(mesh.ports[1])) == (True, False)
+    assert "Nothing is revoked" in server.shell(
+        "lictor identity restore -service-id web -node web-2; lictor identity list"
+    )
+    assert wait_until(partial(is_allowed, mesh.ports[1]), PATIENCE_S)
 
 
 def follow(host: SetUpHost, title: str) -> str:

@@ -228,6 +228,9 @@ BY_HAND: dict[type[c.Command], st.SearchStrategy[Any]] = {
     c.Revoke: st.builds(
         c.Revoke, st.sampled_from(("instance", "service", "serial", "bad")), st.sampled_from(INSTANCES)
     ),
+    c.RevokeOnNode: st.builds(
+        c.RevokeOnNode, st.just("node"), st.sampled_from(INSTANCES), st.tuples(st.sampled_from(INSTANCES))
+    ),
     c.Unrevoke: st.builds(c.Unrevoke, st.sampled_from(("instance", "service")), st.sampled_from(INSTANCES)),
     c.KVSet: st.builds(c.KVSet, _key, _value, _flags),
     c.KVDelete: st.builds(c.KVDelete, _key, _cas),

@@ -17,6 +17,7 @@ _KINDS = {"service-id": "instance", "service": "service", "serial": "serial"}
 
 _SUBJECT = (
     Flag("service-id", "the instances with this ID, on every node", "ID"),
+    Flag("node", "with -service-id: only the instance on this node", "NODE"),
     Flag("service", "all instances of this service, or only those that -service-id names", "NAME"),
     Flag("serial", "one certificate, by its serial number", "NUMBER"),
 )
@@ -26,6 +27,10 @@ commands = Commands()
 
 def _subject(args: Args, command: str) -> dict[str, str]:
     """Return the identity that the flags select. With -service-id, -service limits it to one service."""
+    if args.given("node"):
+        if not args.given("service-id") or args.given("service") or args.given("serial"):
+            raise UsageError(f"lictor identity {command}: -node needs -service-id ID, without -service or -serial")
+        return {"Kind": "node-instance", "Value": args.text("service-id"), "Node": args.text("node")}
     if args.given("service-id") and args.given("service") and not args.given("serial"):
         return {"Kind": "instance", "Value": args.text("service-id"), "Service": args.text("service")}
     given_flags = [flag for flag in _KINDS if args.given(flag)]
@@ -35,6 +40,8 @@ def _subject(args: Args, command: str) -> dict[str, str]:
 
 
 def _name(subject: dict[str, str]) -> str:
+    if "Node" in subject:
+        return f"instance {subject['Value']} on {subject['Node']}"
     return f"{subject['Kind']} {subject['Value']}" + (f" of {subject['Service']}" if subject.get("Service") else "")
 
 
@@ -66,8 +73,8 @@ def _print_matches(header: str) -> None:
     note(f"This ID is registered on {nodes}")
     if matched["Count"] > 1:
         note(
-            f"Warning: all {matched['Count']} instances are cut off. To cut off one host, run lictor expel NODE, "
-            "then undo this with lictor identity restore"
+            f"Warning: all {matched['Count']} instances are cut off. To cut off only one, repeat this with "
+            "-node NODE, then run lictor identity restore without -node"
         )
 
 
@@ -75,9 +82,7 @@ def _print_matches(header: str) -> None:
 def restore(args: Args) -> None:
     """Restore a revoked identity."""
     subject = _subject(args, "restore")
-    params = {"kind": subject["Kind"], "value": subject["Value"]}
-    if "Service" in subject:
-        params["service"] = subject["Service"]
+    params = {field.lower(): value for field, value in subject.items()}
     if Api.of(args).write("DELETE", REVOCATIONS, params=params, allow_404=True).status == 404:
         raise CliError(f"{_name(subject)} is not revoked. See: lictor identity list")
     echo(f"Restored: {_name(subject)}")
@@ -91,4 +96,6 @@ def list_revocations(args: Args) -> None:
         echo("Nothing is revoked.")
         return
     columns = {name: name for name in ("Kind", "Value", "Service")}
+    if any(row.get("Node") for row in rows):
+        columns |= {"Instance": "ServiceID", "Node": "Node"}
     print_rows(args, rows, {**columns, "Since": "CreatedAt", "Reason": "Reason"})

@@ -327,6 +327,8 @@ class PathCollector:
             async for batch in batches(rows)
             for row in batch
         ]
+        if on_node := {(row.node, row.service_id) for row in self._revocations if row.node}:
+            statuses = [_revoked_on_node(item) if (item.node, item.id) in on_node else item for item in statuses]
         if rows and revoked.reason(Identity(service=rows[0].service.service)):
             statuses = [msgspec.structs.replace(item, is_service_revoked=True) for item in statuses]
         if not rows and not instance and stored_destination((await self._defaults(service))[0]):
@@ -626,3 +628,8 @@ def _has_upstream(
         for upstream in proxy.upstreams
         if upstream.cluster(datacenter) == cluster and (upstream.destination_port_name or "") in port_names
     )
+
+
+def _revoked_on_node(instance: InstanceStatus) -> InstanceStatus:
+    reason = f"instance {instance.id} on {instance.node} is revoked"
+    return msgspec.structs.replace(instance, revocation=reason, is_revoked_on_node=True)

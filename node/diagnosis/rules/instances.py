@@ -61,7 +61,8 @@ def cannot_call(instance: InstanceStatus, service: str, *, is_gateway: bool = Fa
     if instance.sidecar_error:
         return _sidecar_down(instance, service, is_gateway=is_gateway)
     if instance.revocation:
-        flags = ("-service", service) if instance.is_service_revoked else ("-service-id", instance.id)
+        node_flags = ("-node", instance.node) if instance.is_revoked_on_node else ()
+        flags = ("-service", service) if instance.is_service_revoked else ("-service-id", instance.id, *node_flags)
         return codes.IDENTITY_REVOKED(revocation=instance.revocation, flags=flags, **args)
     return None
 

@@ -13,7 +13,7 @@ from node.config.vault_settings import BUILT_IN, VAULT, fold, parse_vault
 from node.errors import NodeError
 from node.http.body import IndexedBody
 from node.http.context import OPEN, OPERATOR_READ, OPERATOR_WRITE, Context, Routes
-from node.http.errors import BadRequest, NotFound
+from node.http.errors import BadRequest, HttpError, NotFound
 from node.http.reading import ReadResult, query_response, read
 from node.http.respond import json_response
 from node.http.responses.connect import CAConfigRow, RootRow, Roots
@@ -22,13 +22,15 @@ from node.input.consul_json import is_neutral
 from node.protocol import ca_rpcs
 from node.protocol.declarations import call_operator
 from node.protocol.operator_rpcs import RotateRoot
+from node.protocol.reports import AgentProbeReply, AgentProbeRequest, Probe
+from node.proxycfg.leaf import SERIALS_MAX
 from raftstate.model.catalog import CatalogService
 from raftstate.model.certificates import CAConfig, CARoot, CARoots, Revocation
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.hosts import ANY_SUFFIX, serial_pattern
 from raftstate.model.input_warnings import warn
 from raftstate.model.times import expiry_date
-from raftstate.model.wire import Wire, from_fields_of
+from raftstate.model.wire import Wire, from_fields_of, to_msgpack
 from raftstate.state import commands
 
 routes = Routes("connect", read=OPERATOR_READ, write=OPERATOR_WRITE)
@@ -37,7 +39,9 @@ MATCHED_NODES_MAX = 10
 UNREGISTERED_HEADER = "X-Lictor-Unregistered"
 """Set when a revoked name is not in the catalog, which suggests a typo."""
 _BUILT_IN_KEYS = ("RootCertTTL", "PrivateKeyType", "PrivateKeyBits")
-REVOCATION_KINDS = ("instance", "service", "serial")
+ON_NODE = "node-instance"
+"""A kind of its own, so that an older agent rejects it instead of revoking the ID on every node."""
+REVOCATION_KINDS = ("instance", "service", "serial", ON_NODE)
 
 
 def _roots_response(roots: CARoots) -> Roots:
@@ -212,6 +216,7 @@ class RevocationBody(Wire, frozen=True):
     value: str = ""
     service: str = ""
     reason: str = ""
+    node: str = ""
 
 
 @routes.add("PUT", "/v1/connect/revocations", body=RevocationBody, response=bool)
@@ -220,6 +225,10 @@ async def revoke(ctx: Context, request: web.Request) -> web.StreamResponse:
     body = await body_as(ctx, request, RevocationBody)
     if body.kind not in REVOCATION_KINDS or not body.value:
         raise BadRequest(f"Kind must be one of {', '.join(REVOCATION_KINDS)} and Value must be set")
+    _check_node(body.kind, body.node, body.service)
+    if body.kind == ON_NODE:
+        await _revoke_on_node(ctx, request, body)
+        return json_response(True)
     command = commands.Revoke(body.kind, _value(body.kind, body.value), body.service, body.reason)
     result = await write(ctx, request, command)
     registered = body.kind == "serial" or await _is_registered(ctx, body)
@@ -227,6 +236,31 @@ async def revoke(ctx: Context, request: web.Request) -> web.StreamResponse:
     if body.kind == "instance" and (nodes := await _nodes_of_instance(ctx, body)):
         headers[MATCHED_HEADER] = json.dumps({"Count": len(nodes), "Nodes": nodes[:MATCHED_NODES_MAX]})
     return json_response(result, headers=headers)
+
+
+def _check_node(kind: str, node: str, service: str) -> None:
+    if (kind == ON_NODE) != bool(node) or (node and service):
+        raise BadRequest(f"Kind {ON_NODE} needs a Node and takes no Service; the other kinds take no Node")
+
+
+async def _revoke_on_node(ctx: Context, request: web.Request, body: RevocationBody) -> None:
+    """Revoke the certificates that a node's agent has obtained for an instance. Proxies cannot tell nodes apart."""
+    serials = await _serials_of(ctx, body)
+    if not serials:
+        raise HttpError(
+            409,
+            f"node {body.node!r} reported no certificate for instance {body.value!r}: check both names, and that "
+            "its agent is running and upgraded. To cut off the whole host, run lictor expel NODE",
+        )
+    await write(ctx, request, commands.RevokeOnNode(body.node, body.value, serials, body.reason))
+    if renewed := tuple(serial for serial in await _serials_of(ctx, body) if serial not in serials):
+        await write(ctx, request, commands.RevokeOnNode(body.node, body.value, renewed, body.reason), step="renewed")
+
+
+async def _serials_of(ctx: Context, body: RevocationBody) -> tuple[str, ...]:
+    probe = Probe(to_msgpack(AgentProbeRequest(body.node, "", "", (), serials_of=body.value)))
+    reply = msgspec.convert(await call_operator(ctx.backend, probe), AgentProbeReply)
+    return tuple(_serial_number(result.text) for result in reply.results[: 2 * SERIALS_MAX])
 
 
 async def _nodes_of_instance(ctx: Context, body: RevocationBody) -> list[str]:
@@ -256,13 +290,20 @@ async def _is_registered(ctx: Context, body: RevocationBody) -> bool:
 
 @routes.add("DELETE", "/v1/connect/revocations", response=bool)
 async def restore(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Remove a revocation: ``?kind=&value=&service=``."""
+    """Remove a revocation: ``?kind=&value=&service=&node=``."""
     kind, value = request.query.get("kind", ""), request.query.get("value", "")
     if kind not in REVOCATION_KINDS or not value:
         raise BadRequest(f"?kind= must be one of {', '.join(REVOCATION_KINDS)} and ?value= must be set")
-    was_revoked = await write(
-        ctx, request, commands.Unrevoke(kind, _value(kind, value), request.query.get("service", ""))
-    )
+    node, service = request.query.get("node", ""), request.query.get("service", "")
+    _check_node(kind, node, service)
+    if kind == ON_NODE:
+        rows = _revocations(await ctx.backend.query("connect.revocations", {}))
+        serials = [row.value for row in rows if row.is_for(node, value)]
+        for serial in serials:
+            await write(ctx, request, commands.Unrevoke("serial", serial), step=serial)
+        was_revoked = bool(serials)
+    else:
+        was_revoked = await write(ctx, request, commands.Unrevoke(kind, _value(kind, value), service))
     if not was_revoked:
         raise NotFound(f"{kind} {value} is not revoked")
     return json_response(True)
@@ -274,6 +315,10 @@ def _value(kind: str, value: str) -> str:
         return value
     if (pattern := value.lower()) == serial_pattern(pattern):  # as `lictor expel` writes it
         return f"{_value(kind, pattern.removesuffix(ANY_SUFFIX))}:{ANY_SUFFIX}"
+    return _serial_number(value)
+
+
+def _serial_number(value: str) -> str:
     digits = value.replace(":", "").lower()
     if not digits or any(digit not in "0123456789abcdef" for digit in digits) or len(digits) > 64:
         raise BadRequest(f"serial number {value[:80]!r} is not hexadecimal")

@@ -48,6 +48,18 @@ async def test_the_leaf_of_a_deregistered_instance_is_not_renewed(tmp_path: Path
         assert servers.ca.signed == [("job", "gone")]
 
 
+async def test_replaced_leaves_can_be_named_after_a_restart(tmp_path: Path, servers: Servers) -> None:
+    async with agent(tmp_path, servers) as node:
+        await deploy(node, "other")
+        entry = await deploy(node, "job-1")
+        first = await entry.wait(0, 1.0)
+        await rotate(servers)
+        await eventually(lambda: entry.leaf and entry.leaf.serial_number != first.serial_number)
+        second = await entry.wait(0, 1.0)
+    async with agent(tmp_path, servers) as node:
+        assert await node.agent.leaves.serials_of("job-1") == sorted([first.serial_number, second.serial_number])
+
+
 async def test_only_the_keys_of_deregistered_instances_are_deleted(tmp_path: Path, servers: Servers) -> None:
     async with agent(tmp_path, servers, cache_retention_s=0.1) as node:
         await deploy(node, "stays")
