@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
@@ -75,6 +75,7 @@ from node.replication.links import Links
 from node.replication.local import LocalDatacenter
 from node.replication.sealing import Sealing
 from node.replication.service import Replication
+from node.rpc.server import ServerConnection
 from node.server.acl_writes import AclWrites
 from node.server.admission import require_within_limits
 from node.server.agent_reports import AgentReports, TokenRequirement
@@ -272,7 +273,12 @@ def make_acme_orders(
 
 
 def make_certificates(
-    core: ServerCore, ring: KeyRing, admission: HostAdmission, secrets: TokenSecrets, directory: ServerDirectory
+    core: ServerCore,
+    ring: KeyRing,
+    admission: HostAdmission,
+    secrets: TokenSecrets,
+    directory: ServerDirectory,
+    connections: Callable[[], Iterable[ServerConnection]],
 ) -> NodeCertificates:
     """Return the service that issues node certificates and join tokens."""
     stored = JoinTokens(
@@ -295,7 +301,7 @@ def make_certificates(
     core.handlers.add(ListHostTokens, stored.list_host_tokens)
     core.handlers.add(RevokeJoinToken, stored.revoke)
     core.handlers.add(GetServiceToken, partial(find_service_token, core.nodes, secrets))
-    https = HttpsCertificates(core.config, certificates, directory.members)
+    https = HttpsCertificates(core.config, certificates, directory.members, core.nodes, connections)
     core.handlers.add(SignHttps, https.sign)
     core.handlers.add(SignAgentHttps, https.sign_for_agent)
     core.handlers.add(RotateNodeCa, certificates.rotate)

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 from node.config.settings import ClusterConfig
 from node.errors import BadRequest, PkiError, Refused
 from node.protocol.operator_rpcs import HttpsCertificate, SignAgentHttps, SignHttps
+from node.rpc.server import ServerConnection
+from node.server.known_nodes import KnownNodes
 from node.server.node_certificates import NO_KEY, NodeCertificates
-from node.tls.https_names import LOOPBACK_NAMES, client_names, is_reserved, server_names
+from node.tls.https_names import LOOPBACK_NAMES, addresses_of_others, client_names, is_reserved, server_names
 from raftstate.clock import utc_now
 from raftstate.raft.membership import Member
 from raftstate.transport.link import server_address
@@ -21,8 +23,15 @@ class HttpsCertificates:
     """Handles `SignHttps` and `SignAgentHttps`."""
 
     def __init__(
-        self, config: ClusterConfig, certificates: NodeCertificates, members: Callable[[], Collection[Member]]
+        self,
+        config: ClusterConfig,
+        certificates: NodeCertificates,
+        members: Callable[[], Collection[Member]],
+        nodes: KnownNodes,
+        connections: Callable[[], Iterable[ServerConnection]],
     ) -> None:
+        self._nodes = nodes
+        self._connections = connections
         self._config, self._certificates, self._members = config, certificates, members
 
     async def sign(self, request: SignHttps) -> HttpsCertificate:
@@ -32,12 +41,16 @@ class HttpsCertificates:
         return await self._sign(request.csr_pem, request.names)
 
     async def sign_for_agent(self, request: SignAgentHttps) -> HttpsCertificate:
-        """Sign a client agent's own certificate, which must not pass for a server's. Raises BadRequest, Refused."""
+        """Sign a client agent's own certificate, which must not pass for another's. Raises BadRequest, Refused."""
         taken = {
             name
             for member in self._members()
             for name in server_names(self._config, member.id, [server_address(member.address)[0]])
         }
+        sources = [item.peer_address[0] for item in self._connections() if item.peer.node == request.node]
+        taken |= addresses_of_others(self._nodes.store.nodes.rows.values(), request.node, sources)
+        if omitted := taken.intersection(request.addresses).difference(LOOPBACK_NAMES):
+            log.warning("node CA: the HTTPS certificate of %s omits %s of other nodes", request.node, sorted(omitted))
         names = client_names(self._config, request.node, request.addresses, taken)
         return await self._sign(request.csr_pem, names)
 

@@ -468,7 +468,12 @@ class ServerNode:
         orders = components.make_acme_orders(core, self.duties, secrets, keys)
         handlers.add(RenewAcmeCertificate, orders.renew)
         self.certificates = components.make_certificates(
-            core, ring, replace(self._admission, tokens=tokens), secrets, self.directory
+            core,
+            ring,
+            replace(self._admission, tokens=tokens),
+            secrets,
+            self.directory,
+            lambda: self.listener.connections,
         )
         handlers.add(ReplaceLeakedNodeCa, self._replace_leaked_node_ca)
         self.expulsion = Expulsion(

@@ -6,6 +6,7 @@ import ipaddress
 from collections.abc import Collection, Iterable
 
 from node.config.settings import ANY_ADDRESS, ClusterConfig
+from raftstate.model.catalog import VERSION_META, Node
 
 SERVERS_LABEL = "consul.service"
 LOOPBACK_NAMES = ("localhost", "127.0.0.1", "::1")
@@ -38,8 +39,18 @@ def server_names(config: ClusterConfig, node: str, addresses: Iterable[str]) -> 
     return [name for name in names if not is_reserved(name)]
 
 
+def addresses_of_others(nodes: Iterable[Node], node: str, sources: Iterable[str]) -> set[str]:
+    """Return the IP addresses of other agents, except the ``sources`` from which this node connects.
+
+    Agents on one host or behind one NAT share an address. What a node advertises is no proof, since it chooses that.
+    """
+    others = (row for row in nodes if row.node != node and VERSION_META in row.meta)
+    addresses = {address for row in others for address in (row.address, *row.tagged_addresses.values())}
+    return set(map(_ip, addresses)) - set(map(_ip, sources))
+
+
 def client_names(config: ClusterConfig, node: str, addresses: Iterable[str], taken: Collection[str]) -> list[str]:
-    """Return the names of a client agent's certificate, without those that are ``taken`` by servers.
+    """Return the names of a client agent's certificate, without those that are ``taken`` by other nodes.
 
     An agent chooses its own node name, so it gets no host name outside the cluster's DNS domain.
     """
@@ -53,4 +64,6 @@ def _ip(address: str) -> str:
         parsed = ipaddress.ip_address(address.partition("%")[0])
     except ValueError:
         return ""
+    if isinstance(parsed, ipaddress.IPv6Address):
+        parsed = parsed.ipv4_mapped or parsed
     return "" if parsed.is_unspecified else str(parsed)

@@ -23,6 +23,8 @@ from node.startup import https_renewal
 from node.tls.certificates import certificate_pem, create_csr, create_node_ca, generate_successor, issue_https_cert
 from node.tls.expiry import parse
 from raftstate.clock import utc_now
+from raftstate.model.catalog import VERSION_META, Node
+from raftstate.state.commands import RegisterNode
 from tests.support.cluster import cluster
 from tests.support.federation import federation
 from tests.support.ports import free_ports
@@ -95,6 +97,22 @@ async def test_no_certificate_passes_for_a_node_and_no_agent_for_a_server(tmp_pa
         signed = await call_operator(client, SignAgentHttps(csr, "server-1", ("mesh.example",)))
         names = parse(ssl.PEM_cert_to_DER_cert(signed["Certificate"])).dns_names
         assert names == ("client-1.node.consul", "client-1.node.dc1.consul", "localhost")
+
+
+async def test_no_agent_gets_the_address_of_another(tmp_path: Path) -> None:
+    _, csr = create_csr("any")
+    async with cluster(tmp_path, servers=1, clients=1) as running:
+        server, client = (await running.leader()).backend, running.clients["client-1"].backend
+        for name in ("other", "client-1"):
+            node = Node(name, "10.0.0.2", tagged_addresses={"wan": "2001:db8::2"}, meta={VERSION_META: "0.7.0"})
+            (await server.apply(RegisterNode(node))).unwrap()
+        wanted = ("10.0.0.2", "::ffff:10.0.0.2", "2001:DB8:0::2", "10.0.0.3")
+        signed = await call_operator(client, SignAgentHttps(csr, "client-1", wanted))
+    extensions = x509.load_pem_x509_certificate(signed["Certificate"].encode()).extensions
+    addresses = extensions.get_extension_for_class(x509.SubjectAlternativeName).value.get_values_for_type(
+        x509.IPAddress
+    )
+    assert list(map(str, addresses)) == ["10.0.0.3", "127.0.0.1", "::1"]
 
 
 def test_one_command_turns_https_on_and_off(tmp_path: Path) -> None:
