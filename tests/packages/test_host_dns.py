@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -59,7 +60,7 @@ def test_names_resolve_until_it_is_removed(machines: Machines, resolver: str) ->
 
     assert "Wrote" in machine.shell(f"umask 077; {SETUP}").stdout
     machine.shell(f"runuser -u nobody {MESH_NAME}; getent hosts consul.service.{{mesh.test,lictor}}; {ORDINARY_NAME}")
-    assert "Wrote" not in machine.shell(SETUP).stdout
+    assert json.loads(machine.shell(f"{SETUP} -json").stdout) == {"Changed": False}
 
     machine.shell("systemctl try-restart systemd-resolved dnsmasq")
     machine.wait_for(MESH_NAME)
@@ -68,7 +69,8 @@ def test_names_resolve_until_it_is_removed(machines: Machines, resolver: str) ->
         machine.shell(LINK_SERVER)  # as a DHCP client would
     machine.wait_for(MESH_NAME)
 
-    machine.shell("lictor setup dns -remove")
+    for is_changed in (True, False):
+        assert json.loads(machine.shell("lictor setup dns -remove -json").stdout) == {"Changed": is_changed}
     assert not machine.shell(FILES).stdout
     assert "lictor" not in machine.shell("ip link").stdout
     assert machine.shell(MESH_NAME, check=False).returncode == 2

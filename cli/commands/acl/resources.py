@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from cli.changes import JSON_FLAG, AlreadyAbsent, reporting
 from cli.client import API_FLAGS, READ_FLAGS, Api
 from cli.commands.acl.rows import (
     APPEND,
@@ -20,10 +21,11 @@ from cli.commands.acl.rows import (
     print_deleted,
     print_row,
     print_rows,
+    print_update,
     resolve_id_prefix,
 )
 from cli.commands.acl.tokens import ID_CHARS
-from cli.errors import CliError, UsageError
+from cli.errors import UsageError
 from cli.flags import Args, Command, Flag
 from cli.input.files import JSON, parse_text, resolve_text_argument
 from cli.rows import Columns
@@ -39,6 +41,7 @@ _KUBERNETES_FLAGS = {
     "kubernetes-ca-cert": "CACert",
     "kubernetes-service-account-jwt": "ServiceAccountJWT",
 }
+_REPLACE = Flag("replace", "if one with this name exists, overwrite it", switch=True)
 _OVERWRITE = Flag("no-merge", "replace the whole object: omitted fields are reset to their defaults", switch=True)
 
 
@@ -86,7 +89,9 @@ class ObjectType:
             path += f"/{quote(id)}"
         response = api.get(path, allow_404=True)
         if response.status == 404:
-            raise CliError(f"no {self.noun} {name or args.text('id')!r}; see: lictor acl {self.command_name} list")
+            raise AlreadyAbsent(
+                f"no {self.noun} {name or args.text('id')!r}; see: lictor acl {self.command_name} list"
+            )
         row: dict[str, Any] = response.json()
         return row
 
@@ -100,8 +105,16 @@ class ObjectType:
 
     def create_row(self, args: Args) -> None:
         """Create an object."""
+        api = Api.of(args)
+        body = self.body(args, {})
         path = f"/v1/acl/{self.command_name}"
-        print_row(Api.of(args).put(path, self.body(args, {}), takes_s=self.validation_s).json(), args)
+        if not args.boolean("replace"):
+            print_row(api.put(path, body, takes_s=self.validation_s).json(), args)
+            return
+        old: dict[str, Any] = {}
+        with suppress(AlreadyAbsent):
+            old = self._lookup(api, args)
+        print_update(old, api.put(self._path(old) if old else path, body, takes_s=self.validation_s).json(), args)
 
     def list_rows(self, args: Args) -> None:
         """List the objects; binding rules can be filtered by auth method."""
@@ -119,10 +132,14 @@ class ObjectType:
             raise UsageError("give -id or -name")
         api = Api.of(args)
         old = self._lookup(api, args)
-        print_row(api.put(self._path(old), self.body(args, old), takes_s=self.validation_s).json(), args)
+        print_update(old, api.put(self._path(old), self.body(args, old), takes_s=self.validation_s).json(), args)
 
     def delete_row(self, args: Args) -> None:
         """Delete an object."""
+        with reporting(args):
+            self._delete(args)
+
+    def _delete(self, args: Args) -> None:
         api = Api.of(args)
         row = self._lookup_by_id_or_name(api, args)
         api.write("DELETE", self._path(row))
@@ -152,7 +169,7 @@ class ObjectType:
             "delete": Command(
                 f"Delete {with_article}" + (f" with its {self.dependents}" if self.dependents else ""),
                 self.delete_row,
-                (*self.selector_flags, *API_FLAGS),
+                (*self.selector_flags, JSON_FLAG, *API_FLAGS),
                 example=self.example,
             ),
         }
@@ -298,11 +315,11 @@ _RULE_FLAGS = (
 )
 COMMANDS = {
     **POLICIES.commands(
-        ((_NAME, *_POLICY_FLAGS), """-name web -rules 'service "web" { policy = "write" }'"""),
+        ((_NAME, *_POLICY_FLAGS, _REPLACE), """-name web -rules 'service "web" { policy = "write" }'"""),
         (_POLICY_FLAGS, "-name web -rules @web.hcl"),
     ),
     **ROLES.commands(
-        ((_NAME, DESCRIPTION, *LINKS), "-name ops -policy-name web"),
+        ((_NAME, DESCRIPTION, *LINKS, _REPLACE), "-name ops -policy-name web"),
         (
             (DESCRIPTION, *LINKS, *(flag for flag in (*APPEND, *MERGE) if "role" not in flag.name)),
             "-name ops -append-policy-name db",
@@ -310,7 +327,7 @@ COMMANDS = {
     ),
     **METHODS.commands(
         (
-            (_NAME, Flag("type", "jwt, oidc or kubernetes", "TYPE", required=True), *_METHOD_FLAGS),
+            (_NAME, Flag("type", "jwt, oidc or kubernetes", "TYPE", required=True), *_METHOD_FLAGS, _REPLACE),
             "-name ci -type jwt -max-token-ttl 1h -config @ci.json",
         ),
         ((*_METHOD_FLAGS, _OVERWRITE), "-name ci -max-token-ttl 30m"),

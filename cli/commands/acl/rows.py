@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from cli import rows
+from cli.changes import AlreadyAbsent
 from cli.client import API_FLAGS
 from cli.commands.acl.consul_format import format_object, format_objects
 from cli.commands.acl.template_file import templated_policies
@@ -35,6 +36,17 @@ def print_row(row: dict[str, Any], args: Args) -> None:
     if "Rules" in row:
         echo("Rules:")
         echo("\n".join(f"  {line}" for line in row["Rules"].splitlines()))
+
+
+def print_update(old: dict[str, Any], new: dict[str, Any], args: Args) -> None:
+    """Print an object after a write, and whether that has changed it. ``old`` is empty if it did not exist."""
+    is_changed = not old.get("ModifyIndex") or old["ModifyIndex"] != new.get("ModifyIndex")
+    if called_as_consul():
+        print_row(new, args)
+    elif not rows.print_if_json(args, new | {"Changed": is_changed}):
+        print_row(new, args)
+        if not is_changed:
+            echo("No changes")
 
 
 def print_expanded(token: dict[str, Any]) -> None:
@@ -92,7 +104,7 @@ def resolve_id_prefix(ids: list[str], what: str, prefix: str) -> str:
     """
     matches = [id for id in ids if id.startswith(prefix)]
     if not matches:
-        raise CliError(f"no {what} has an id that begins with {prefix!r}; see: lictor acl {what} list")
+        raise AlreadyAbsent(f"no {what} has an id that begins with {prefix!r}; see: lictor acl {what} list")
     if len(matches) > 1:
         raise CliError(f"{len(matches)} ids begin with {prefix!r}: use a longer prefix; see: lictor acl {what} list")
     return matches[0]

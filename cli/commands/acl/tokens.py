@@ -20,6 +20,7 @@ from cli.commands.acl.rows import (
     print_expanded,
     print_row,
     print_rows,
+    print_update,
     resolve_id_prefix,
 )
 from cli.errors import UsageError
@@ -123,7 +124,7 @@ def update(args: Args) -> None:
     body: dict[str, Any] = {**changed_links(args, old), "Description": args.text("description", old["Description"])}
     if old.get("Local"):  # Consul reads an omitted field as false
         body["Local"] = True
-    print_row(api.put(path, body).json(), args)
+    print_update(old, api.put(path, body).json(), args)
 
 
 @commands.add(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from cli.changes import JSON_FLAG, reporting_changes, stored
 from cli.client import API_FLAGS, Api
 from cli.commands.agent.open_calls import describe_open_calls, fetch_open_calls, is_busy, set_maintenance
 from cli.errors import UsageError, UserFacingError
@@ -10,6 +11,7 @@ from cli.output import echo, note, one_line
 
 NODE_CHECK = "_node_maintenance"
 SERVICE_CHECK = "_service_maintenance:"
+_IN_MAINTENANCE = f'CheckID matches "^({NODE_CHECK}$|{SERVICE_CHECK})"'
 
 commands = Commands()
 
@@ -20,6 +22,7 @@ commands = Commands()
     Flag("disable", "disable maintenance mode", switch=True),
     Flag("reason", "reason, shown in the maintenance check", "TEXT"),
     Flag("service", "only this service (default: the whole node)", "ID"),
+    JSON_FLAG,
     *API_FLAGS,
     example="-enable -service web-1 -reason 'kernel upgrade'",
 )
@@ -39,13 +42,15 @@ def maint(args: Args) -> None:
         raise UsageError("lictor maint: -service needs -enable or -disable")
     api = Api.of(args)
     if not (enable or disable):
+        args.reject([JSON_FLAG], "needs -enable or -disable")
         _print_status(api)
         return
     service = args.text("service")
-    set_maintenance(api, service, enable=enable, reason=args.text("reason"))
-    what = "Service" if service else "Node"
-    state = "enabled" if enable else "disabled"
-    echo(f"{what} maintenance is now {state}" + (f' for "{service}"' if service else ""))
+    with reporting_changes(args, lambda: stored(api, "/v1/agent/checks", {"filter": _IN_MAINTENANCE})):
+        set_maintenance(api, service, enable=enable, reason=args.text("reason"))
+        what = "Service" if service else "Node"
+        state = "enabled" if enable else "disabled"
+        echo(f"{what} maintenance is now {state}" + (f' for "{service}"' if service else ""))
     if enable:
         _note_open_calls(api, service)
 

@@ -76,7 +76,9 @@ def apply(args: Args) -> int:
         if not args.boolean("json"):
             echo("Applied.")
     if args.boolean("json"):
-        print_json({"Changes": [_json(change) for change in changes], "Applied": not args.boolean("dry-run")})
+        is_applied = not args.boolean("dry-run")
+        rows = [_json(change) for change in changes]
+        print_json({"Changes": rows, "Applied": is_applied, "Changed": is_applied and bool(changes)})
     return EXIT_DIFFERENT if changes and args.boolean("detailed-exitcode") else 0
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from cli.changes import JSON_FLAG, reporting
 from cli.client import API_FLAGS, READ_FLAGS, Api
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag
@@ -54,6 +55,7 @@ def _set_consumers(api: Api, service: str, add: list[str], remove: list[str] | N
     "services export",
     _NAME,
     Flag("consumer-peers", "the peers that may use it, separated by commas", "PEERS", many=True, required=True),
+    JSON_FLAG,
     *API_FLAGS,
     example="-name api -consumer-peers us",
 )
@@ -64,22 +66,26 @@ def export(args: Args) -> None:
     """
     name = args.text("name")
     peers = _peers(args)
-    _set_consumers(Api.of(args), name, peers, [])
-    echo(f'Successfully exported service "{name}" to cluster peers "{",".join(peers)}"')
+    with reporting(args) as report:
+        report.is_changed = _set_consumers(Api.of(args), name, peers, [])
+        echo(f'Successfully exported service "{name}" to cluster peers "{",".join(peers)}"')
 
 
 @commands.add(
     "services unexport",
     _NAME,
     Flag("consumer-peers", "the peers that lose access, separated by commas (default: all)", "PEERS", many=True),
+    JSON_FLAG,
     *API_FLAGS,
     example="-name api -consumer-peers us",
 )
 def unexport(args: Args) -> None:
     """Stop exporting a service, by removing it from the exported-services entry."""
-    api = Api.of(args)
-    name = args.text("name")
-    peers = _peers(args)
+    with reporting(args) as report:
+        report.is_changed = _unexport(Api.of(args), args.text("name"), _peers(args))
+
+
+def _unexport(api: Api, name: str, peers: list[str]) -> bool:
     has_changed = _set_consumers(api, name, [], peers or None)
     rows = (row for row in api.rows("/v1/exported-services") if row["Service"].lower() == name.lower())
     consumers = sorted(peer for row in rows for peer in row["Consumers"]["Peers"])
@@ -92,6 +98,7 @@ def unexport(args: Args) -> None:
     if consumers:
         subject = f" to {', '.join(peers)}: {name} (still exported to {', '.join(consumers)})"
     echo(f"Service no longer exported{subject}" if has_changed else f"Service was not exported{subject}")
+    return has_changed
 
 
 @commands.add("services exported-services", *READ_FLAGS, example="-json")

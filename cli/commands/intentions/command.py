@@ -11,6 +11,7 @@ import re
 import shlex
 from typing import Any
 
+from cli.changes import JSON_FLAG, AlreadyAbsent, reporting, reporting_changes, stored
 from cli.client import API_FLAGS, READ_FLAGS, Api
 from cli.commands.intentions import observed as intentions_seen
 from cli.entry_warnings import print_warnings
@@ -130,6 +131,7 @@ def _intentions_to_create(args: Args) -> list[tuple[str, str, dict[str, Any]]]:
     *_DEFINITION_FLAGS,
     Flag("file", "treat the arguments as files, each with one intention in JSON or HCL", switch=True),
     Flag("replace", "overwrite an existing intention for the same source and destination", switch=True),
+    JSON_FLAG,
     *API_FLAGS,
     arguments=f"{_PAIR} | FILE…",
     example="-verb GET,POST web api",
@@ -138,8 +140,13 @@ def create(args: Args) -> None:
     """Allow or deny calls from a source to a destination."""
     rows = _intentions_to_create(args)
     api = Api.of(args)
-    for source, destination, body in rows:
-        _create(api, source, destination, body, replace=args.boolean("replace"))
+    replace = args.boolean("replace")
+    pairs = [_pair(source, destination) for source, destination, _ in rows]
+    with (
+        reporting_changes(args, lambda: [stored(api, EXACT, pair) for pair in pairs]) if replace else reporting(args)
+    ):
+        for source, destination, body in rows:
+            _create(api, source, destination, body, replace=replace)
 
 
 def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, replace: bool) -> None:
@@ -278,22 +285,28 @@ def _lookup(api: Api, args: Args, command: str) -> tuple[dict[str, Any], str]:
         row = _find(api, source, destination)
         label = f"{source} => {destination}"
     if row is None:
-        raise CliError(f"there is no intention {label}. See: lictor intentions list")
+        raise AlreadyAbsent(f"there is no intention {label}. See: lictor intentions list")
     return row, label
 
 
 @commands.add(
-    "intentions delete", *_SOURCE_DESTINATION_FLAGS, *API_FLAGS, arguments=f"{_PAIR} | ID", example="web api"
+    "intentions delete",
+    *_SOURCE_DESTINATION_FLAGS,
+    JSON_FLAG,
+    *API_FLAGS,
+    arguments=f"{_PAIR} | ID",
+    example="web api",
 )
 def delete(args: Args) -> None:
     """Delete an intention."""
     api = Api.of(args)
-    row, label = _lookup(api, args, "delete")
-    if row.get("ID"):
-        api.write("DELETE", f"{INTENTIONS}/{quote(row['ID'])}")
-    else:  # in Consul, the intentions of a configuration entry have no ID
-        api.write("DELETE", EXACT, params=_pair(*_source_and_destination(args, "delete")))
-    echo(f"Intention deleted: {label}")
+    with reporting(args):
+        row, label = _lookup(api, args, "delete")
+        if row.get("ID"):
+            api.write("DELETE", f"{INTENTIONS}/{quote(row['ID'])}")
+        else:  # in Consul, the intentions of a configuration entry have no ID
+            api.write("DELETE", EXACT, params=_pair(*_source_and_destination(args, "delete")))
+        echo(f"Intention deleted: {label}")
 
 
 def _on_ports(ports: Any) -> str:

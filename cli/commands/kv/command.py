@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import base64
 import binascii
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
+from cli.changes import JSON_FLAG, reporting_changes, stored
 from cli.check_and_set import cas_flags, cas_params, require_cas_success
 from cli.client import API_FLAGS, QUERY_FLAGS, READ_FLAGS, Api
 from cli.errors import CliError, UsageError
@@ -96,6 +98,7 @@ def _separator(args: Args) -> dict[str, str]:
     Flag("session", "the session for -acquire and -release", "ID", required_by=("acquire", "release")),
     Flag("acquire", "acquire the key's lock for the session", switch=True, required_by=("session",)),
     Flag("release", "release the key's lock", switch=True, required_by=("session",)),
+    JSON_FLAG,
     *API_FLAGS,
     arguments="KEY [DATA]",
     data_after=1,
@@ -126,14 +129,27 @@ def put(args: Args) -> None:
             params[verb] = args.text("session")
     if args.text("session") and not params.keys() & {"acquire", "release"}:
         warn("lictor kv put: -session has no effect without -acquire or -release: the key is written without a lock")
-    succeeded = Api.of(args).put(key_path(key), value, params).json()
-    if not succeeded and params.keys() & {"acquire", "release"}:
-        raise CliError(f"{key} was not written: another session holds its lock, or its lock-delay has not expired")
-    require_cas_success(args, succeeded, key, "written")
-    echo(f"Success! {_SUCCESS_MESSAGES[next((verb for verb in _SUCCESS_MESSAGES if args.boolean(verb)), '')]}: {key}")
+    api = Api.of(args)
+    with _reporting(args, api, key):
+        succeeded = api.put(key_path(key), value, params).json()
+        if not succeeded and params.keys() & {"acquire", "release"}:
+            raise CliError(
+                f"{key} was not written: another session holds its lock, or its lock-delay has not expired"
+            )
+        require_cas_success(args, succeeded, key, "written")
+        verb = next(filter(args.boolean, _SUCCESS_MESSAGES), "")
+        echo(f"Success! {_SUCCESS_MESSAGES[verb]}: {key}")
 
 
 _SUCCESS_MESSAGES = {"acquire": "Lock acquired on", "release": "Lock released on", "": "Data written to"}
+
+
+def _reporting(args: Args, api: Api, key: str) -> AbstractContextManager[None]:
+    """Report changes only with ``-json``: it takes two more requests, and scripts write keys in loops."""
+    if not args.boolean("json"):
+        return nullcontext()
+    listing = {"keys": "", "separator": "/"} if args.boolean("recurse") else {}
+    return reporting_changes(args, lambda: stored(api, key_path(key), listing))
 
 
 def _decoded(value: bytes | str, key: str) -> bytes:
@@ -147,6 +163,7 @@ def _decoded(value: bytes | str, key: str) -> bytes:
     "kv delete",
     Flag("recurse", "delete all keys with this prefix, or all keys if there is no prefix", switch=True),
     *_CAS,
+    JSON_FLAG,
     *API_FLAGS,
     arguments="[KEY]",
     example="-recurse config/web/",
@@ -157,8 +174,10 @@ def delete(args: Args) -> None:
         raise UsageError("lictor kv delete: expects KEY (or -recurse: all keys). See: lictor kv delete -help")
     key = args.positional[0] if args.positional else ""
     params = cas_params(args) | ({"recurse": ""} if args.boolean("recurse") else {})
-    require_cas_success(args, Api.of(args).write("DELETE", key_path(key), params=params).json(), key, "deleted")
-    echo(f"Success! Deleted key{'s with prefix' if args.boolean('recurse') else ''}: {key}")
+    api = Api.of(args)
+    with _reporting(args, api, key):
+        require_cas_success(args, api.write("DELETE", key_path(key), params=params).json(), key, "deleted")
+        echo(f"Success! Deleted key{'s with prefix' if args.boolean('recurse') else ''}: {key}")
 
 
 @commands.add("kv export", *QUERY_FLAGS, arguments="[PREFIX]", example="config/ > config.json")

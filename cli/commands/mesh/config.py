@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+from contextlib import AbstractContextManager
 from typing import Any
 
+from cli.changes import JSON_FLAG, reporting_changes, stored
 from cli.check_and_set import cas_flags, cas_params, require_cas_success
 from cli.client import API_FLAGS, READ_FLAGS, Api
 from cli.commands.mesh.config_chain import format_chain
@@ -26,6 +28,10 @@ def _path(kind: str, name: str = "") -> str:
     return f"/v1/config/{quote(kind)}" + (f"/{quote(name)}" if name else "")
 
 
+def _reporting(args: Args, api: Api, kind: str, name: str) -> AbstractContextManager[None]:
+    return reporting_changes(args, lambda: stored(api, _path(kind, name)))
+
+
 def _required(args: Args, flag: str) -> str:
     value = args.text(flag)
     if not value:
@@ -41,14 +47,14 @@ def _field(entry: dict[str, Any], field: str) -> str:
     return text
 
 
-@commands.add("config write", *_CAS, *API_FLAGS, arguments="FILE", example="canary.hcl")
+@commands.add("config write", *_CAS, JSON_FLAG, *API_FLAGS, arguments="FILE", example="canary.hcl")
 def write(args: Args) -> None:
     """Write the entry in FILE (HCL or JSON; - for stdin). An entry that conflicts with another is rejected."""
     entry = read_object(args.positional[0], "one entry: an object with Kind and Name")
     kind = _field(entry, "kind")
     name = _field(entry, "name")
     api = Api.of(args)
-    with warning_of(api, {"ConfigEntry": entry}):
+    with _reporting(args, api, kind, name), warning_of(api, {"ConfigEntry": entry}):
         succeeded = api.put("/v1/config", json.dumps(entry).encode(), cas_params(args)).json()
         require_cas_success(args, succeeded, f"{kind}/{name}", "written")
         echo(f"Config entry written: {kind}/{name}")
@@ -96,6 +102,7 @@ def list_names(args: Args) -> None:
     _NAME,
     Flag("filename", "file with the entry, instead of -kind and -name", "FILE"),
     *_CAS,
+    JSON_FLAG,
     *API_FLAGS,
     example="-kind service-router -name web",
 )
@@ -111,7 +118,8 @@ def delete(args: Args) -> None:
         kind = _required(args, "kind")
         name = _required(args, "name")
     api = Api.of(args)
-    with warning_of(api, {"Verb": "delete", "ConfigEntry": {"Kind": kind, "Name": name}}):
+    change = {"Verb": "delete", "ConfigEntry": {"Kind": kind, "Name": name}}
+    with _reporting(args, api, kind, name), warning_of(api, change):
         succeeded = api.write("DELETE", _path(kind, name), params=cas_params(args)).json()
         require_cas_success(args, succeeded or not args.boolean("cas"), f"{kind}/{name}", "deleted")
         echo(f"Config entry deleted: {kind}/{name}")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
+from cli.changes import JSON_FLAG, reporting_changes, stored
 from cli.client import API_FLAGS, READ_FLAGS, Api
 from cli.commands.keys import cluster_keys
 from cli.commands.members.removed_hosts import warn_of_remaining_tokens
@@ -218,6 +219,7 @@ def get_config(args: Args) -> None:
     Flag("min-quorum", "minimum number of voters to keep", "N", whole_number),
     Flag("last-contact-threshold", "a server that does not respond to the leader for this long is unhealthy", "TIME"),
     Flag("server-stabilization-time", "how long a new server must stay caught up before it votes", "TIME"),
+    JSON_FLAG,
     *API_FLAGS,
     example="-cleanup-dead-servers false",
 )
@@ -242,9 +244,10 @@ def set_config(args: Args) -> None:
         raise UsageError("lictor operator autopilot set-config: specify at least one setting; see -help")
     api = Api.of(args)
     configuration = api.get(_AUTOPILOT).json()
-    if not api.put(_AUTOPILOT, {**configuration, **settings}, {"cas": str(configuration["ModifyIndex"])}).json():
-        raise CliError("the configuration was changed concurrently: review it and try again")
-    echo("Configuration updated!")
+    with reporting_changes(args, lambda: stored(api, _AUTOPILOT)):
+        if not api.put(_AUTOPILOT, {**configuration, **settings}, {"cas": str(configuration["ModifyIndex"])}).json():
+            raise CliError("the configuration was changed concurrently: review it and try again")
+        echo("Configuration updated!")
 
 
 @commands.add("operator usage", *READ_FLAGS, example="-json")

@@ -10,10 +10,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from cli.changes import JSON_FLAG, reporting_changes
 from cli.client import Api
 from cli.commands.setup import backups, https, install, lockout
 from cli.commands.setup.backups import RECOVERY_FILE
-from cli.commands.setup.changes import JSON_FLAG, reporting_changes
 from cli.commands.setup.directory import DATA_DIR_FLAG, as_owner, directory_of
 from cli.commands.setup.dns import command as dns
 from cli.commands.setup.services import sidecar_units

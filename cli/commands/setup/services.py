@@ -9,10 +9,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from cli.changes import JSON_FLAG, AlreadyAbsent, reporting, reporting_changes
 from cli.client import API_FLAGS, Api
 from cli.commands.catalog import services
 from cli.commands.setup import permissions
-from cli.commands.setup.changes import JSON_FLAG, reporting_changes
 from cli.commands.setup.directory import DATA_DIR_FLAG, as_owner, directory_of
 from cli.commands.setup.tokens import (
     create_host_token,
@@ -222,15 +222,19 @@ def _print_upstream(service: str, upstream: dict[str, Any]) -> None:
     echo(f"  To allow these calls, run on a server: lictor intentions create {service} {destination}")
 
 
-@commands.add("services remove", DATA_DIR_FLAG, *_FLAGS, arguments="ID", example="web")
+@commands.add("services remove", JSON_FLAG, DATA_DIR_FLAG, *_FLAGS, arguments="ID", example="web")
 def remove(args: Args) -> None:
     """Stop the sidecar of an instance that `lictor services add` has added, and deregister it.
 
     On a server, this also deletes the token of a service that has no other instance there.
     """
+    with reporting(args):
+        _remove(args, args.positional[0])
+
+
+def _remove(args: Args, instance: str) -> None:
     from node.sidecar.registered import fetch_registration
 
-    instance = args.positional[0]
     directory, api = _host(args, instance)
     shared_file = _shared_file(directory, instance)
     with as_owner(directory):
@@ -241,7 +245,7 @@ def remove(args: Args) -> None:
         was_added = bool(service) or token_file.exists()
     registration = fetch_registration(api, instance)
     if not (registration or was_added):
-        raise CliError(f"no instance called {instance} is registered on this host. See: lictor services list")
+        raise AlreadyAbsent(f"no instance called {instance} is registered on this host. See: lictor services list")
     supervisor = supervisor_of(directory)
     redirect = Unit(f"lictor-redirect@{instance}.service")
     if isinstance(supervisor, Systemd) and supervisor.is_enabled(redirect):

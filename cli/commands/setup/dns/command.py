@@ -6,6 +6,7 @@ import os
 import time
 from collections.abc import Callable, Iterable
 
+from cli.changes import JSON_FLAG, reporting
 from cli.client import API_FLAGS, Api
 from cli.commands.setup.dns import resolvers
 from cli.commands.setup.dns.configuration import Files, Forwarding, Resolver
@@ -28,6 +29,7 @@ commands = Commands()
     Flag("remove", "undo the changes; needs no agent", switch=True),
     Flag("upgrade", "only replace what an older release wrote, as the packages do; needs no agent", switch=True),
     Flag("check-name", f"an ordinary name that must keep resolving (default {CHECK_NAME}, if it resolves)", "NAME"),
+    JSON_FLAG,
     *API_FLAGS,
     example="-dry-run",
 )
@@ -41,15 +43,24 @@ def dns(args: Args) -> None:
         raise UsageError("lictor setup dns: give either -remove or -upgrade")
     if os.geteuid() != 0 and not args.boolean("dry-run"):
         raise CliError("only root can configure the host's resolver: run this with sudo")
+    if args.boolean("dry-run"):
+        args.reject([JSON_FLAG], "cannot be used with -dry-run")
+        _run(args)
+        return
+    with reporting(args) as report:
+        report.is_changed = _run(args)
+
+
+def _run(args: Args) -> bool:
+    """Return whether the resolver was changed."""
     if args.boolean("remove"):
-        _remove(args)
-    elif args.boolean("upgrade"):
-        _upgrade(args)
-    else:
-        _set_up(args)
+        return _remove(args)
+    if args.boolean("upgrade"):
+        return _upgrade(args)
+    return _set_up(args)
 
 
-def _remove(args: Args) -> None:
+def _remove(args: Args) -> bool:
     current = resolvers.current_files()
     if not current:
         echo("There is nothing to remove")
@@ -58,25 +69,28 @@ def _remove(args: Args) -> None:
     else:
         resolvers.apply({})
         echo(f"Deleted {', '.join(map(str, current))}")
+        return True
+    return False
 
 
-def _upgrade(args: Args) -> None:
+def _upgrade(args: Args) -> bool:
     current = resolvers.current_files()
     if RESOLVED_FILE not in current:
         echo("There is nothing to upgrade")
-        return
+        return False
     resolver = resolvers.active_resolver()
     forwarding = Forwarding.of_global_server(current[RESOLVED_FILE])
     wanted = resolvers.files_for(resolver, forwarding)
     _reject_foreign_files(current, wanted)
     if args.boolean("dry-run"):
         _print_changes(current, wanted)
-        return
+        return False
     working_zones = list(filter(_reaches_agent, forwarding.domains))  # none while the agent is stopped
     _replace(resolver, wanted, working_zones, _ordinary_name(args))
+    return True
 
 
-def _set_up(args: Args) -> None:
+def _set_up(args: Args) -> bool:
     resolver = resolvers.active_resolver()
     settings = Api.of(args).get("/v1/agent/self").json()["DebugConfig"]
     forwarding = Forwarding.of(settings)
@@ -86,15 +100,17 @@ def _set_up(args: Args) -> None:
     _reject_foreign_files(current, wanted)
     if args.boolean("dry-run"):
         _print_changes(current, wanted)
-        return
+        return False
     zones = [f"{settings['Datacenter']}.{domain}" for domain in forwarding.domains]
     ordinary_name = _ordinary_name(args)
-    if wanted != current or not all(map(_reaches_agent, zones)):
+    is_changed = wanted != current or not all(map(_reaches_agent, zones))
+    if is_changed:
         _replace(resolver, wanted, zones, ordinary_name)
     domains = ", ".join(f".{domain}" for domain in forwarding.domains)
     echo(f"{resolver.value} forwards {domains} to the agent at {forwarding.server}")
     if not resolvers.look_up(servers := f"consul.service.{forwarding.domains[0]}"):
         note(f"Warning: the agent does not resolve {servers}. With ACLs, run: lictor acl set-agent-token dns TOKEN")
+    return is_changed
 
 
 def _replace(resolver: Resolver, wanted: Files, zones: list[str], ordinary_name: str) -> None:

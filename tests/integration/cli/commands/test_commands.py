@@ -288,9 +288,9 @@ def test_maintenance(capsys: pytest.CaptureFixture[str]) -> None:
     ) as fake:
         assert run(fake, "maint", "-enable", "-service", "web", "-reason", "disk full") == 0
         params = [("enable", "true"), ("reason", "disk full")]
-        assert asked(fake) == ("PUT", "/v1/agent/service/maintenance/web", params)
+        assert asked(fake, 1) == ("PUT", "/v1/agent/service/maintenance/web", params)
         assert run(fake, "maint", "-disable") == 0
-        assert asked(fake, -1) == ("PUT", "/v1/agent/maintenance", [("enable", "false")])
+        assert asked(fake, -2) == ("PUT", "/v1/agent/maintenance", [("enable", "false")])
         assert run(fake, "maint") == 0
         assert "  ID:     web\n  Reason: why\\x1b\n" in capsys.readouterr().out
         for wrong in (["-enable", "-disable"], ["-reason", "x"], ["-service", "web"]):

@@ -73,7 +73,8 @@ def test_intentions_and_entries_come_from_files(tmp_path: Path, capsys: pytest.C
         assert json.loads(fake.bodies[0]) == {"SourceName": "web", "DestinationName": "db", "action": "deny"}
         asked = len(fake.requests)
         assert main(["config", "delete", "-filename", str(tmp_path / "b.hcl"), "-http-addr", fake.address]) == 0
-        assert fake.requests[asked + 1][:2] == ("DELETE", "/v1/config/service-defaults/web")
+        deleted = [request[1] for request in fake.requests[asked:] if request[0] == "DELETE"]
+        assert deleted == ["/v1/config/service-defaults/web"]
 
 
 def test_consuls_flag_for_json_output_works_too(capsys: pytest.CaptureFixture[str]) -> None:
