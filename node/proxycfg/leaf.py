@@ -239,7 +239,7 @@ class LeafManager:
 
     async def serials_of(self, instance: str) -> list[str]:
         """Return the serial numbers of an instance's unexpired leaves, including those that were replaced."""
-        serials = set()
+        serials: set[str] = set()
         for key in [key for key in self._unused_s if key[1] == instance]:
             serials.update(await asyncio.to_thread(self._saved_serials, key))
             if (leaf := self.cached(*key)) is not None:

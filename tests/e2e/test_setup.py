@@ -257,7 +257,7 @@ def test_an_instance_is_revoked_on_one_node(mesh: Mesh) -> None:
         server.shell("lictor identity revoke -service-id web -node web-2")
         assert wait_until(lambda: not echoes(cut), PATIENCE_S)
         assert echoes(spared)
-    assert "lictor identity restore -service-id web -node web-2" in server.shell("lictor why web api -json || true")
+    assert "instance web on web-2 is revoked" in server.shell("lictor why web api || true")
     with pytest.raises(Rejected, match="instance 'web' on web-2 is revoked"):
         revoked.api(revoked.token("service/web")).get("/v1/agent/connect/ca/leaf/web")
     assert (is_allowed(mesh.ports[0]), is_allowed(mesh.ports[1])) == (True, False)

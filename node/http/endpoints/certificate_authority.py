@@ -297,7 +297,7 @@ async def restore(ctx: Context, request: web.Request) -> web.StreamResponse:
     node, service = request.query.get("node", ""), request.query.get("service", "")
     _check_node(kind, node, service)
     if kind == ON_NODE:
-        rows = _revocations(await ctx.backend.query("connect.revocations", {}))
+        rows = (await ctx.backend.query("connect.revocations", {})).decode(list[Revocation])
         serials = [row.value for row in rows if row.is_for(node, value)]
         for serial in serials:
             await write(ctx, request, commands.Unrevoke("serial", serial), step=serial)
