@@ -13,7 +13,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from node.config.declarations import TABLES
-from node.config.reader import TableReader, is_domain
+from node.config.reader import TableReader, is_domain, is_reserved
 from node.config.settings import (
     ANY_ADDRESS,
     CLIENT,
@@ -33,7 +33,6 @@ from node.config.workloads import Workloads, read_workloads
 from node.errors import ConfigErrors
 from node.host.pipes import base_directory
 from node.host.text_files import NotText, read_text
-from node.tls.https_names import is_reserved
 from raftstate.model.address import host_port
 
 EMPTY: Mapping[str, str] = MappingProxyType({})

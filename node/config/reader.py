@@ -168,6 +168,15 @@ def addresses(table: TableReader, key: str, default: object = ()) -> tuple[str, 
         return ()
 
 
+def is_reserved(name: str) -> bool:
+    """Whether a certificate with this name could pass for a node certificate."""
+    try:
+        encoded = name.encode("idna").decode()
+    except UnicodeError:
+        return False  # no certificate can have it
+    return encoded.lower().rstrip(".").endswith(".lictor")
+
+
 def is_domain(name: str) -> bool:
     """Whether a text is a host name, with or without the trailing dot."""
     return _HOST.fullmatch(name.removesuffix(".")) is not None

@@ -5,13 +5,14 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
 
+from node.config.reader import is_reserved
 from node.config.settings import ClusterConfig
 from node.errors import BadRequest, PkiError, Refused
 from node.protocol.operator_rpcs import HttpsCertificate, SignAgentHttps, SignHttps
 from node.rpc.server import ServerConnection
 from node.server.known_nodes import KnownNodes
 from node.server.node_certificates import NO_KEY, NodeCertificates
-from node.tls.https_names import LOOPBACK_NAMES, addresses_of_others, client_names, is_reserved, server_names
+from node.tls.https_names import LOOPBACK_NAMES, addresses_of_others, client_names, server_names
 from raftstate.clock import utc_now
 from raftstate.raft.membership import Member
 from raftstate.transport.link import server_address

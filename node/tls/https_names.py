@@ -5,21 +5,13 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Collection, Iterable
 
+from node.config.reader import is_reserved
 from node.config.settings import ANY_ADDRESS, ClusterConfig
 from raftstate.model.catalog import VERSION_META, Node
 
 SERVERS_LABEL = "consul.service"
 LOOPBACK_NAMES = ("localhost", "127.0.0.1", "::1")
 """Every certificate has these."""
-
-
-def is_reserved(name: str) -> bool:
-    """Whether a certificate with this name could pass for a node certificate."""
-    try:
-        encoded = name.encode("idna").decode()
-    except UnicodeError:
-        return False  # no certificate can have it
-    return encoded.lower().rstrip(".").endswith(".lictor")
 
 
 def cluster_dns_names(config: ClusterConfig, label: str) -> list[str]:
