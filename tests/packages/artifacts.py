@@ -8,15 +8,18 @@ import platform
 import shutil
 import subprocess
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from cli.compiled import ROOT
 from tests.e2e.support_e2e import need
 from tests.packages.guides import INSTALLATION, steps
 from tests.support.isolation import host_network
-from tests.support.released import V0_5, released
+from tests.support.released import V0_5, V0_6, Release, released
 
 PYTHON = "/usr/bin/python3"
+DOWNLOADS = "build/bundle/downloads"
 TOOLCHAIN = ROOT / "build/bundle/toolchain"
 """Left by the build. It has glibc 2.28 and an ``openssl`` with post-quantum key exchange."""
 DEBIAN_PACKAGES = (
@@ -50,13 +53,28 @@ def build_packages(directory: Path) -> None:
     run(ROOT / "packaging/build", directory, PYTHON=PYTHON)
 
 
-def build_previous_packages(directory: Path) -> None:
-    """Build 0.5.0 with its own script. It is not compiled, which changes nothing about its installation."""
-    released(V0_5)  # skips the test if git lacks it
-    with tempfile.TemporaryDirectory() as source:
-        run("sh", "-c", 'git -C "$0" archive "$1" | tar -xC "$2"', ROOT, V0_5.commit, source)
+def build_0_5(directory: Path) -> None:
+    with source_of(V0_5) as source:
         # Without PEP 517, Debian's pip cannot build pysyncobj for that script.
-        run(f"{source}/packaging/build", directory, PYTHON=PYTHON, LICTOR_PURE="1", PIP_USE_PEP517="1")
+        run(source / "packaging/build", directory, PYTHON=PYTHON, LICTOR_PURE="1", PIP_USE_PEP517="1")
+
+
+def build_0_6(directory: Path) -> None:
+    with source_of(V0_6) as source:
+        run("sed", "-i", 's/LICTOR_PURE="0"/LICTOR_PURE="1"/', source / "packaging/bundler/tree.py")
+        if (ROOT / DOWNLOADS).exists():
+            (source / DOWNLOADS).parent.mkdir(parents=True)
+            run("cp", "-a", "--reflink=auto", ROOT / DOWNLOADS, source / DOWNLOADS)  # the build writes to its cache
+        run(source / "packaging/build", directory, PYTHON=PYTHON, FORMATS="deb")
+
+
+@contextmanager
+def source_of(release: Release) -> Iterator[Path]:
+    """Unpack a release, to build it with its own script. Not compiling it changes nothing about its installation."""
+    released(release)  # skips the test if git lacks it
+    with tempfile.TemporaryDirectory() as source:
+        run("sh", "-c", 'git -C "$0" archive "$1" | tar -xC "$2"', ROOT, release.commit, source)
+        yield Path(source)
 
 
 def build_debian(root: Path) -> None:
@@ -82,7 +100,8 @@ BUILDS = {
     "packages": build_packages,
     "debian": build_debian,
     "installed": install_package,
-    "previous": build_previous_packages,
+    "release-0-5": build_0_5,
+    "release-0-6": build_0_6,
 }
 
 

@@ -37,9 +37,16 @@ def packages(artifacts: Path) -> Path:
 
 
 @pytest.fixture(scope="session")
-def previous_package(artifacts: Path) -> Path:
+def package_0_5(artifacts: Path) -> Path:
     """The Debian package of 0.5.0, which uses the host's Python."""
-    (package,) = build_once(artifacts / "previous").glob("*.deb")
+    (package,) = build_once(artifacts / "release-0-5").glob("*.deb")
+    return package
+
+
+@pytest.fixture(scope="session")
+def package_0_6(artifacts: Path) -> Path:
+    """The Debian package of 0.6.0."""
+    (package,) = build_once(artifacts / "release-0-6").glob("*.deb")
     return package
 
 

@@ -77,7 +77,8 @@ def check_calls(machines: Machines) -> None:
 
 def test_calls_work_after_the_guides_for_upgrade_and_restore(machines: Machines) -> None:
     for step in steps("tasks/rolling-upgrade.md"):
-        machines.type(step.where, step.script.replace("install -y", "install -y --reinstall"))
+        if step.title == "Upgrade":  # `test_rollback` runs the whole page
+            machines.type(step.where, step.script.replace("install -y", "install -y --reinstall"))
     check_calls(machines)
     backup, *restore = steps("tasks/backup-and-restore.md")
     machines.type(backup.where, backup.script)
