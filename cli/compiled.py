@@ -27,27 +27,26 @@ def stale_sources(root: Path = ROOT) -> list[str]:
     """
     if not (root / "setup.py").is_file():
         return []
-    return sorted(source.relative_to(root).as_posix() for source in _outdated(root))
+    outdated = (source for package in COMPILED_PACKAGES for source in _outdated(str(root / package)))
+    return sorted(Path(source).relative_to(root).as_posix() for source in outdated)
 
 
-def _outdated(root: Path) -> Iterator[Path]:
-    for library in _libraries(root):
-        name = library.name.partition(".")[0]
-        if name.endswith("__mypyc"):
-            continue  # the shared runtime library, built together with the modules
-        source = library.with_name(f"{name}.py")
-        if not source.exists() or source.stat().st_mtime_ns > library.stat().st_mtime_ns:
-            yield source
-
-
-def _libraries(root: Path) -> Iterator[Path]:
-    """Yield the compiled modules. Every command runs this, so it uses ``os.walk``, which is three times as fast as
-    ``rglob``.
-    """
-    for package in COMPILED_PACKAGES:
-        for folder, folders, files in os.walk(root / package):
-            folders[:] = [name for name in folders if name != "__pycache__"]
-            yield from (Path(folder, name) for name in files if name.endswith(EXTENSION_SUFFIXES[0]))
+def _outdated(folder: str) -> Iterator[str]:
+    """Every command runs this, so it avoids ``pathlib``, which would take most of the time."""
+    try:
+        entries = {entry.name: entry for entry in os.scandir(folder)}
+    except OSError:
+        return
+    for name, entry in entries.items():
+        if name.endswith(EXTENSION_SUFFIXES[0]):
+            module = name.partition(".")[0]
+            if module.endswith("__mypyc"):
+                continue  # the shared runtime library, built together with the modules
+            source = entries.get(f"{module}.py")
+            if source is None or source.stat().st_mtime_ns > entry.stat().st_mtime_ns:
+                yield os.path.join(folder, f"{module}.py")
+        elif name != "__pycache__" and entry.is_dir(follow_symlinks=False):
+            yield from _outdated(entry.path)
 
 
 def stale_warning(root: Path = ROOT) -> str | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import gc
 import logging
 import multiprocessing
 import sys
@@ -17,8 +18,14 @@ def play_many(seeds: range, processes: int) -> Iterator[Outcome]:
     if processes <= 1:
         yield from map(_play_quietly, seeds)
         return
-    with multiprocessing.get_context("spawn").Pool(processes) as pool:
+    with multiprocessing.get_context("spawn").Pool(processes, _spare_collections) as pool:
         yield from pool.imap(_play_quietly, seeds, chunksize=10)
+
+
+def _spare_collections() -> None:
+    """With its default settings, the garbage collector takes a tenth of the time."""
+    gc.freeze()
+    gc.set_threshold(50_000)
 
 
 def _play_quietly(seed: int) -> Outcome:
