@@ -11,9 +11,9 @@ import subprocess
 import sys
 import urllib.request
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 import pytest
@@ -22,6 +22,9 @@ from cli.client import Api
 from cli.commands.demo.stage import wait_until
 from node.config.file import parse_config
 from node.proxycfg.cache.saved_view import ViewFile
+from node.proxycfg.cache.sidecars import SidecarFile
+from node.proxycfg.cache.tokens import TokenFile
+from node.reads.views import canonical
 from node.sidecar.startup import RetryingApi
 from node.tls import certificates as pki
 from tests.e2e.support_e2e import ROOT, running
@@ -32,6 +35,8 @@ from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
 pytestmark = pytest.mark.slow
+
+T = TypeVar("T")
 
 MANAGEMENT = "6b1d0c52-0000-4000-8000-000000000001"
 PROXIES = {
@@ -114,6 +119,9 @@ class Host:
                 self.processes[name] = self._stack.enter_context(running(command, cwd=ROOT, stdout=log, stderr=log))
 
     def kill(self, *names: str) -> None:
+        """Kill processes. The agent's next start needs its cache, so that must be on disk first."""
+        if "agent" in names:
+            assert wait_until(lambda: not self.uncached(), PATIENCE_S), self.uncached()
         for name in names:
             os.killpg(self.processes[name].pid, signal.SIGKILL)
             self.processes.pop(name).wait()
@@ -149,13 +157,35 @@ class Host:
         logs = lambda: "\n".join(f"== {name}\n{self.log(name)[-1500:]}" for name in self.processes)  # noqa: E731
         assert wait_until(lambda: self.working() == wanted, PATIENCE_S), f"{self.working()}\n{logs()}"
 
+    def cached(self, folder: str, kind: type[T]) -> list[T]:
+        """Return the content of a folder in the agent's cache."""
+        contents = []
+        for file in (self.directory / "data" / "agent" / "agent" / "cache" / folder).glob("*.cache"):
+            with suppress(FileNotFoundError, msgspec.DecodeError):  # it is being removed or created
+                contents.append(msgspec.msgpack.decode(file.read_bytes(), type=kind))
+        return contents
+
+    def uncached(self) -> list[str]:
+        """Return what the proxies use, but the agent's disk still lacks. The agent writes it in the background."""
+        sidecars = {file.service: file for file in self.cached("sidecars", SidecarFile)}
+        accessors = {file.accessor_id for file in self.cached("tokens", TokenFile) if file.grants}
+        views = {canonical(file.name, file.params): file for file in self.cached("views", ViewFile)}
+        missing = [f"the proxy {name}" for name in PROXIES if name not in sidecars]
+        missing += [f"the token of {name}" for name in PROXIES if self.tokens[name]["AccessorID"] not in accessors]
+        missing += [f"the view {view_id}" for file in sidecars.values() for view_id in file.views - views.keys()]
+        for view_id, view in views.items():
+            has_callees = view.name.startswith("health.") and view.params.get("service") in ("api", "ext")
+            if has_callees and (not view.rows or "critical" in str(view.rows)):
+                missing.append(f"healthy instances in {view_id}")
+        if not any(view.key for view in views.values()):
+            missing.append("the gateway's private key")
+        return missing
+
     def has_cached_intention(self, source: str, destination: str) -> bool:
         """Whether the agent's disk has this intention for the destination's proxy."""
-        files = (self.directory / "data" / "agent" / "agent" / "cache" / "views").glob("*.cache")
-        views = (msgspec.msgpack.decode(file.read_bytes(), type=ViewFile) for file in files)
         return any(
             row["SourceName"] == source
-            for view in views
+            for view in self.cached("views", ViewFile)
             if view.name == "intentions.match" and {"destination", destination} <= set(map(str, view.params.values()))
             for row in view.rows.values()
         )
