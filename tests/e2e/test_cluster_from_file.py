@@ -126,7 +126,10 @@ def test_an_app_or_a_gateway_that_has_exited_is_reported_as_such(project):
     flags = ("-http-addr", address, "-token-file", "root.token")
 
     def printed(words, *command):
-        assert wait_until(lambda: words in project.run(*command, *flags, code=None).stdout, PATIENCE_S), words
+        def output():
+            return project.run(*command, *flags, code=None).stdout
+
+        assert wait_until(lambda: words in output(), PATIENCE_S), f"{words!r} is not in:\n{output()}"
 
     children = psutil.Process(nodes["api-1"]["pid"]).children()
     (app,) = (child for child in children if str(ROOT / "examples/echo_server.py") in child.cmdline())
