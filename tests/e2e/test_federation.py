@@ -22,7 +22,7 @@ from node.rpc.server import Call
 from raftstate.model.link import Link
 from raftstate.state import commands
 from tests.support.federation import Federation, federation
-from tests.support.promises import PATIENCE_S
+from tests.support.promises import PATIENCE_S, promptly
 from tests.support.rpc import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -328,7 +328,7 @@ async def test_during_an_outage_only_watched_results_are_served(fed: Federation)
             ("GET", "outage?consistent&"), ("GET", "outage?max_stale=1s&"), ("GET", "other?"),
             ("GET", "other?stale&"), ("PUT", "outage?"),
         ):  # fmt: skip
-            async with asyncio.timeout(2.0):
+            async with promptly(2.0):
                 failed = await dc1.request(method, f"/v1/kv/{target}dc=dc2", node=node)
             assert (failed.status, failed.text.partition(":")[0]) == (500, "No path to datacenter 'dc2'"), target
     (link,) = (await dc1.get("/v1/operator/federation", node="client-1"))["Links"]

@@ -19,6 +19,7 @@ from tests.e2e.support_e2e import a_free_port, need
 from tests.e2e.support_grpc import counted, stage
 from tests.e2e.test_http2_grpc import Raw
 from tests.support.grpc_echo import BOTH, UNARY
+from tests.support.promises import promptly
 from tests.support.sidecars import Mesh, hang_up, until
 
 
@@ -70,7 +71,8 @@ async def test_an_instance_that_left_the_catalog_loses_its_streams() -> None:
         s.endpoints = [one for one in s.endpoints if one.service_id != "b1"]
         await s.follow()
         with pytest.raises(grpc.aio.AioRpcError) as lost:
-            await asyncio.wait_for(calls[b"b1"].read(), 1)
+            async with promptly():
+                await calls[b"b1"].read()
         assert lost.value.code() == grpc.StatusCode.UNAVAILABLE
         await calls[b"b2"].write(b"")
         assert await calls[b"b2"].read() == b"b2"

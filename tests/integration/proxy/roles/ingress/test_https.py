@@ -17,6 +17,7 @@ from proxy.identity.ingress_tls import IngressCertificates
 from raftstate.model.sidecar import GatewayListener, ListenerCertificate, ListenerTls
 from tests.support.apps import serving_http
 from tests.support.gateways import Gateway, Mirror, certificate_for, gateway, https, stored, to_all
+from tests.support.promises import promptly
 from tests.support.sidecars import Member, Mesh, until
 
 
@@ -196,7 +197,7 @@ async def test_tls_termination_for_a_tcp_service() -> None:
             async with asyncio.timeout(10):
                 assert await reader.readline() == b"hello\n"
             await member.allow()
-            async with asyncio.timeout(1):
+            async with promptly():
                 assert await reader.read() == b"", "a deleted intention ends live calls"
             writer.close()
             await until(lambda: not edge.member.sidecar.upstreams.live_calls())

@@ -16,6 +16,7 @@ from tests.integration.proxy.roles.ingress.test_https import client
 from tests.support.apps import QuietHandler, serving_http
 from tests.support.gateways import Gateway, Mirror, certificate_for, gateway, https, to_all
 from tests.support.grpc_echo import DOWN, UNARY, GrpcEcho
+from tests.support.promises import promptly
 from tests.support.sidecars import Member, Mesh
 
 CERTIFICATE = certificate_for("shop.example")
@@ -156,6 +157,6 @@ async def test_a_websocket_is_carried_both_ways(edge: Gateway) -> None:
         writer.write(b"frames")
         assert await reader.readexactly(6) == b"frames"
     await member.allow()
-    async with asyncio.timeout(1):
+    async with promptly():
         assert await reader.read() == b"", "a deleted intention ends it"
     writer.close()

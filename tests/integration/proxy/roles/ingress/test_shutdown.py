@@ -9,6 +9,7 @@ from contextlib import suppress
 import pytest
 
 from tests.support.gateways import PARENTS, Gateway, certificate_for, gateway, https, to_all
+from tests.support.promises import promptly
 from tests.support.sidecars import Mesh, until
 
 
@@ -60,7 +61,7 @@ async def test_deleting_an_intention_aborts_in_flight_requests_within_a_second(s
     await until(lambda: app.asked == 2)
     (site,) = (one for one in edge.member.mesh.members if one.service == "site")
     await site.allow()
-    async with asyncio.timeout(1):
+    async with promptly():
         answers = await asyncio.gather(*calls)
     assert not any("last" in body for _, _, body in answers)
 
@@ -86,7 +87,7 @@ async def test_deleting_an_intention_closes_tcp_and_websocket_connections() -> N
                 writer.write(first + b"live\n")
                 await reader.readuntil(b"live\n")
                 await site.allow()
-                async with asyncio.timeout(1):
+                async with promptly():
                     with suppress(ConnectionError):
                         assert await reader.read() == b""
                 writer.close()

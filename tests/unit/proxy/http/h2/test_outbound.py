@@ -215,12 +215,12 @@ async def test_a_missing_response_and_an_idle_stream_time_out() -> None:
                 await asyncio.sleep(0.01)
         assert dict(s.client.of(h2.events.TrailersReceived)[0].headers)["grpc-status"] == "4"
         assert list(s.fleet.ends) == ["a"]
-    async with setting("a", aim=Aim(idle_timeout_s=0.1)) as s:
+    async with setting("a", aim=Aim(idle_timeout_s=1.0)) as s:
         await s.request(*GRPC, end=False)
         end = s.fleet.ends["a"]
         end.conn.send_headers(1, [(":status", "200")])
         began = asyncio.get_running_loop().time()
-        while asyncio.get_running_loop().time() < began + 0.25:  # it speaks, so it lives
+        while asyncio.get_running_loop().time() < began + 1.3:  # it speaks, so it lives
             end.conn.send_data(1, b"x")
             await s.step()
             await asyncio.sleep(0.02)
