@@ -45,6 +45,7 @@ from node.rpc.server import Call, Feed, Methods, Reply
 from node.server.agent_reports import AgentReports, parse_heartbeat
 from node.server.backend import ServerBackend
 from node.server.batch_writes import writes_node_ca
+from node.server.consensus_monitor import Stall
 from node.server.leader_duties import LeaderDuties
 from node.server.leader_route import translate
 from node.server.liveness import heartbeat_interval_s
@@ -56,6 +57,7 @@ from node.tls.node_warnings import HostClock
 from proxy.net.jobs import rounds
 from raftstate.errors import RaftError
 from raftstate.model.reason_codes import NOT_ADMITTED
+from raftstate.replica.types import RaftStatus
 from raftstate.state import older_agents
 from raftstate.state.cluster_keys import key_state
 from raftstate.state.cluster_settings import stored_settings
@@ -65,6 +67,8 @@ BATCH_INTERVAL_S = 0.1
 """How long heartbeats are batched before they are forwarded to the leader."""
 FAILED_FORWARDS_MAX = 2
 """A server that hears the leader, but fails to reach it this often in a row, tells its agents that it has none."""
+DISK_STALL_S = 5.0
+"""So does a follower that cannot store an entry for this long: the leader's later entries do not reach its agents."""
 REPLY_CACHE_TTL_S = 0.02
 """How long one encoded heartbeat response is reused; there may be thousands of heartbeats per second."""
 
@@ -117,6 +121,7 @@ class ServerRpc:
         self._has_heartbeats = asyncio.Event()
         self._failed_forwards: Counter[str | None] = Counter()
         """By leader: how often forwarding heartbeats has failed since it last succeeded."""
+        self._disk = Stall()
         self._reply, self._packed_reply, self._reply_until = HeartbeatReply(False, 2**31 - 1, ()), b"", 0.0
         self._tasks = Tasks("server rpc")
         self.methods = Methods()
@@ -313,6 +318,14 @@ class ServerRpc:
 
     # -- heartbeats ------------------------------------------------------------------------------------------------
 
+    def _follows_leader(self, status: RaftStatus, now: float) -> bool:
+        """Whether this server can forward its agents' requests to a leader, and keep their state current."""
+        has_stored_all = status.durable_index >= status.last_index  # the entries that it awaited may be truncated
+        self._disk.sample(self._disk.target if has_stored_all else status.durable_index, status.last_index, now)
+        if status.leader != status.id and now - self._disk.since > DISK_STALL_S:
+            return False
+        return status.leader is not None and self._failed_forwards[status.leader] < FAILED_FORWARDS_MAX
+
     def heartbeat(self, call: Call) -> bytes:
         """Record an agent's heartbeat; respond with the server list and this server's contact with the leader."""
         heartbeat = parse_heartbeat(call.body)
@@ -328,7 +341,7 @@ class ServerRpc:
             nodes = len(self._backend.replica.machine.store.nodes.rows)
             interval_s = heartbeat_interval_s(nodes, len(servers), self._duties.node_ttl_s)
             self._reply = HeartbeatReply(
-                status.leader is not None and self._failed_forwards[status.leader] < FAILED_FORWARDS_MAX,
+                self._follows_leader(status, now),
                 status.last_contact_ms,
                 servers,
                 interval_s,
