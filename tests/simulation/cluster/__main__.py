@@ -8,7 +8,7 @@ import os
 import secrets
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
 from time import monotonic as real_clock
@@ -17,33 +17,58 @@ from tests.simulation.cluster import program
 from tests.simulation.cluster.history import Outcome
 from tests.simulation.cluster.installations import WAYS
 from tests.simulation.cluster.plan import HOST_EVENTS, Plan, Step, Target, covering_seeds, generate
-from tests.simulation.cluster.search import COMMAND, report, run, shrink, summary
+from tests.simulation.cluster.search import COMMAND, SimulationFailed, report, run, shrink, summary
 
 ENVIRONMENT = {"PYTHONHASHSEED": "0", "TZ": "UTC"}
+DETAILS_MAX = 400
 
 
 def search(args: argparse.Namespace, attempt: Callable[[Plan], Outcome]) -> int:
     started_at = real_clock()
     failures = 0
-    simulated_s = 0.0
     count = 0
-    for seed in covering_seeds() if args.cover else itertools.count(args.start):
+    for seed in _seeds(args):
         count += 1
-        outcome = attempt(generate(seed))
-        simulated_s += outcome.simulated_s
-        print(summary(outcome), flush=True)
-        if outcome.violation:
-            failures += 1
-            print(report(outcome if args.keep_going else shrink(outcome, attempt)), flush=True)
-        elapsed_s = real_clock() - started_at
-        is_done = count >= args.seeds if args.seeds else elapsed_s >= args.minutes * 60
-        if (is_done and not args.cover) or (failures and not args.keep_going):
+        failures += not _passes(generate(seed), args, attempt)
+        if failures and not args.keep_going:
             break
-    cpu_s = os.times().children_user + os.times().children_system
-    print(
-        f"{count} seeds, {failures} failed: simulated {simulated_s:.0f} s in {elapsed_s:.0f} s ({cpu_s:.0f} s of CPU)"
-    )
+    elapsed_s = real_clock() - started_at
+    print(f"{count} seeds, {failures} failed, in {elapsed_s:.0f} s ({_used_cpu_s():.0f} s of CPU)")
     return 1 if failures else 0
+
+
+def _seeds(args: argparse.Namespace) -> Iterable[int]:
+    if args.cover:
+        return covering_seeds()
+    if args.only:
+        return args.only
+    if args.seeds:
+        return range(args.start, args.start + args.seeds)
+    clock, minutes = (_used_cpu_s, args.cpu_minutes) if args.cpu_minutes else (real_clock, args.minutes)
+    deadline = clock() + 60 * minutes
+    return itertools.takewhile(lambda seed: clock() < deadline, itertools.count(args.start))
+
+
+def _used_cpu_s() -> float:
+    return os.times().children_user + os.times().children_system
+
+
+def _passes(plan: Plan, args: argparse.Namespace, attempt: Callable[[Plan], Outcome]) -> bool:
+    cpu_s = _used_cpu_s()
+    try:
+        outcome = attempt(plan)
+    except SimulationFailed as error:
+        print(error, flush=True)
+        return False
+    line = f"{summary(outcome)} in {_used_cpu_s() - cpu_s:.0f} s of CPU"
+    if not outcome.violation:
+        print(line, flush=True)
+    elif args.keep_going:
+        print(f"{line}: {' '.join(outcome.violation.details.split())[-DETAILS_MAX:]}", flush=True)
+    else:
+        print(line, flush=True)
+        print(report(shrink(outcome, attempt)))
+    return not outcome.violation
 
 
 def replay(args: argparse.Namespace, attempt: Callable[[Plan], Outcome]) -> int:
@@ -62,6 +87,7 @@ def replay(args: argparse.Namespace, attempt: Callable[[Plan], Outcome]) -> int:
 def ways(args: argparse.Namespace, attempt: Callable[[Plan], Outcome]) -> int:
     steps = tuple(Step(event, Target.AGENT, 1) for event in HOST_EVENTS)
     plan = replace(generate(1), servers=1, agents=1, client_pause_s=20, heartbeat_s=0.15, steps=steps)
+    plan = replace(plan, instances=1, is_finalized=True)
     failures = 0
     for name in args.way or WAYS:
         outcome = attempt(replace(plan, installation=WAYS[name]))
@@ -80,9 +106,11 @@ def parse_arguments() -> argparse.Namespace:
     searching.add_argument(
         "--start", type=int, default=secrets.randbelow(10**9), help="the first seed (default: random)"
     )
-    searching.add_argument("--keep-going", action="store_true", help="report every failure, without shortening it")
+    searching.add_argument("--keep-going", action="store_true", help="print one line for a failure, and go on")
     limit = searching.add_mutually_exclusive_group()
     limit.add_argument("--minutes", type=float, default=10, help="how long to search (default: 10)")
+    limit.add_argument("--cpu-minutes", type=float, help="how much CPU time to use")
+    limit.add_argument("--only", type=int, nargs="+", metavar="SEED", help="try these seeds")
     limit.add_argument("--seeds", type=int, help="how many seeds to try")
     limit.add_argument("--cover", action="store_true", help="try a few fixed seeds that have every kind of step")
     replaying = commands.add_parser("replay", help="run one seed, and print the logs of all its processes")

@@ -12,7 +12,7 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Any
 
-from tests.simulation.cluster import checks, faults
+from tests.simulation.cluster import checks, faults, operations
 from tests.simulation.cluster.hosts import Host, Service
 from tests.simulation.cluster.program import lictor
 from tests.simulation.cluster.verdict import Invariant, eventually, require
@@ -28,6 +28,7 @@ WITHDRAWAL_S = 30
 def check_canary(world: World) -> None:
     checks.check_convergence(world)
     host = next((item for item in world.hosts if not item.is_server), world.hosts[0])
+    operations.finalize_upgrade(world, host)
     for entry in (
         {"Kind": "service-defaults", "Protocol": "http"},
         {"Kind": "service-intentions", "Sources": [{"Name": "guest", "Action": "allow"}]},

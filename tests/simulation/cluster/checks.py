@@ -7,16 +7,21 @@ from functools import partial
 from tests.simulation.cluster.hosts import Failed, Host
 from tests.simulation.cluster.verdict import Invariant, eventually, require, retry, violate
 from tests.simulation.cluster.world import World
-from tests.simulation.system.kernel import sleep
+from tests.simulation.system.kernel import KERNEL, sleep
 from tests.simulation.system.network import NETWORK, Packet
 
 ABOUT_THE_PAST = {"audit-log-gap", "frequent-elections", "server-stalls"}
 """The findings that outlast a recovery."""
+ABOUT_ABANDONED_HOSTS = {"server-removed", "agent-down", "instance-agent-down"}
 ALL_IS_WELL = "All is well."
 DETECTION_S = 8.0
 """Enough for the failure detector to notice a fault."""
 ALL_CLEAR_S = 360.0
 """``status`` keeps reporting failed calls and restarts for some minutes."""
+UPDATE_S = 30.0
+"""For a change to reach the watches, the catalog and the proxies, on hosts that work."""
+PRUNING_S = 90.0
+"""An agent removes rows that it does not know only once a minute."""
 REPLICATED = ("kv/written/?keys&stale", "health/state/any?stale", "connect/ca/roots?stale")
 
 
@@ -27,6 +32,12 @@ def check_availability(world: World) -> None:
     if world.has_healthy_majority:
         for host in world.healthy_hosts:
             eventually(Invariant.AVAILABILITY, partial(_require_available, world, host))
+    if working := world.working_hosts:
+        world.attempt_later(world.watches.change, world.random.choice(working), 0)
+        dead = [host for host in world.hosts if not host.is_on]
+        eventually(Invariant.RELEASE, partial(world.locks.require_released, working[0], dead), UPDATE_S)
+        check_calls(world)
+        _check_updates(world, working)
     if world.faults and world.healthy_hosts:
         eventually(Invariant.ALARM, partial(_require_honest_status, world))
 
@@ -40,14 +51,45 @@ def check_convergence(world: World) -> None:
         misled = [host.name for host in world.hosts if ALL_IS_WELL in _status(host)]
         remark = f"; yet status says {ALL_IS_WELL!r} on {', '.join(misled)}" if misled else ""
         violate(Invariant.CONVERGENCE, f"{error}{remark}")
+    _check_updates(world, world.hosts)
+
+
+def _check_updates(world: World, hosts: list[Host]) -> None:
+    for host in hosts:
+        eventually(Invariant.SYNC, partial(world.registrations.require_synced, host), UPDATE_S)
+    for host in hosts:
+        eventually(Invariant.WATCH, partial(world.watches.require_current, host), UPDATE_S)
+
+
+def check_calls(world: World) -> None:
+    """Check that calls follow the health checks and the intention, unless the faults may prevent that."""
+    world.await_transient_faults()
+    sleep(world.fault_ended_at + DETECTION_S - KERNEL.now)
+    if world.is_mesh_controlled:
+        eventually(Invariant.PROXIES, partial(_require_calls, world))
+        world.traffic.settle()
+
+
+def _require_calls(world: World) -> None:
+    for caller in world.mesh.instances("web"):
+        require_working(world, caller.host)
+        world.mesh.require_catalog(caller.host)
+    world.mesh.require_calls()
 
 
 def check_recovery(world: World) -> None:
-    """Heal all faults, and check the nodes, the proxies and the diagnosis."""
+    """Heal all faults, and check the nodes, the proxies, the locks and the diagnosis."""
     check_convergence(world)
     for host in world.hosts:
+        eventually(Invariant.SYNC, partial(world.registrations.require_pruned, host), PRUNING_S)
         eventually(Invariant.CONVERGENCE, partial(world.mesh.require_catalog, host))
-    eventually(Invariant.PROXIES, world.mesh.require_calls)
+    check_calls(world)
+    if broken := [item for item in world.mesh.instances("api") if item in world.mesh.broken]:
+        for instance in broken:
+            world.mesh.start_application(instance)
+        check_calls(world)
+    eventually(Invariant.RELEASE, partial(world.locks.require_released, world.a_server(), world.retired), UPDATE_S)
+    eventually(Invariant.RELEASE, partial(world.locks.require_expired, world.a_server()))
     if world.mesh.is_allowed:
         eventually(Invariant.ALL_CLEAR, partial(_require_all_clear, world), ALL_CLEAR_S)
 
@@ -121,7 +163,6 @@ def _require_honest_status(world: World) -> None:
 
 
 def _require_all_clear(world: World) -> None:
-    world.mesh.require_calls()
     for host in world.hosts:
         text = _status(host)
         if ALL_IS_WELL not in text:
@@ -131,6 +172,6 @@ def _require_all_clear(world: World) -> None:
 
 
 def _is_about_the_past(world: World, problem: dict[str, str]) -> bool:
-    if problem["Code"] == "server-removed":
+    if problem["Code"] in ABOUT_ABANDONED_HOSTS:
         return problem["Node"] in world.abandoned
     return problem["Code"] in ABOUT_THE_PAST

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from dataclasses import dataclass
 from functools import partial
 
@@ -12,7 +13,7 @@ from tests.simulation.cluster.plan import CHECKS, FAULTS, HOST_EVENTS, OPERATION
 from tests.simulation.cluster.verdict import VIOLATIONS, Invariant, Violation, violate
 from tests.simulation.cluster.world import World
 from tests.simulation.system.determinism import seed_everything
-from tests.simulation.system.kernel import KERNEL, Process, sleep
+from tests.simulation.system.kernel import KERNEL, Process, Thread, sleep
 from tests.simulation.system.network import NETWORK
 
 
@@ -28,6 +29,8 @@ class Outcome:
     """Without the weeks that were skipped."""
     writes: int
     locks: int
+    calls: int
+    """Those that had to succeed, or to be denied."""
 
 
 def play(plan: Plan, directory: str) -> Outcome:
@@ -37,6 +40,9 @@ def play(plan: Plan, directory: str) -> Outcome:
     KERNEL.directory = directory
     KERNEL.on_crash = partial(violate, Invariant.NO_CRASH)
     world = World(plan.installation(plan.servers), Clients(plan.client_pause_s))
+    if not plan.is_finalized:
+        program.hold_feature_level()
+        world.is_finalized = False
     Process(KERNEL.machine, "shell", partial(_operate, world, plan), {})
     KERNEL.run()
     return Outcome(
@@ -48,6 +54,7 @@ def play(plan: Plan, directory: str) -> Outcome:
         simulated_s=KERNEL.now - KERNEL.skipped_s,
         writes=len(world.clients.acknowledged),
         locks=world.clients.locks_acquired,
+        calls=world.traffic.judged,
     )
 
 
@@ -75,9 +82,12 @@ def _install(world: World, plan: Plan) -> None:
     checks.check_convergence(world)
     world.insist(partial(world.mesh.write_intention, first))
     world.insist(partial(world.clients.identify, first))
-    operations.redeploy(world)
+    for _ in range(plan.instances):
+        operations.start_instance(world, "api")
     for host in world.hosts:
         world.start_client(host)
+    operations.redeploy(world)
+    Thread(KERNEL.process, world.traffic.run)
     sleep(3)
 
 
@@ -85,6 +95,7 @@ def _take(world: World, step: Step) -> None:
     world.random.seed(step.seed)
     host = _resolve(world, step.target)
     world.random.seed(step.seed)
+    _start_chores(world, random.Random(step.seed))
     if step.action in CHECKS:
         world.narrate(step.action)
         CHECKS[step.action](world)
@@ -94,7 +105,16 @@ def _take(world: World, step: Step) -> None:
     else:
         world.narrate(f"{step.action}, with the target {host.name}")
         (OPERATIONS | HOST_EVENTS)[step.action](world, host)
+    if step.action != "interrupt":
+        world.interruptions.clear()
     sleep(world.random.choice((0.01, 0.01, 1, 4)))
+
+
+def _start_chores(world: World, rng: random.Random) -> None:
+    """Let applications change keys, services and locks during a step."""
+    for chore in (world.watches.change, world.registrations.change, world.locks.hold, world.locks.abandon):
+        if rng.random() < 0.5:
+            world.attempt_later(chore, rng.choice(world.hosts), rng.uniform(0, rng.choice((0.05, 1, 5))))
 
 
 def _resolve(world: World, target: Target) -> Host:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import http.client
 import json
 import signal
+import threading
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -21,10 +22,24 @@ RESTART_S = 2.0
 STOP_S = 40.0
 COMMAND_S = 120.0
 REQUEST_S = 10.0
+WATCH_S = 600
 
 
 class Failed(Exception):
     """A command, a request or a check did not succeed. It may when it is tried again."""
+
+
+class Interrupted(Failed):
+    """The operator has killed a command."""
+
+
+@dataclass(eq=False)
+class Fault:
+    name: str
+    host: Host
+    duration_s: float | None
+    """None if it lasts until it is healed."""
+    healed: threading.Event = field(default_factory=threading.Event)
 
 
 @dataclass
@@ -57,6 +72,11 @@ class ServiceManager:
             service.process.send_signal(signal.SIGKILL)
         return service
 
+    def pid_of(self, name: str) -> int:
+        """Return 0 unless a service is enabled and running."""
+        process = self.enabled[name].process if name in self.enabled else None
+        return process.pid if process is not None and process.is_running else 0
+
     def boot(self) -> None:
         for name, service in self.enabled.items():
             self._launch(name, service)
@@ -80,6 +100,9 @@ class ServiceManager:
             self.stop(unit)
         self.enable(unit.name, Service(partial(lictor, unit.arguments), unit.environment))
 
+    def reload(self, unit: Any) -> None:
+        self.start(unit, restart=True)
+
     def stop(self, unit: Any) -> None:
         self.disable(unit.name)
 
@@ -91,11 +114,19 @@ class ServiceManager:
 
 
 class Host(Machine):
-    def __init__(self, name: str, address: str, directory: Path, *, is_server: bool) -> None:
+    def __init__(
+        self, name: str, address: str, directory: Path, interruptions: list[float], *, is_server: bool
+    ) -> None:
         super().__init__(name, address)
         self.directory = directory
         self.is_server = is_server
+        self.is_set_up = False
+        """Whether ``lictor setup`` has run here, so that root's commands need no token."""
+        self.is_leaving = False
         self.is_retired = False
+        self.faults: list[Fault] = []
+        """Includes those that have ended."""
+        self._interruptions = interruptions
         self.token = ""
         """The ACL token for the operator's commands and the clients' requests."""
         self.services = ServiceManager(self)
@@ -119,18 +150,27 @@ class Host(Machine):
             raise Failed(f"{self.name} is off")
         return Process(self, name, main, {"LICTOR_DATA_DIR": str(self.directory), **(environment or {})})
 
-    def execute(self, arguments: Sequence[str]) -> Process:
-        """Run ``lictor``, and return its process once that has ended."""
-        environment = {"LICTOR_HTTP_TOKEN": self.token} if self.token else {}
+    def execute(self, arguments: Sequence[str], *, as_root: bool = False, timeout_s: float = COMMAND_S) -> Process:
+        """Run ``lictor``, and return its process once that has ended.
+
+        On a host that was set up, it gets no token if that is a server, or with ``as_root``.
+        """
+        needs_token = self.token and not (self.is_set_up and (self.is_server or as_root))
+        environment = {"LICTOR_HTTP_TOKEN": self.token} if needs_token else {}
         process = self.spawn("lictor", partial(lictor, arguments), environment)
-        process.wait(COMMAND_S)
+        process.wait(timeout_s)
         process.send_signal(signal.SIGKILL)
         return process
 
-    def run(self, command: str) -> str:
+    def run(self, command: str, *, as_root: bool = False) -> str:
         """Run ``lictor``, and return its output. Raises Failed."""
         KERNEL.record(f"{self.name}$ lictor {command}")
-        process = self.execute(command.split())
+        timeout_s = self._interruptions[0] if self._interruptions else COMMAND_S
+        process = self.execute(command.split(), as_root=as_root, timeout_s=timeout_s)
+        if self._interruptions and process.exit_code == -signal.SIGKILL:
+            self._interruptions.clear()
+            KERNEL.record(f"the command is interrupted after {timeout_s:.3f} s")
+            raise Interrupted(f"`lictor {command}` was interrupted on {self.name}")
         if process.exit_code:
             output = process.stderr.getvalue() or process.stdout.getvalue()
             KERNEL.record(f"exit code {process.exit_code}: {output.strip()}")
@@ -163,14 +203,26 @@ class Host(Machine):
     def delete(self, path: str) -> Any:
         return self.call(partial(self._request, "DELETE", path, None))
 
+    def watch(self, path: str, index: int) -> tuple[int, Any]:
+        """Run a blocking query, and return its index and result. Raises Failed."""
+        query = f"{path}&index={index}&wait={WATCH_S}s"
+        return self.call(partial(self._exchange, "GET", query, None, 2 * WATCH_S))
+
     def _request(self, method: str, path: str, body: object) -> Any:
-        connection = http.client.HTTPConnection("127.0.0.1", 8500, timeout=REQUEST_S)
+        return self._exchange(method, path, body, REQUEST_S)[1]
+
+    def _exchange(self, method: str, path: str, body: object, timeout_s: float) -> tuple[int, Any]:
+        connection = http.client.HTTPConnection("127.0.0.1", 8500, timeout=timeout_s)
         content = None if body is None else json.dumps(body)
         connection.request(method, f"/v1/{path}", content, {"X-Consul-Token": self.token})
-        response = connection.getresponse()
+        try:
+            response = connection.getresponse()
+        except TimeoutError:
+            raise Failed(f"{method} /v1/{path} gets no response") from None
         text = response.read().decode()
+        index = int(response.getheader("X-Consul-Index", "0"))
         if response.status == 404 and method == "GET":
-            return None
+            return index, None
         if response.status != 200:
             raise Failed(f"{method} /v1/{path} returns {response.status}: {text.strip()}")
-        return json.loads(text or "null")
+        return index, json.loads(text or "null")

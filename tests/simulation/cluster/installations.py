@@ -43,6 +43,9 @@ class Installation(ABC):
         """Start a server from the last image."""
         self.join(host, sponsor)
 
+    def redirect(self, host: Host, servers: list[Host]) -> None:  # noqa: B027
+        """Do what the manual asks for on a host that knows no current server: with a DNS name, nothing."""
+
     def replace_address(self, host: Host, old: str, new: str) -> None:  # noqa: B027
         """Do what the manual asks for on a host when some host has moved: usually nothing."""
 
@@ -52,13 +55,21 @@ class Setup(Installation):
 
     def bootstrap(self, host: Host) -> None:
         host.run(f"setup server -recovery-file {KERNEL.directory}/recovery.key")
+        host.is_set_up = True
         host.token = (host.directory / "tokens/management").read_text().strip()
         self.token = host.put("acl/token", {"Policies": [{"Name": "global-management"}]})["SecretID"]
         host.token = self.token
 
     def join(self, host: Host, sponsor: Host) -> None:
-        file = self._join_token(host, sponsor)
-        host.run(f"setup join -token-file {file} -join {SERVERS_NAME}:8300")
+        self._set_up(host, f"-token-file {self._join_token(host, sponsor)}")
+
+    def redirect(self, host: Host, servers: list[Host]) -> None:
+        if addresses := [f"-join {server.address}:8300" for server in servers if server is not host]:
+            self._set_up(host, " ".join(addresses))
+
+    def _set_up(self, host: Host, flags: str) -> None:
+        host.run(f"setup join {flags}", as_root=True)
+        host.is_set_up = True
         host.token = self.token
 
     def create_image(self, sponsor: Host) -> None:
@@ -66,15 +77,15 @@ class Setup(Installation):
         Path(KERNEL.directory, "image.token").write_text(token)
 
     def launch(self, host: Host, sponsor: Host) -> None:
-        host.run(f"setup join -token-file {KERNEL.directory}/image.token")
-        host.token = self.token
+        self._set_up(host, f"-token-file {KERNEL.directory}/image.token")
 
     def rejoin(self, host: Host, sponsor: Host) -> None:
-        host.run(f"setup join -rejoin -token-file {self._join_token(host, sponsor)}")
+        self._set_up(host, f"-rejoin -token-file {self._join_token(host, sponsor)}")
 
     def _join_token(self, host: Host, sponsor: Host) -> Path:
         file = Path(KERNEL.directory, f"{host.directory.name}.token")
-        file.write_text(sponsor.run("join-token create -role server" if host.is_server else "join-token create"))
+        flags = "-role server" if host.is_server else "-services web,api"
+        file.write_text(sponsor.run(f"join-token create {flags}"))
         return file
 
 
@@ -84,6 +95,9 @@ class TokenFlag(Setup):
     def join(self, host: Host, sponsor: Host) -> None:
         start_agent(host, partial(self._command, self._join_token(host, sponsor)))
         host.token = self.token
+
+    def redirect(self, host: Host, servers: list[Host]) -> None:
+        """Its command line has a DNS name."""
 
     def _command(self, token: Path, host: Host) -> str:
         return f"agent -token-file {token} -data-dir {host.directory} -retry-join {SERVERS_NAME}"
@@ -148,7 +162,7 @@ class ConsulFlags(Installation):
             self.bootstrap(host)
 
     def _start(self, host: Host, role: str) -> None:
-        flags = f"-encrypt {self._key} -retry-join {SERVERS_NAME} -retry-interval 3s"
+        flags = f"-encrypt {self._key} -retry-join {SERVERS_NAME}"
         start_agent(host, lambda machine: f"agent {role} -data-dir {machine.directory}/data {flags}")
 
 

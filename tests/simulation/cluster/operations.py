@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import math
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -12,7 +14,8 @@ from tests.simulation.cluster import checks
 from tests.simulation.cluster.faults import FAULTS, isolation, pause, power_loss
 from tests.simulation.cluster.hosts import AGENT, Failed, Host
 from tests.simulation.cluster.installations import Setup
-from tests.simulation.cluster.verdict import Invariant, eventually, require, retry
+from tests.simulation.cluster.mesh import call
+from tests.simulation.cluster.verdict import Invariant, eventually, require, retry, violate
 from tests.simulation.cluster.world import Backup, World
 from tests.simulation.system.kernel import KERNEL, sleep
 from tests.simulation.system.network import NETWORK
@@ -76,12 +79,20 @@ def remove(world: World, host: Host) -> None:
     if host.is_server:
         commands.append(f"operator raft remove-peer -id {host.name}")
     had_quorum = world.has_healthy_majority or _accepts_writes(world, host)
-    with suppress(Failed):
-        world.a_server(besides=host).run(world.random.choice(commands))
+    host.is_leaving = True
+    is_removed = _succeeds(world.a_server(besides=host), world.random.choice(commands))
     if had_quorum:
         sleep(2)
         eventually(Invariant.QUORUM, lambda: world.clients.write(world.a_server(besides=host)))
-    _decommission(world, host)
+    _decommission(world, host, is_removed=is_removed)
+
+
+def _succeeds(host: Host, command: str) -> bool:
+    try:
+        host.run(command, as_root=True)
+    except Failed:
+        return False
+    return True
 
 
 def _accepts_writes(world: World, host: Host) -> bool:
@@ -94,16 +105,20 @@ def _accepts_writes(world: World, host: Host) -> bool:
 
 def leave(world: World, host: Host) -> None:
     if _is_dispensable(world, host):
-        with suppress(Failed):
-            host.run("leave")
-        _decommission(world, host)
+        host.is_leaving = True
+        _decommission(world, host, is_removed=_succeeds(host, "leave"))
 
 
-def _decommission(world: World, host: Host) -> None:
-    world.heal()
-    sleep(checks.DETECTION_S)
-    world.retire(host)
-    _expel(world, host)
+def _decommission(world: World, host: Host, *, is_removed: bool) -> None:
+    """Turn a host off. Only a server whose removal has failed is sure to be expelled."""
+    if host.is_server and not is_removed:
+        world.heal()  # without this server, the others may have no quorum
+        sleep(checks.DETECTION_S)
+    if (host.is_server and not is_removed) or world.random.random() < 0.3:
+        world.retire(host)
+        _expel(world, host)
+    else:
+        world.abandon(host)
     checks.check_convergence(world)
     redeploy(world)
 
@@ -117,7 +132,7 @@ def replace(world: World, host: Host) -> None:
     name = world.random.choice((host.name, host.name, ""))
     address = world.random.choice((host.address, ""))
     sleep(world.random.choice((0, checks.DETECTION_S)))
-    if not name and host.is_server and len(world.servers) % 2 == 0:  # its replacement makes autopilot remove it
+    if not name and (not host.is_server or len(world.servers) % 2 == 0):  # autopilot removes it, if it is a server
         world.abandoned.append(host.name)
     elif not name:
         _expel(world, host)
@@ -128,7 +143,8 @@ def refresh_servers(world: World, target: Host) -> None:
     """Replace all servers in turn, as an autoscaling group does: with one join token, and without any cleanup."""
     if len(world.servers) < 3:
         return
-    checks.check_convergence(world)
+    _prepare_data_loss(world, world.servers[0])
+    absent = [host for host in world.hosts if host not in world.healthy_hosts]
     world.insist(partial(world.installation.create_image, world.a_server()))
     launches_first = world.random.choice((True, True, False))
     for old in world.servers:
@@ -141,8 +157,16 @@ def refresh_servers(world: World, target: Host) -> None:
             _launch_server(world)
         sleep(REFRESH_PAUSE_S)
         eventually(Invariant.AVAILABILITY, lambda: world.clients.write(world.a_server()))
+    _redirect(world, absent)
     checks.check_convergence(world)
     redeploy(world)
+
+
+def _redirect(world: World, hosts: list[Host]) -> None:
+    """Give the servers' addresses to hosts that cannot know any of them."""
+    world.heal()
+    for host in hosts:
+        world.insist(partial(world.installation.redirect, host, world.servers))
 
 
 def _launch_server(world: World) -> None:
@@ -162,7 +186,7 @@ def replace_too_early(world: World, host: Host) -> None:
     """Add a replacement for a server that is only unreachable. It is removed, and must return without help."""
     if not host.is_server or len(world.servers) != 3:
         return
-    checks.check_convergence(world)
+    _prepare_data_loss(world, host)
     world.inject(world.random.choice((power_loss, pause, isolation)), host, duration_s=None)
     sponsor = world.a_server(besides=host)
     new = world.new_host(is_server=True)
@@ -190,7 +214,10 @@ def _move(world: World, hosts: list[Host]) -> None:
     for host in hosts:
         sleep(world.random.uniform(0, 3))
         host.power_on()
+    if hosts == world.servers:
+        _redirect(world, [world.a_server(), *(host for host in world.hosts if not host.is_server)])
     checks.check_convergence(world)
+    checks.check_calls(world)
 
 
 def readdress(world: World, host: Host) -> None:
@@ -250,9 +277,10 @@ def erase_disk(world: World, host: Host) -> None:
         _prepare_data_loss(world, host)
         host.power_off()
         shutil.rmtree(host.directory / "data")
+        world.registrations.forget(host)
         host.power_on()
         checks.check_convergence(world)
-        redeploy(world)
+        _add_services_again(world, host)
 
 
 def roll_back_disk(world: World, host: Host) -> None:
@@ -267,8 +295,11 @@ def roll_back_disk(world: World, host: Host) -> None:
     eventually(Invariant.AVAILABILITY, partial(checks.require_replicated, world, others))
     shutil.rmtree(host.directory)
     image.rename(host.directory)
-    host.power_on()
-    checks.check_convergence(world)
+    world.registrations.forget(host)
+    with world.mesh.changing():  # its cache may have an older intention
+        host.power_on()
+        checks.check_convergence(world)
+    checks.check_calls(world)
 
 
 # Backups and keys
@@ -283,17 +314,15 @@ def back_up(world: World, host: Host) -> None:
 def restore(world: World, host: Host) -> None:
     if world.backup is None:
         back_up(world, host)
-    with world.clients.suspended():
-        world.insist(partial(host.run, f"snapshot restore {world.backup.file}"))
-        world.clients.acknowledged = list(world.backup.keys)
-    world.insist(partial(world.mesh.write_intention, host))
-    world.insist(partial(_forget_retired_nodes, world, host))
-
-
-def _forget_retired_nodes(world: World, host: Host) -> None:
-    for row in host.get("catalog/nodes"):
-        if all(row["Node"] != member.name for member in world.hosts):
-            host.run(f"force-leave -prune {row['Node']}")
+    world.locks.restored_at = math.inf
+    with world.mesh.changing():
+        with world.clients.suspended():
+            world.insist(partial(host.run, f"snapshot restore {world.backup.file}"))
+            world.clients.acknowledged = list(world.backup.keys)
+        world.insist(partial(world.mesh.write_intention, host))
+    world.locks.restored_at = KERNEL.now
+    names = {member.name for member in world.hosts}
+    world.abandoned += [gone.name for gone in world.retired if gone.name not in names]
 
 
 def rotate_mesh_ca(world: World, host: Host) -> None:
@@ -308,7 +337,6 @@ def rotate_node_ca(world: World, host: Host) -> None:
     with suppress(Failed):
         retry(lambda: _require_rotated(world.a_server()))
     checks.check_convergence(world)
-    sleep(checks.DETECTION_S)
     eventually(Invariant.PROCEDURE, partial(_require_rotated, host))
 
 
@@ -331,9 +359,10 @@ def replace_leaked_node_ca(world: World, host: Host) -> None:
     if is_off:
         host.power_on()
         eventually(Invariant.ALARM, partial(_require_locked_out, host))
+        world.registrations.forget(host)
         world.insist(partial(installation.rejoin, host, server))
+        _add_services_again(world, host)
     checks.check_convergence(world)
-    redeploy(world)
 
 
 def _require_one_ca(host: Host) -> None:
@@ -342,7 +371,7 @@ def _require_one_ca(host: Host) -> None:
 
 
 def _require_locked_out(host: Host) -> None:
-    error = host.execute(["setup", "join"]).stderr.getvalue()
+    error = host.execute(["setup", "join"], as_root=True).stderr.getvalue()
     require("another node CA" in error and "-rejoin" in error, f"`lictor setup join` on {host.name} says: {error}")
 
 
@@ -351,29 +380,98 @@ def rotate_cluster_key(world: World, host: Host) -> None:
         host.run("operator keys rotate")
 
 
+def finalize_upgrade(world: World, host: Host) -> None:
+    """The command changes the cluster at most once."""
+    if world.is_finalized:
+        return
+    world.insist(partial(host.run, "upgrade -finalize"))
+    world.is_finalized = True
+    if json.loads(world.insist(partial(host.run, "upgrade -finalize -json")))["Changed"]:
+        violate(Invariant.PROCEDURE, "the upgrade was finalized twice")
+
+
+def interrupt(world: World, target: Host) -> None:
+    """Kill a command of the next step midway. The operator repeats it if the procedure cannot go on otherwise."""
+    world.interruptions[:] = [world.random.uniform(0, world.random.choice((0.01, 0.05, 0.3, 2)))]
+
+
 # Services
 
 
 def redeploy(world: World) -> None:
-    """Give each service an instance if it has none, and register those that an empty disk has lost."""
+    """Give each service a live instance if it has none, preferably on a client agent's host."""
     for service in ("api", "web"):
-        if not world.mesh.instances(service):
-            world.mesh.new_instance(world.random.choice(world.hosts), service)
-        for instance in world.mesh.instances(service):
-            if instance.id not in world.insist(partial(instance.host.get, "agent/services")):
-                world.insist(partial(world.mesh.deploy, instance))
+        if all(item in world.mesh.broken for item in world.mesh.instances(service)):
+            start_instance(world, service)
+    checks.check_calls(world)
+
+
+def start_instance(world: World, service: str) -> None:
+    (host,) = world.random.choices(world.hosts, [1 if host.is_server else 8 for host in world.hosts])
+    world.insist(partial(world.mesh.deploy, world.mesh.new_instance(host, service)))
+
+
+def _add_services_again(world: World, host: Host) -> None:
+    for instance in (*world.mesh.instances("api"), *world.mesh.instances("web")):
+        if instance.host is host:
+            world.insist(partial(world.mesh.deploy, instance))
+    checks.check_calls(world)
 
 
 def deploy(world: World, host: Host) -> None:
     """Start an instance, and stop the oldest if there are more than two."""
-    world.insist(partial(world.mesh.deploy, world.mesh.new_instance(host, "api")))
-    for instance in world.mesh.instances("api")[:-2]:
-        world.insist(partial(world.mesh.undeploy, instance))
+    with world.traffic.rolling():
+        world.insist(partial(world.mesh.deploy, world.mesh.new_instance(host, "api")))
+        for instance in world.mesh.instances("api")[:-2]:
+            world.insist(partial(world.mesh.undeploy, instance))
+    checks.check_calls(world)
+
+
+def break_application(world: World, host: Host) -> None:
+    """One of several instances must lose its traffic. It stays broken until `check_recovery`."""
+    mesh = world.mesh
+    if len(mesh.live_instances("api")) < 2:
+        world.insist(partial(mesh.deploy, mesh.new_instance(host, "api")))
+        checks.check_calls(world)
+    if live := mesh.live_instances("api"):
+        mesh.break_application(world.random.choice(live))
+    checks.check_calls(world)
 
 
 def flip_intention(world: World, host: Host) -> None:
-    world.mesh.is_allowed = not world.mesh.is_allowed
-    world.insist(partial(world.mesh.write_intention, host))
+    with world.mesh.changing():
+        world.mesh.is_allowed = not world.mesh.is_allowed
+        world.insist(partial(world.mesh.write_intention, host))
+    checks.check_calls(world)
+
+
+def remove_from_catalog(world: World, host: Host) -> None:
+    """Deregister a service without checks, or its whole node, behind its agent's back."""
+    world.insist(partial(world.registrations.register, host))
+    body = {"Node": host.name, "ServiceID": world.random.choice(("plain", "plain", ""))}
+    with world.mesh.changing():
+        world.insist(lambda: world.a_server().put("catalog/deregister", body))
+    if host in world.working_hosts:
+        eventually(Invariant.SYNC, partial(world.registrations.require_synced, host))
+    checks.check_calls(world)
+
+
+def allow_service(world: World, target: Host) -> None:
+    """Let a client run a service that its join token did not name. No intention allows that service's calls."""
+    host = next((host for host in world.hosts if host.is_set_up and not host.is_server), None)
+    if host is None:
+        return
+    instance = world.mesh.new_instance(host, "billing")
+    if not (host.directory / "tokens/service/billing").exists():
+        with suppress(Failed):
+            world.mesh.deploy(instance)
+            violate(Invariant.PROCEDURE, f"{host.name} runs billing without permission")
+    world.insist(lambda: world.a_server().run(f"services allow billing -node {host.name}"))
+    world.insist(partial(world.mesh.deploy, instance))
+    if reached := world.insist(partial(host.call, partial(call, "billing"))):
+        violate(Invariant.DESTINATION, f"billing reaches {reached} without an intention")
+    world.insist(partial(world.mesh.undeploy, instance))
+    world.insist(lambda: world.a_server().run(f"services disallow billing -node {host.name}"))
 
 
 OPERATIONS = (
@@ -381,5 +479,6 @@ OPERATIONS = (
     *(refresh_servers, replace_too_early),
     *(restart, downtime, absence, erase_disk, roll_back_disk),
     *(back_up, restore, rotate_mesh_ca, rotate_node_ca, replace_leaked_node_ca, rotate_cluster_key),
-    *(deploy, flip_intention),
+    *(finalize_upgrade, interrupt),
+    *(deploy, break_application, flip_intention, remove_from_catalog, allow_service),
 )

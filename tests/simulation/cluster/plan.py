@@ -65,6 +65,8 @@ class Plan:
     steps: tuple[Step, ...]
     heartbeat_s: float
     """Usually longer than the default, at which heartbeats are most of a history's work."""
+    instances: int
+    is_finalized: bool
 
 
 def generate(seed: int) -> Plan:
@@ -78,8 +80,10 @@ def generate(seed: int) -> Plan:
         client_pause_s=rng.choice((1, 3, 20)),
         batch_entries=rng.choice((4, 16, 512)),
         snapshot_entries=rng.choice((60, 20_000)),
-        steps=_steps(rng),
         heartbeat_s=rng.choice((0.06, 0.15, 0.15, 0.15, 0.15)),
+        instances=rng.choice((1, 2)),
+        is_finalized=(is_finalized := rng.random() < 0.8),
+        steps=_steps(rng, is_finalized),
     )
 
 
@@ -103,18 +107,24 @@ def _features(plan: Plan) -> set[str]:
     """Steps count only if they are aimed at one of three servers: some do nothing otherwise."""
     steps = [step for step in plan.steps if step.target is not Target.AGENT and plan.servers == 3]
     actions = {step.action for step in steps} - CHECKS.keys()
+    if plan.installation is not Setup:
+        actions.discard("allow_service")
     return {*actions, plan.installation.__name__, f"{plan.servers} servers"}
 
 
-def _steps(rng: random.Random) -> tuple[Step, ...]:
+def _steps(rng: random.Random, is_finalized: bool) -> tuple[Step, ...]:
     """Each seed uses only a few kinds of steps, so that these repeat and combine."""
     fault_names = rng.sample(list(FAULTS), 4)
-    operation_names = rng.sample(list(OPERATIONS), 5)
+    operation_names = rng.sample([name for name in OPERATIONS if name not in ("interrupt", "finalize_upgrade")], 5)
+    if not is_finalized:
+        operation_names.append("finalize_upgrade")
     actions = []
     for _ in range(rng.randint(3, 7)):
         actions += rng.choices(fault_names, k=rng.choice((0, 1, 1, 2)))
         if actions and actions[-1] in FAULTS and rng.random() < 0.3:
             actions.append("check_availability")
+        if rng.random() < 0.25:
+            actions.append("interrupt")
         actions.append(rng.choice(operation_names))
         if rng.random() < 0.15:
             actions.append("check_recovery")

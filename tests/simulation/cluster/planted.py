@@ -87,9 +87,33 @@ def leaked_watches() -> None:
     _replace("raftstate.replica.watch.Watches._unsubscribe", lambda *args: None)
 
 
+def immortal_sessions() -> None:
+    """A session outlasts its TTL."""
+    _replace("node.server.leader_duties.LeaderDuties._expire_sessions", lambda *args: None)
+
+
+def no_anti_entropy() -> None:
+    """An agent does not notice that the catalog lacks one of its services."""
+
+    def differing(sync: Any, catalog: Any) -> list[Any]:
+        return [item for item in original(sync, catalog) if item[0] != "service"]
+
+    original = _replace("node.agent.sync.AntiEntropy._services_that_differ", differing)
+
+
+def ignored_failures() -> None:
+    """A health check never turns critical."""
+
+    def record(thresholds: Any, status: str) -> str | None:
+        return original(thresholds, "passing")
+
+    original = _replace("node.agent.checks.runner.Thresholds.record", record)
+
+
 BUGS = (
     *(second_bootstrap, unchecked_removal, unnoticed_rollback, stranded_agent, ignored_retry_join),
     *(lost_write, lock_without_holder, silent_status, leaked_watches),
+    *(immortal_sessions, no_anti_entropy, ignored_failures),
 )
 
 if __name__ == "__main__":

@@ -72,6 +72,15 @@ def scale_raft(batch_entries: int, snapshot_entries: int, heartbeat_s: float) ->
     Replica.__init__ = partialmethod(Replica.__init__, snapshot_entries=snapshot_entries)
 
 
+def hold_feature_level() -> None:
+    """Make a new cluster start like one whose servers have just been upgraded: one level behind, until finalized."""
+    from node.server import feature_level, leader_duties
+    from raftstate.state.levels import remaining_hold_s
+
+    leader_duties.HOLD_KEY += "/unused"
+    feature_level.FeatureLevel._is_held = property(lambda level: remaining_hold_s(level._store) != 0)
+
+
 def lictor(arguments: Sequence[str]) -> int:
     """Run a command line in the current process, and return its exit code."""
     from cli.errors import UserFacingError

@@ -10,11 +10,17 @@ import traceback
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
+from signal import ITIMER_PROF, setitimer
 
 from tests.simulation.cluster.history import Outcome, play
 from tests.simulation.cluster.plan import Plan
 
 COMMAND = "python -m tests.simulation.cluster"
+CPU_S_MAX = 600
+
+
+class SimulationFailed(Exception):
+    """The simulation itself has crashed, or used too much CPU time."""
 
 
 def run(plan: Plan, scratch: str) -> Outcome:
@@ -23,6 +29,7 @@ def run(plan: Plan, scratch: str) -> Outcome:
     result = directory / "outcome"
     directory.mkdir()
     if not (child := os.fork()):
+        setitimer(ITIMER_PROF, CPU_S_MAX)
         try:
             outcome = play(plan, str(directory))
             result.write_bytes(pickle.dumps(outcome))
@@ -31,11 +38,11 @@ def run(plan: Plan, scratch: str) -> Outcome:
         finally:
             os._exit(0)
     os.waitpid(child, 0)
-    if not result.exists():
-        raise SystemExit(f"The simulation itself has failed. To repeat it: {replay_command(plan)}")
-    outcome = pickle.loads(result.read_bytes())
+    pickled = result.read_bytes() if result.exists() else b""
     shutil.rmtree(directory)
-    return outcome
+    if not pickled:
+        raise SimulationFailed(f"seed {plan.seed}: the simulation itself FAILED: {replay_command(plan)}")
+    return pickle.loads(pickled)
 
 
 def shrink(failure: Outcome, attempt: Callable[[Plan], Outcome]) -> Outcome:
@@ -57,7 +64,7 @@ def replay_command(plan: Plan) -> str:
 
 def summary(outcome: Outcome) -> str:
     result = f"VIOLATES {outcome.violation.invariant.value}" if outcome.violation else "ok"
-    counts = f"{outcome.simulated_s:.0f} s, {outcome.writes} writes, {outcome.locks} locks"
+    counts = f"{outcome.simulated_s:.0f} s, {outcome.writes} writes, {outcome.locks} locks, {outcome.calls} calls"
     return f"seed {outcome.plan.seed}: {result} ({counts}, history {outcome.fingerprint})"
 
 

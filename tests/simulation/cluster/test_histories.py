@@ -27,6 +27,9 @@ FOUND = {
     "an agent that misses a rotation of the node CA is locked out even without a leak": (
         "3 --steps power_loss:agent:1 rotate_node_ca:leader:1 replace_leaked_node_ca:agent:1"
     ),
+    "an agent stays with a follower whose disk hangs, and gets no more changes": (
+        "2881 --steps hung_disk:follower:192 flip_intention:leader:1"
+    ),
 }
 """What searches have found, and the arguments of ``replay`` that showed it."""
 PLANTED = {
@@ -39,6 +42,12 @@ PLANTED = {
         "a lock has one holder",
     ),
     "leaked_watches": ("2 --steps check_churn:agent:1", "Watches._listeners has grown"),
+    "immortal_sessions": (
+        "2 --steps back_up:agent:1 back_up:agent:3 back_up:agent:4",
+        "an abandoned lock is released",
+    ),
+    "no_anti_entropy": ("2 --steps remove_from_catalog:agent:1", "the catalog follows the agents"),
+    "ignored_failures": ("2 --steps break_application:agent:1", "proxies follow the health checks"),
 }
 
 
@@ -60,6 +69,7 @@ def test_no_seed_violates_an_invariant() -> None:
     assert seeds >= 5
     assert sum(map(int, re.findall(r"(\d+) writes", output))) > 20 * seeds
     assert sum(map(int, re.findall(r"(\d+) locks", output))) > 2 * seeds
+    assert sum(map(int, re.findall(r"(\d+) calls", output))) > 20 * seeds
 
 
 @pytest.mark.parametrize("finding", FOUND)

@@ -3,34 +3,28 @@
 from __future__ import annotations
 
 import itertools
+import math
 import random
-import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
-from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 from tests.simulation.cluster.clients import Clients
-from tests.simulation.cluster.hosts import Failed, Host
+from tests.simulation.cluster.hosts import AGENT, Failed, Fault, Host, Interrupted
 from tests.simulation.cluster.installations import SERVERS_NAME, Installation
+from tests.simulation.cluster.locks import Locks
 from tests.simulation.cluster.mesh import Mesh
+from tests.simulation.cluster.registrations import Registrations
+from tests.simulation.cluster.traffic import Traffic
 from tests.simulation.cluster.verdict import Invariant, eventually
-from tests.simulation.system.kernel import KERNEL, Thread, WaitQueue
+from tests.simulation.cluster.watches import Watches
+from tests.simulation.system.kernel import KERNEL, Thread, WaitQueue, sleep
 from tests.simulation.system.network import NETWORK
 
 T = TypeVar("T")
 FaultKind = Callable[["World", Host], AbstractContextManager[None]]
-
-
-@dataclass(eq=False)
-class Fault:
-    name: str
-    host: Host
-    duration_s: float | None
-    """None if it lasts until it is healed."""
-    healed: threading.Event = field(default_factory=threading.Event)
 
 
 class Backup(NamedTuple):
@@ -44,10 +38,19 @@ class World:
         self.installation = installation
         self.clients = clients
         self.mesh = Mesh()
+        self.traffic = Traffic(self)
+        self.watches = Watches()
+        self.locks = Locks()
+        self.registrations = Registrations()
         self.hosts: list[Host] = []
+        self.retired: list[Host] = []
         self.abandoned: list[str] = []
         """The names of hosts that are gone, but that nobody has expelled. The catalog may still list them."""
         self.faults: list[Fault] = []
+        self.fault_ended_at = -math.inf
+        self.interruptions: list[float] = []
+        """If this has a delay, the first command that takes longer is killed."""
+        self.is_finalized = True
         self.backup: Backup | None = None
         self.random = random.Random(0)
         """Seeded again for each step, whose choices therefore stay the same when other steps are left out."""
@@ -70,6 +73,25 @@ class World:
     def has_healthy_majority(self) -> bool:
         return 2 * sum(host.is_server for host in self.healthy_hosts) > len(self.servers)
 
+    @property
+    def working_hosts(self) -> list[Host]:
+        """The hosts that must be able to use the cluster. A server needs its own path to the leader."""
+        if not self.has_healthy_majority:
+            return []
+        is_split = any(fault.name in ("partial_partition", "inbound_firewall") for fault in self.faults)
+        return [host for host in self.healthy_hosts if not (host.is_server and is_split)]
+
+    @property
+    def is_mesh_controlled(self) -> bool:
+        """Whether each instance is on a working host or on one that is off, and both services have a live one."""
+        mesh = self.mesh
+        hosts = [item.host for item in (*mesh.instances("web"), *mesh.instances("api")) if item.host.is_on]
+        working = [host for host in self.working_hosts if host.services.pid_of(AGENT) and not host.is_leaving]
+        has_quorum = 2 * sum(host.is_on for host in self.servers) > len(self.servers)
+        has_instances = all(mesh.live_instances(service) for service in ("web", "api"))
+        has_callers = all(item.host.is_on for item in mesh.instances("web"))
+        return has_quorum and has_instances and has_callers and all(host in working for host in hosts)
+
     def narrate(self, text: str) -> None:
         KERNEL.record(f"== {text}")
         self.story.append(f"{KERNEL.now:9.3f} {text}")
@@ -81,17 +103,32 @@ class World:
         number = next(self._numbers)
         role = "server" if is_server else "agent"
         directory = Path(KERNEL.directory, f"host-{number}")
-        host = Host(name or f"{role}-{number}", address or self.new_address(), directory, is_server=is_server)
+        name = name or f"{role}-{number}"
+        host = Host(name, address or self.new_address(), directory, self.interruptions, is_server=is_server)
         self.hosts.append(host)
         return host
 
     def start_client(self, host: Host) -> None:
         Thread(KERNEL.process, partial(self.clients.run, host))
+        self.watches.start(host)
+        self.attempt_later(self.registrations.register, host, 0)
+        self.attempt_later(self.locks.hold, host, 0)
+
+    def attempt_later(self, action: Callable[[Host], None], host: Host, delay_s: float) -> None:
+        """Do something in the background, which may fail."""
+
+        def run() -> None:
+            sleep(delay_s)
+            with suppress(Failed):
+                action(host)
+
+        Thread(KERNEL.process, run)
 
     def retire(self, host: Host) -> None:
         host.is_retired = True
         host.power_off()
         self.hosts.remove(host)
+        self.retired.append(host)
 
     def abandon(self, host: Host) -> None:
         self.narrate(f"{host.name} is terminated")
@@ -122,9 +159,11 @@ class World:
                     fault.healed.wait(fault.duration_s)
                 self.narrate(f"{fault.name} of {fault.host.name} ends")
             self.faults.remove(fault)
+            self.fault_ended_at = KERNEL.now
             self._fault_ended.notify()
 
         self.faults.append(fault)
+        host.faults.append(fault)
         Thread(KERNEL.process, run)
 
     def await_transient_faults(self) -> None:
@@ -141,6 +180,8 @@ class World:
     def insist(self, attempt: Callable[[], T]) -> T:
         """Try part of a procedure despite the faults. If that fails, it must succeed once they are healed."""
         with suppress(Failed):
+            with suppress(Interrupted):
+                return attempt()
             return attempt()
         self.heal()
         return eventually(Invariant.PROCEDURE, attempt)

@@ -18,6 +18,8 @@ from tests.simulation.system.network import ANY_ADDRESS, NETWORK, Endpoint
 
 UNIX_ADDRESS = ("127.0.0.1", 1)
 """Stands in for the one named Unix socket of a machine. A plain file stands in for its name."""
+UNIX_PATH = (-1, 0)
+"""Stores that name among a listener's options, which its connections inherit."""
 BUSY_POLLS_MAX = 20
 BUSY_S = 0.0005
 """The time that passes when a loop has polled `BUSY_POLLS_MAX` times, so that a busy one cannot stop the clock."""
@@ -104,14 +106,16 @@ class Socket:
     def getsockopt(self, level: int, option: int, size: int = 0) -> int | bytes:
         if (level, option) == (socket.IPPROTO_TCP, socket.TCP_INFO):
             return bytes(size)  # a proxy closes a connection whose state it cannot read
+        if (level, option) == (socket.SOL_SOCKET, socket.SO_PEERCRED):
+            return bytes(size)  # every process belongs to root
         if size:
             raise os_error(errno.ENOPROTOOPT)
         if (level, option) == (socket.SOL_SOCKET, socket.SO_ERROR):
             return self.endpoint.take_error()
         return self.endpoint.options.get((level, option), 0)
 
-    def getsockname(self) -> tuple[str, int]:
-        return self.endpoint.local
+    def getsockname(self) -> tuple[str, int] | str:
+        return self.endpoint.options.get(UNIX_PATH, self.endpoint.local)
 
     def getpeername(self) -> tuple[str, int]:
         if not self.endpoint.is_connected or self.endpoint.is_ended:
@@ -121,6 +125,7 @@ class Socket:
     def bind(self, address: tuple[str, int] | str) -> None:
         if self.family == socket.AF_UNIX:
             Path(address).write_bytes(b"")
+            self.endpoint.options[UNIX_PATH] = address
             address = UNIX_ADDRESS
         self.endpoint.bind(address[0] or ANY_ADDRESS, address[1])
 
