@@ -7,10 +7,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from node.agent.definitions import CheckDefinition, ServiceDefinition, sidecar_of
+from node.agent.definitions import CheckDefinition, ServiceDefinition, registration_problems, sidecar_of
 from node.input.consul_json import without_blocks
 from raftstate.model.catalog import STATUSES, Check, ServiceInstance
-from raftstate.model.input_warnings import warn, warn_if_lenient
+from raftstate.model.input_warnings import WarningsTo, warn, warn_if_lenient
 from raftstate.state.catalog_rules import catalog_problem
 
 ADAPTED_FIELDS = {
@@ -107,11 +107,18 @@ def _pop(table: Any, field: str) -> Any:
 
 def validation_errors(service: ServiceDefinition) -> Iterator[str]:
     """Yield the validation errors of a service and its checks."""
-    errors = [problem] if (problem := service.problem()) else []
-    for check in service.all_checks():
-        if problem := check.problem(scripts_enabled=True):
-            errors.append(f"check {check.name!r}: {problem}")
+    errors = _registration_errors(service)
+    if not errors and (sidecar := sidecar_of(service, port=1, node_address="localhost")) is not None:
+        with WarningsTo(lambda _: None):  # they would repeat the service's
+            sidecar_errors = _registration_errors(sidecar)
+        for error in sidecar_errors:
+            warn(f"it will not be registered: its sidecar is invalid: {error}")
     yield from errors or catalog_errors(service)
+
+
+def _registration_errors(service: ServiceDefinition) -> list[str]:
+    problems = registration_problems(service)
+    return [problem if check is None else f"check {check.name!r}: {problem}" for check, problem in problems]
 
 
 def catalog_errors(definition: ServiceDefinition | CheckDefinition) -> Iterator[str]:

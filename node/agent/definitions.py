@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, ClassVar
 
 import msgspec
@@ -325,6 +325,17 @@ class ServiceDefinition(Wire, frozen=True):
             if sidecar.connect is not None:
                 return "sidecar service cannot have a nested Connect definition"
         return ""
+
+
+def registration_problems(
+    service: ServiceDefinition, may_run: Callable[[tuple[str, ...]], bool] = lambda args: True
+) -> Iterator[tuple[CheckDefinition | None, str]]:
+    """Yield why an agent rejects a service or a sidecar, each time with the check that it concerns, if any."""
+    if problem := service.problem():
+        yield None, problem
+    for check in service.all_checks():
+        if problem := check.problem(scripts_enabled=may_run(check.args)):
+            yield check, problem
 
 
 def _meta_problem(meta: dict[str, str], kind: str) -> str:

@@ -19,6 +19,7 @@ from node.agent.definitions import (
     BadDefinition,
     CheckDefinition,
     ServiceDefinition,
+    registration_problems,
     sidecar_of,
 )
 from node.agent.local import NO_ORIGIN, LocalCheck, LocalState, SidecarOrigin
@@ -287,11 +288,8 @@ class Registrations:
             await self._store.save(service_id, before)
 
     def _require_valid(self, definition: ServiceDefinition) -> None:
-        problem = definition.problem()
-        if problem:
-            raise BadDefinition(problem)
-        for check in definition.all_checks():
-            self._require_valid_check(check)
+        for check, problem in registration_problems(definition, self._options.may_run):
+            raise BadDefinition(problem if check is None else f"Invalid check: {problem}")
 
     def _require_valid_check(self, check: CheckDefinition) -> None:
         problem = check.problem(scripts_enabled=self._options.may_run(check.args))

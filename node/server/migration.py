@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -13,13 +13,27 @@ from node.backend import Backend
 from node.errors import BadRequest
 from node.protocol import migration_rpcs as rpcs
 from node.protocol.access_settings import AccessDefaults
-from node.server.known_nodes import KnownNodes
 from node.server.token_secrets import TokenSecrets
 from raftstate.model.cluster_keys import MIGRATION_NAME
 from raftstate.state import migration
 from raftstate.state.commands import DelegateMigration, MigrationCommand, MirrorToken
 from raftstate.state.levels import level_of
 from raftstate.state.migration_tables import CompletedHandovers, job_of, migration_of
+from raftstate.state.store import Store
+
+
+class Nodes(Protocol):
+    """The part of `node.server.known_nodes.KnownNodes` that a migration uses."""
+
+    @property
+    def store(self) -> Store:
+        """The tables of the state."""
+
+    def server_names(self) -> dict[str, str]:
+        """Return each server's node name by Raft ID."""
+
+    def agents(self) -> list[str]:
+        """Return the nodes that run an agent."""
 
 
 class MigrationHandlers:
@@ -29,7 +43,7 @@ class MigrationHandlers:
         self,
         defaults: Callable[[], AccessDefaults],
         backend: Backend,
-        nodes: KnownNodes,
+        nodes: Nodes,
         secrets: TokenSecrets,
         barrier: Callable[[], Awaitable[object]],
     ) -> None:

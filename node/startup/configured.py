@@ -250,9 +250,7 @@ class ConfiguredAgent:
             await self._run_or_log("config_entries.bootstrap", self._write_entry(dict(entry)))
 
     async def _write_entry(self, entry: dict[str, Any]) -> None:
-        kind, name, valid_entry = checked_entry(entry)
-        command = SetConfigEntry(kind=kind, name=name, entry=valid_entry, cas_index=0)
-        await self._write(await with_sealed_keys(self._backend, command))
+        await self._write(await entry_command(self._backend, entry))
 
     async def _write(self, command: Command) -> Any:
         """Apply a command, after the servers of a new cluster have reported whether they support it."""
@@ -272,6 +270,13 @@ class ConfiguredAgent:
             log.error("%s in the configuration was rejected: %s", what, error)  # noqa: TRY400 - the text says it all
             return error
         return None
+
+
+async def entry_command(backend: Backend, entry: Mapping[str, Any]) -> Command:
+    """Return the write of a bootstrap entry, which never replaces a stored one. Raises HttpError, NodeError."""
+    kind, name, fields = checked_entry(dict(entry))
+    command: Command = await with_sealed_keys(backend, SetConfigEntry(kind, name, fields, cas_index=0))
+    return command
 
 
 def update_tokens(tokens: AgentTokens, configuration: Definitions | None, data_dir: Path) -> None:

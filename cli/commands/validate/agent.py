@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
@@ -53,8 +54,8 @@ def agent_config_problems(texts: Mapping[str, str], check_entry: Callable[[dict[
         ("", partial(usable_certificates, agent, warn)),
         ("", partial(parse_watches, agent)),
     ]
-    for number, entry in enumerate(agent.entries):
-        checks.append((f"config_entries.bootstrap[{number}]: ", partial(check_entry, dict(entry))))
+    entries = {f"config_entries.bootstrap[{number}]": entry for number, entry in enumerate(agent.entries)}
+    checks += [(f"{label}: ", partial(check_entry, dict(entry))) for label, entry in entries.items()]
     for prefix, check in checks:
         try:
             check()
@@ -62,6 +63,13 @@ def agent_config_problems(texts: Mapping[str, str], check_entry: Callable[[dict[
             problems += [problem for problem in error.problems if problem.partition(":")[0] not in reported]
         except (UserFacingError, NodeError) as error:
             problems.append(f"{prefix}{error}")
+            entries.pop(prefix.removesuffix(": "), None)
+    if entries:
+        from cli.commands.validate.entries import rejected_entries  # it loads most of a server
+
+        datacenter = agent.tables["cluster"].get("datacenter", "dc1")
+        for line in config_messages({}, asyncio.run(rejected_entries(datacenter, entries))):
+            echo(line)
     return problems
 
 

@@ -119,3 +119,23 @@ def test_the_catalogs_rules_are_applied(
     file.write_text(f'data_dir = "{tmp_path}"\n{definition}')
     assert main(["validate", str(file)]) == 0, "the agent starts without it"
     assert "it will not be registered" in capsys.readouterr().err
+
+
+def test_bootstrap_entries_are_written_in_order_to_a_new_cluster(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    defaults = '{ kind = "service-defaults" name = "api" protocol = "http" }'
+    router = '{ kind = "service-router" name = "api" routes = [{ destination { num_retries = 2 } }] }'
+    warning = "Warning: config_entries.bootstrap[0]: a new cluster would reject it: "
+    for entries, warns in (f"{defaults}, {router}", False), (f"{router}, {defaults}", True):
+        (tmp_path / "agent.hcl").write_text(f"{AGENT} config_entries {{ bootstrap = [{entries}] }}")
+        assert main(["validate", str(tmp_path)]) == 0
+        printed = capsys.readouterr().out
+        assert (warning in printed, printed.count("would reject")) == (warns, int(warns))
+
+
+def test_a_sidecar_is_validated_as_its_registration_would(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    sidecar = 'sidecar_service { check { name = "open" tcp = "localhost:1" } }'  # it has no interval
+    (tmp_path / "agent.hcl").write_text(f'{AGENT} service {{ name = "web" port = 80 connect {{ {sidecar} }} }}')
+    assert main(["validate", str(tmp_path)]) == 0
+    assert "it will not be registered: its sidecar is invalid: check 'open'" in "".join(capsys.readouterr())
