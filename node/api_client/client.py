@@ -17,7 +17,16 @@ from functools import cached_property
 from typing import Any, NamedTuple, Self, TypedDict, Unpack
 
 from node.api_client.address import DEFAULT_ADDRESS, AgentAddress
-from node.api_client.errors import AgentDown, ApiError, NoAgent, NoLeader, OutcomeUnknown, Rejected
+from node.api_client.errors import (
+    CONNECTION_LIMIT_ADVICE,
+    CONNECTION_LIMIT_RESPONSE,
+    AgentDown,
+    ApiError,
+    NoAgent,
+    NoLeader,
+    OutcomeUnknown,
+    Rejected,
+)
 from node.api_client.exchange import Headers, ResponseStream, send_request
 from node.api_client.idle_connections import IdleConnections
 from node.api_client.tls_settings import TlsSettings
@@ -115,6 +124,7 @@ class ClientOptions(TypedDict, total=False):
     headers: dict[str, str] | None
     before_write: Callable[[], None] | None
     unreachable_advice: str
+    closed_advice: str
     connect: Connect | None
     idle: IdleConnections | None
 
@@ -144,6 +154,7 @@ class ApiClient:
         headers: dict[str, str] | None = None,
         before_write: Callable[[], None] | None = None,
         unreachable_advice: str = UNREACHABLE_ADVICE,
+        closed_advice: str = "",
         connect: Connect | None = None,
         idle: IdleConnections | None = None,
     ) -> None:
@@ -162,6 +173,8 @@ class ApiClient:
         self.before_write = before_write
         """Runs before each attempt of a write, and may raise UserFacingError to prevent it."""
         self.unreachable_advice = unreachable_advice
+        self.closed_advice = closed_advice
+        """Added to the error if the agent accepts a connection, and then closes it."""
         self.connect = connect
         """If set, it replaces connecting to the address."""
         self.idle = idle
@@ -180,6 +193,7 @@ class ApiClient:
             "headers": self.headers,
             "before_write": self.before_write,
             "unreachable_advice": self.unreachable_advice,
+            "closed_advice": self.closed_advice,
             "connect": self.connect,
             "idle": self.idle,
         }
@@ -508,16 +522,23 @@ class ApiClient:
             # With TLS 1.3, the agent rejects a client's certificate after the handshake.
             if rejection := certificate_error(error, self.address, self.tls):
                 return rejection
-        return _ConnectionLost(_describe(error))
+        return _ConnectionLost(_describe(error) + self._advice_if_closed(error))
 
     def _connect_error(self, error: Exception) -> NoAgent:
         if self.endpoint.scheme == "https":
             from node.api_client.tls import handshake_error
 
             if failure := handshake_error(error, self.address, self.tls):
-                return failure
+                return NoAgent(f"{failure}{self._advice_if_closed(error)}")
         advice = self.unreachable_advice
-        return AgentDown(f"cannot reach an agent at {self.address} ({_describe(error)}). {advice}")
+        return AgentDown(
+            f"cannot reach an agent at {self.address} ({_describe(error)}{self._advice_if_closed(error)}). {advice}"
+        )
+
+    def _advice_if_closed(self, error: Exception) -> str:
+        is_closed = isinstance(error, ConnectionError) and not isinstance(error, ConnectionRefusedError)
+        is_tls_eof = "EOF" in type(error).__name__  # without importing ssl
+        return f"; {self.closed_advice}" if self.closed_advice and (is_closed or is_tls_eof) else ""
 
 
 class _ConnectionLost(Exception):
@@ -590,6 +611,8 @@ def _error(status: int, reason: str, text: str) -> ApiError:
         return NoLeader(text)
     if status == 504 or reason == reasons.TIMEOUT:
         return _TimedOut(text)
+    if status == 429 and CONNECTION_LIMIT_RESPONSE in text and CONNECTION_LIMIT_ADVICE not in text:
+        return _Busy(f"{text.rstrip('.')}. If this is a migration, {CONNECTION_LIMIT_ADVICE}")
     if status in (429, 503):
         return _Busy(text)
     if reason == reasons.ACLS_DISABLED:

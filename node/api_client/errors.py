@@ -4,6 +4,10 @@ from __future__ import annotations
 
 from raftstate.user_errors import UserFacingError
 
+CONNECTION_LIMIT_RESPONSE = "too many concurrent connections"
+"""Part of Consul's response with status 429 to a connection above its limit."""
+CONNECTION_LIMIT_ADVICE = "raise limits.http_max_conns_per_client on Consul's servers"
+
 
 class ApiError(UserFacingError):
     """A request to an agent failed."""

@@ -12,6 +12,7 @@ from pathlib import Path
 import msgspec
 
 from node.api_client.client import PROBE_TIMEOUT_S, ApiClient
+from node.api_client.errors import CONNECTION_LIMIT_ADVICE
 from node.api_client.idle_connections import IdleConnections
 from node.migration.errors import MigrationError
 from node.protocol.migration_rpcs import (
@@ -30,6 +31,7 @@ from raftstate.user_errors import UserFacingError
 
 POLL_S = 0.1
 MIRROR_WAIT_S = 60.0
+_CLOSED_ADVICE = f"if this host has many watches of keys, {CONNECTION_LIMIT_ADVICE}"
 _INTERNAL = "/v1/internal/migration"
 
 
@@ -52,8 +54,8 @@ class Consul:
     """Consul's servers."""
 
     def __init__(self, servers: Sequence[ApiClient]) -> None:
-        self.servers = tuple(servers)
-        self._preferred = servers[0]
+        self.servers = tuple(server.copy_with(closed_advice=_CLOSED_ADVICE) for server in servers)
+        self._preferred = self.servers[0]
 
     def api(self) -> ApiClient:
         """Return a server that knows a leader. Raises MigrationError."""

@@ -7,6 +7,7 @@ snapshot is taken after the freeze, so it has every acknowledged write, however 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 
 from aiohttp import web
@@ -35,6 +36,9 @@ TIMEOUT_S = 15.0
 HOLD_S_MAX = 30.0
 COPY_TIMEOUT_S = 8.0
 POLL_S = 0.1
+LIMIT_WARNING = "consul-connections"
+WARNING_S = 120.0
+"""How long `lictor status` shows that Consul has rejected a connection."""
 QUERY = "migration.get"
 _SERVING = (Phase.RUNNING, Phase.ABORTING)
 _LOCAL_PARAMETERS = ("dc", "datacenter", "token")
@@ -43,14 +47,25 @@ _LOCAL_PARAMETERS = ("dc", "datacenter", "token")
 class Forwarder:
     """Serves one agent's requests during a migration."""
 
-    def __init__(self, cert_file: str, key_file: str) -> None:
-        self._consul = ConsulClient(cert_file, key_file)
+    def __init__(self, cert_file: str, key_file: str, set_warning: Callable[[str, str], None]) -> None:
+        """``set_warning``: see `LocalAgent.set_node_warning`."""
+        self._consul = ConsulClient(cert_file, key_file, self._warn_of_limit)
+        self._set_warning = set_warning
+        self._warning_end: asyncio.TimerHandle | None = None
         self._tasks = Tasks("migration")
 
     async def close(self) -> None:
         """Close the connections to Consul."""
         await self._tasks.close()
         await self._consul.close()
+        if self._warning_end is not None:
+            self._warning_end.cancel()
+
+    def _warn_of_limit(self, problem: str) -> None:
+        if self._warning_end is not None:
+            self._warning_end.cancel()
+        self._set_warning(LIMIT_WARNING, problem)
+        self._warning_end = asyncio.get_running_loop().call_later(WARNING_S, self._set_warning, LIMIT_WARNING, "")
 
     async def serve(self, ctx: Context, request: web.Request, handling: Handling) -> web.Response | None:
         """Return Consul's response, or None if Lictor has become the owner. Raises HttpError, NodeError."""

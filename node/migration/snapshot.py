@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import io
 import tarfile
 import time
@@ -70,6 +71,26 @@ def _download(consul: ApiClient) -> ConsulSnapshot:
     except (OSError, EOFError, zlib.error, tarfile.TarError, msgpack.UnpackException, ValueError, KeyError) as error:
         raise UnreadableSnapshot(f"cannot read Consul's snapshot: {type(error).__name__}: {error}") from None
     return snapshot
+
+
+def read_keys_and_sessions(consul: ApiClient) -> ConsulSnapshot:
+    """Return these parts of a snapshot, from the API, which does not reveal the CA's key. Raises UserFacingError."""
+    keys = consul.get("/v1/kv/", {"recurse": ""}, allow_404=True, blocking_wait_s=TIMEOUT_S)
+    snapshot = ConsulSnapshot(int(keys.headers.get("X-Consul-Index", 0)))
+    for row in keys.json() if keys.status == 200 else ():
+        _add(snapshot, archive.KEY, _record(row) | {b"Value": base64.b64decode(row["Value"] or "")})
+    for row in consul.get("/v1/session/list").json():
+        _add(snapshot, archive.SESSION, _record(row))
+    return snapshot
+
+
+def _record(value: Any) -> Any:
+    """Return a JSON value as a snapshot has it, with bytes for strings."""
+    if isinstance(value, dict):
+        return {_record(name): _record(item) for name, item in value.items()}
+    if isinstance(value, list):
+        return list(map(_record, value))
+    return value.encode() if isinstance(value, str) else value
 
 
 def _add(snapshot: ConsulSnapshot, kind: int, record: Any) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from aiohttp import web
@@ -40,7 +41,9 @@ class MigrationSwitch:
         if self._forwarder is None:
             from node.migration.forwarder import Forwarder
 
-            self._forwarder = Forwarder(self._cert_file, self._key_file)
+            self._forwarder = Forwarder(
+                self._cert_file, self._key_file, partial(self._agent.set_node_warning, is_measurement=True)
+            )
         return await self._forwarder.serve(ctx, request, handling)
 
     async def _is_migrating(self, handling: Handling) -> bool:

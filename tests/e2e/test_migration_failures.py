@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import os
+import select
+import socket
 import subprocess
 import threading
 from collections.abc import Iterator
@@ -17,6 +19,7 @@ import pytest
 from cli.client import Api
 from cli.errors import Rejected
 from node.migration.clusters import Consul, Lictor, wait_for
+from node.migration.errors import MigrationError
 from node.migration.mirror.rounds import run_mirror
 from node.migration.snapshot import take_snapshot
 from node.protocol.migration_rpcs import Part
@@ -28,6 +31,7 @@ from tests.support.ports import free_ports
 CONSUL = os.environ.get("CONSUL_PROGRAM", "")
 MESH = 'connect { enabled = true ca_config { cluster_id = "5d1c7e9a-3b2f-4c80-9e6d-7a4b1f0c2d38" } }'
 WAIT_S = 90.0
+CONNECTIONS_MAX = 40
 
 pytestmark = [
     pytest.mark.slow,
@@ -39,7 +43,7 @@ pytestmark = [
 class Pair:
     """One server of each side."""
 
-    def __init__(self, directory: Path, stack: ExitStack) -> None:
+    def __init__(self, directory: Path, stack: ExitStack, connections_max: int) -> None:
         self.directory = directory
         self.stack = stack
         ports = dict(zip(("http", "dns", "server", "serf_lan", "serf_wan"), free_ports(5), strict=True))
@@ -53,6 +57,7 @@ class Pair:
             "pid_file": str(directory / "pid"),
             "disable_update_check": True,
             "performance": {"raft_multiplier": 1},
+            "limits": {"http_max_conns_per_client": connections_max},
         }
         (directory / "consul.json").write_text(json.dumps(config))
         self.old = Api(f"127.0.0.1:{ports['http']}", WAIT_S)
@@ -94,9 +99,9 @@ class Pair:
 
 
 @pytest.fixture
-def pair(tmp_path: Path) -> Iterator[Pair]:
+def pair(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Pair]:
     with ExitStack() as stack:
-        yield Pair(tmp_path, stack)
+        yield Pair(tmp_path, stack, getattr(request, "param", 200))
 
 
 def test_a_refused_or_aborted_migration_leaves_consul_as_it_was(pair: Pair) -> None:
@@ -195,6 +200,31 @@ def test_the_command_hands_over_if_the_leader_has_no_job(pair: Pair, crashes: bo
             lictor.write(EndMigration("test"))
         mirror.join(WAIT_S)
     assert pair.new.get("/v1/kv/key", {"raw": ""}).text == "value"
+
+
+@pytest.mark.parametrize("pair", [CONNECTIONS_MAX], indirect=True)
+def test_consuls_connection_limit_is_named_before_and_when_it_is_reached(pair: Pair) -> None:
+    def watch(stack: ExitStack, api: Api, count: int) -> list[socket.socket]:
+        address = api.endpoint.host, api.endpoint.port
+        sockets = [stack.enter_context(socket.create_connection(address, WAIT_S)) for _ in range(count)]
+        for sock in sockets:
+            sock.sendall(b"GET /v1/kv/key?index=999999 HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        return sockets
+
+    setting = "limits.http_max_conns_per_client"
+    pair.new.write("DELETE", "/v1/kv/ready")
+    with ExitStack() as watches:
+        watch(watches, pair.old, CONNECTIONS_MAX - 10)
+        wait_for(lambda: "" if setting in pair.run("migrate", "check") else "not reported", WAIT_S)
+
+    Lictor(pair.new).write(StartMigration(Consul([pair.old]).for_agents()))
+    wait_for(lambda: "" if pair.new.put("/v1/kv/key", b"").json() else "not forwarded", WAIT_S)
+    with ExitStack() as watches:
+        rejected, _, _ = select.select(watch(watches, pair.new, CONNECTIONS_MAX + 5), [], [], WAIT_S)
+        assert setting.encode() in rejected[0].recv(4096)
+        pair.wait_for_finding(setting)
+        with pytest.raises(MigrationError, match=setting):
+            Consul([pair.old]).api()
 
 
 def test_a_snapshot_is_requested_again_if_consul_loses_its_own_connection(

@@ -1,34 +1,33 @@
-"""Compares the running Consul with Lictor before a migration. It writes nothing, and reads no private key."""
+"""Compares Consul with Lictor, and rehearses the migration. It writes to neither, and does not read the CA's key."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Any
 
 from cli.commands.apply.route_warnings import warn_of_routing_differences
 from cli.errors import CliError
 from node.api_client.client import ApiClient
+from node.api_client.idle_connections import IdleConnections
 from node.desired_state.plan import DELETE
-from node.desired_state.rows import POLICY
 from node.importing.importer import Importer
 from node.importing.read import read_settings, read_unsupported
 from node.importing.rows import KINDS_WITH_IDS, RowKey
 from node.migration.clusters import Consul, Lictor
+from node.migration.connection_limit import limit_warnings
 from node.migration.consul_files import service_definition
 from node.migration.handover import programs_on_servers
 from node.migration.mirror.catalog import ConsulCatalog
-from node.migration.mirror.nodes import Origin, copy_for_lictor, shared_servers, without_rejected_services
-from node.migration.mirror.tokens import LEGACY, TOKENS_PATH
+from node.migration.mirror.nodes import Origin, shared_servers
 from node.migration.mirror.trust import ROOTS_PATH, read_roots
+from node.migration.rehearsal import rehearse
 from node.protocol.migration_rpcs import MigrationStatus
-from raftstate.acl import BadRules, parse_rules
 from raftstate.model.acl import MANAGEMENT_ID
 from raftstate.model.catalog import ALL_GATEWAYS, GATEWAYS, SERF_HEALTH
-from raftstate.model.kv import RESERVED_PREFIX
-from raftstate.state.catalog_rules import catalog_problem
-from raftstate.state.kv import KEY_MAX, VALUE_MAX
+from raftstate.state.kv import VALUE_MAX
 
 VERSION_MIN = (1, 7)
 _AT_ONCE = "a live migration does not support that; cut over with lictor import instead"
@@ -53,6 +52,11 @@ def has_mesh(consul: ApiClient) -> bool:
 
 def check_migration(servers: Consul, lictor: Lictor) -> Findings:
     """Return what prevents a migration, and what it would change. Raises UserFacingError."""
+    with closing(IdleConnections()) as idle:
+        return _check(servers.reusing(idle), lictor)
+
+
+def _check(servers: Consul, lictor: Lictor) -> Findings:
     consul = servers.api()
     if not consul.runs_consul():
         raise CliError(f"-from {consul.address} is a Lictor agent: use the addresses of Consul's servers")
@@ -64,12 +68,15 @@ def check_migration(servers: Consul, lictor: Lictor) -> Findings:
     if has_mesh(consul):
         findings.blockers += _mesh_blockers(consul, config, lictor.api, status)
         findings.differences.append("Lictor's sidecars require TLS 1.3 once the migration is finished")
-    findings.blockers += _key_blockers(consul, config)
+    if config.get("KVMaxValueSize", 0) > VALUE_MAX:
+        findings.blockers.append(f"Lictor limits values to {VALUE_MAX} bytes: remove limits.kv_max_value_size")
+    findings.differences += limit_warnings(servers.servers)
     catalog = ConsulCatalog(consul)
+    findings.blockers += rehearse(consul, catalog, lictor, _acl_policy(config))
     _check_catalog(findings, catalog)
     _check_settings(findings, consul, lictor.api, keeps_ids=status.can_delegate)
     for program in programs_on_servers(consul, catalog, lictor):
-        findings.differences.append(f"{program}: servers do not move, so finish waits until it uses a Lictor agent")
+        findings.differences.append(f"{program}: finish waits until it has ended, or uses a Lictor agent")
     if status.migration is None:
         findings.blockers += _lictor_blockers(lictor, catalog)
     if len(servers.servers) < len(catalog.servers()):
@@ -108,9 +115,6 @@ def _acl_blockers(consul: ApiClient, config: Any, status: MigrationStatus) -> It
     links = consul.get("/v1/acl/token/self").json().get("Policies") or ()
     if all(link["ID"] != MANAGEMENT_ID for link in links):
         raise CliError("the token for Consul lacks the global-management policy: pass one with -from-token-file")
-    for token in consul.get(TOKENS_PATH).json():
-        if token.get("Legacy"):
-            yield f"token {token['AccessorID']}: {LEGACY}"
 
 
 def _mesh_blockers(consul: ApiClient, config: Any, lictor: ApiClient, status: MigrationStatus) -> Iterator[str]:
@@ -135,21 +139,9 @@ def _keys(api: ApiClient) -> list[str]:
     return list(response.json()) if response.status == 200 else []
 
 
-def _key_blockers(consul: ApiClient, config: Any) -> Iterator[str]:
-    for key in _keys(consul):
-        if key.startswith(RESERVED_PREFIX) or len(key) > KEY_MAX:
-            yield f"key {key[:80]}: Lictor reserves {RESERVED_PREFIX}, and allows {KEY_MAX} characters: rename it"
-    if config.get("KVMaxValueSize", 0) > VALUE_MAX:
-        yield f"Lictor limits values to {VALUE_MAX} bytes: delete larger ones, and remove limits.kv_max_value_size"
-
-
 def _check_catalog(findings: Findings, catalog: ConsulCatalog) -> None:
+    """Find the services and checks that Lictor's agents could not take over."""
     external = catalog.names(Origin.EXTERNAL)
-    for name in (*catalog.names(Origin.AGENT), *external):
-        copy, problems = without_rejected_services(copy_for_lictor(catalog.nodes[name]))
-        findings.blockers += problems
-        if problem := catalog_problem((copy.node, *copy.checks)):
-            findings.blockers.append(f"node {name}: {problem}")
     for row in catalog.rows:
         for service in row["Services"] or ():
             subject = f"service {service['ID']} on {row['Node']}"
@@ -192,11 +184,6 @@ def _check_settings(findings: Findings, consul: ApiClient, lictor: ApiClient, *,
     for row in report.source.rows:
         if row.fields.get("Mode") == "transparent":
             findings.blockers.append(f"{row.kind} {row.name}: it enables transparent proxies: {_AT_ONCE}")
-        if row.kind == POLICY:
-            try:
-                parse_rules(row.fields.get("Rules", ""))
-            except BadRules as error:
-                findings.blockers.append(f"policy {row.name}: {error}")
         if row.kind in KINDS_WITH_IDS and not keeps_ids:
             findings.differences.append(
                 f"{row.kind} {row.name}: its ID may change, unless Lictor's upgrade is finalized"

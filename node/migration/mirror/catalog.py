@@ -76,13 +76,13 @@ class CatalogMirror:
         for name in (*sorted(ours.keys() - originals.keys() - shared), *originals):
             theirs = originals.get(name)
             try:
-                problems += self._copy_to_lictor(name, ours.get(name), theirs, catalog.index)
+                problems += self.copy_to_lictor(name, ours.get(name), theirs, catalog.index)
                 _copy_to_consul(consul, theirs.node.node if theirs else name, ours.get(name), theirs)
             except Rejected as error:
                 problems.append(f"node {name}: {error}")
         return problems
 
-    def _copy_to_lictor(self, name: str, ours: WholeNode | None, theirs: WholeNode | None, index: int) -> list[str]:
+    def copy_to_lictor(self, name: str, ours: WholeNode | None, theirs: WholeNode | None, index: int) -> list[str]:
         """Copy a node, and return why any of its services were left out."""
         if ours is None or _agent_status(ours):
             self._copied.pop(name, None)

@@ -20,7 +20,7 @@ from raftstate.model.migration import TOKEN_VERSION
 from raftstate.state.commands import MirrorToken
 
 TOKENS_PATH = "/v1/acl/tokens"
-LEGACY = "it is a legacy token: convert it with consul acl token update -upgrade-legacy"
+_LEGACY = "it is a legacy token: convert it with consul acl token update -upgrade-legacy"
 Ids = Mapping[str, str]
 """Lictor's IDs by name."""
 
@@ -35,17 +35,18 @@ def copy_tokens(consul: ApiClient, lictor: Lictor) -> list[str]:
         lictor.write(MirrorToken(accessor_id))
     problems = []
     for accessor_id, row in rows.items():
-        token = _without_secret(row, policies, roles)
         if row.get("Legacy"):
-            problems.append(f"token {accessor_id}: {LEGACY}")
-        elif versions.get(accessor_id) != token.document[TOKEN_VERSION]:
-            try:
+            problems.append(f"token {accessor_id}: {_LEGACY}")
+            continue
+        try:
+            token = _without_secret(row, policies, roles)
+            if versions.get(accessor_id) != token.document[TOKEN_VERSION]:
                 secret = _secret_of(consul, row)
                 secret_hash = lookup_key(secret)  # empty for the anonymous token
                 command = MirrorToken(accessor_id, replace(token, secret_hash=secret_hash))
                 lictor.write(command, secret if secret_hash else "")
-            except Rejected as error:
-                problems.append(f"token {accessor_id}: {error}")
+        except (Rejected, msgspec.ValidationError) as error:
+            problems.append(f"token {accessor_id}: {error}")
     return problems
 
 
