@@ -78,7 +78,7 @@ from node.server.leaf_ttl import apply_leaf_ttl
 from node.server.limit_shares import SharedLimits
 from node.server.migration_worker import MigrationWorker
 from node.server.operator_handlers import OperatorHandlers
-from node.server.own_name import record_new_name
+from node.server.own_name import record_own_name
 from node.server.peer_admission import PeerAdmission
 from node.server.peers import PeerConnections
 from node.server.query_failover import QueryExecutor
@@ -260,7 +260,7 @@ class ServerNode:
             ServerJob.RAFT_MEMBERSHIP: self._joining.return_after_removal,
             ServerJob.SERVER_DISCOVERY: self.discovery.run,
             ServerJob.CONSENSUS_MONITOR: self.consensus.run,
-            ServerJob.OWN_NAME: partial(record_new_name, self.backend),
+            ServerJob.OWN_NAME: partial(record_own_name, self.backend),
             ServerJob.CLUSTER_ID: partial(periodic.assign_cluster_id, self.replica, self.peers),
             ServerJob.FEATURE_LEVEL: partial(self.level.keep_current, self.transport.drop_rejected),
             ServerJob.REPLICATION_ROLE: self.replication.run,

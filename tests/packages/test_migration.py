@@ -191,6 +191,7 @@ def test_the_cluster_is_like_one_from_setup(dc: Datacenter) -> None:
     tokens = dc.api("server-1", "acl/tokens")
     managing = [row["Description"] for row in tokens if "global-management" in str(row.get("Policies"))]
     assert sorted(managing) == [*(f"Host {name}: management" for name in SERVERS), "Master Token"]
+    server.shell("for n in 1 2 3; do lictor services allow shop -node server-$n; done")
     server.shell("lictor services allow shop -node host-1; lictor intentions create shop api")
     dc.hosts["host-1"].shell("lictor services add shop -upstream api:21500")
     dc.hosts["host-1"].wait_for("exec 3<>/dev/tcp/127.0.0.1/21500; echo >&3; head -c 4 <&3 | grep -E 'host|serv'")
