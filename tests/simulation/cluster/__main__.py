@@ -8,7 +8,7 @@ import os
 import secrets
 import sys
 import tempfile
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from time import monotonic as real_clock
@@ -98,7 +98,7 @@ def ways(args: argparse.Namespace, attempt: Callable[[Plan], Outcome]) -> int:
     return 1 if failures else 0
 
 
-def parse_arguments() -> argparse.Namespace:
+def parse_arguments(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(COMMAND, description=__doc__)
     commands = parser.add_subparsers(required=True)
     searching = commands.add_parser("search", help="try seeds until one fails, and shorten its steps")
@@ -123,15 +123,25 @@ def parse_arguments() -> argparse.Namespace:
     starting = commands.add_parser("ways", help="take each way to start a node through each event in a host's life")
     starting.set_defaults(command=ways)
     starting.add_argument("--way", choices=WAYS, action="append", help="only this one; may be repeated")
-    return parser.parse_args()
+    return parser.parse_args(arguments)
+
+
+def fix_environment() -> None:
+    """Start this program again, unless it has the environment in which histories repeat."""
+    if not ENVIRONMENT.items() <= os.environ.items():
+        os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], os.environ | ENVIRONMENT)
+
+
+def scratch_directory() -> tempfile.TemporaryDirectory[str]:
+    """Call this before loading Lictor, which replaces the entropy for the directory's name."""
+    # Not in $TMPDIR: paths end up in log entries, whose sizes must not differ between machines.
+    return tempfile.TemporaryDirectory(prefix="lictor-simulation-", dir="/tmp")
 
 
 def main(prepare: Callable[[], None] = lambda: None) -> int:
-    if not ENVIRONMENT.items() <= os.environ.items():
-        os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], os.environ | ENVIRONMENT)
-    args = parse_arguments()
-    # Not in $TMPDIR: paths end up in log entries, whose sizes must not differ between machines.
-    with tempfile.TemporaryDirectory(prefix="lictor-simulation-", dir="/tmp") as scratch:
+    fix_environment()
+    args = parse_arguments(sys.argv[1:])
+    with scratch_directory() as scratch:
         program.load()
         prepare()
         return args.command(args, partial(run, scratch=scratch))

@@ -52,7 +52,7 @@ BOUNDED = {
 def check_churn(world: World) -> None:
     checks.check_recovery(world)
     host = world.random.choice(world.hosts)
-    with world.clients.suspended():
+    with world.clients.suspended(), world.traffic.suspended():
         for _ in range(2):  # these fill the caches
             _churn(world, host)
         sleep(IDLE_S)

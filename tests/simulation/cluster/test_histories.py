@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import subprocess
 import sys
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from subprocess import PIPE
 
 import pytest
 
@@ -51,7 +54,31 @@ PLANTED = {
 }
 
 
-def simulate(arguments: str, *, bug: str = "", **environment: str) -> str:
+Simulate = Callable[..., str]
+
+
+@pytest.fixture(scope="module")
+def simulate(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Simulate]:
+    """Like `simulate_alone`, but all tests share the time that it takes to start."""
+    errors = tmp_path_factory.mktemp("simulation") / "stderr"
+
+    def run(arguments: str, *, bug: str = "") -> str:
+        errors.write_text("")
+        print(bug or "-", arguments, file=process.stdin, flush=True)
+        code, output = json.loads(process.stdout.readline())
+        assert code == bool(bug), output[-8000:] + errors.read_text()
+        assert "Traceback" not in errors.read_text()
+        return output
+
+    command = [sys.executable, "-m", "tests.simulation.cluster.batch"]
+    with (
+        errors.open("a") as stderr,
+        subprocess.Popen(command, cwd=ROOT, text=True, stdin=PIPE, stdout=PIPE, stderr=stderr) as process,
+    ):
+        yield run
+
+
+def simulate_alone(arguments: str, *, bug: str = "", **environment: str) -> str:
     """Return the simulation's output. It must fail if and only if a bug is planted."""
     program = ["tests.simulation.cluster.planted", bug] if bug else ["tests.simulation.cluster"]
     command = [sys.executable, "-m", *program, *arguments.split()]
@@ -63,7 +90,7 @@ def simulate(arguments: str, *, bug: str = "", **environment: str) -> str:
     return done.stdout
 
 
-def test_no_seed_violates_an_invariant() -> None:
+def test_no_seed_violates_an_invariant(simulate: Simulate) -> None:
     output = simulate("search --cover")
     seeds = output.count(": ok (")
     assert seeds >= 5
@@ -73,38 +100,38 @@ def test_no_seed_violates_an_invariant() -> None:
 
 
 @pytest.mark.parametrize("finding", FOUND)
-def test_a_history_that_once_failed_passes(finding: str) -> None:
+def test_a_history_that_once_failed_passes(simulate: Simulate, finding: str) -> None:
     simulate(f"replay {FOUND[finding]}")
 
 
-def test_bad_canaries_are_withdrawn_although_the_leader_dies() -> None:
+def test_bad_canaries_are_withdrawn_although_the_leader_dies(simulate: Simulate) -> None:
     assert simulate("replay 1 --steps check_canary:agent:1").count(" is withdrawn after ") == 3
 
 
-def test_every_way_to_start_survives_every_event() -> None:
+def test_every_way_to_start_survives_every_event(simulate: Simulate) -> None:
     output = simulate("ways")
     events = ("reboot", "new_address", "moved_servers", "changed_setting", "clone", "interrupted_join", "new_name")
     for way in ("Handwritten", "Setup", "TokenFlag", "ConsulFlags", "Kubernetes"):
         assert re.findall(rf"^{way}: (\w+), with the target", output, re.MULTILINE) == list(events)
 
 
-def test_a_seed_gives_the_same_history_in_two_processes() -> None:
-    first = simulate("replay 1")
-    second = simulate("replay 1", PYTHONHASHSEED="12345", PYTHONMALLOC="malloc", TZ="Asia/Tokyo")
+def test_a_seed_gives_the_same_history_in_two_processes(simulate: Simulate) -> None:
+    first = simulate("replay 258")
+    second = simulate_alone("replay 258", PYTHONHASHSEED="12345", PYTHONMALLOC="malloc", TZ="Asia/Tokyo")
     assert "raft: leader of term 2" in first
     assert first.splitlines() == second.splitlines()
 
 
 @pytest.mark.parametrize("bug", PLANTED)
-def test_a_planted_bug_is_caught(bug: str) -> None:
+def test_a_planted_bug_is_caught(simulate: Simulate, bug: str) -> None:
     arguments, violation = PLANTED[bug]
     assert violation in simulate(f"replay {arguments}", bug=bug).partition(" VIOLATES ")[2]
 
 
-def test_a_failure_is_shortened_and_its_command_replays_it() -> None:
+def test_a_failure_is_shortened_and_its_command_replays_it(simulate: Simulate) -> None:
     steps = "back_up:leader:1 power_loss:agent:1 rotate_mesh_ca:leader:1"
     output = simulate(f"replay 2 --shrink --steps {steps}", bug="silent_status")
     assert "seed 2: VIOLATES diagnosis: status reports a broken cluster" in output
     arguments = output.partition("To replay it: python -m tests.simulation.cluster ")[2].strip()
     assert arguments == "replay 2 --steps power_loss:agent:1"
-    assert simulate(arguments, bug="silent_status") == output
+    assert simulate_alone(arguments, bug="silent_status") == output

@@ -8,13 +8,15 @@ from typing import TYPE_CHECKING
 
 from tests.simulation.cluster.hosts import AGENT, Failed, Host
 from tests.simulation.cluster.mesh import Instance, call
-from tests.simulation.cluster.verdict import PATIENCE_S, Invariant, violate
+from tests.simulation.cluster.verdict import Invariant, violate
 from tests.simulation.system.kernel import KERNEL, sleep
 
 if TYPE_CHECKING:
     from tests.simulation.cluster.world import World
 
 PAUSE_S = 1.0
+QUIET_S = 80.0
+"""Longer than the checks wait, whose reports say more."""
 AGENT_FAULTS = ("crash", "pause", "slow_disk", "hung_disk", "full_disk")
 """These must not affect the calls that a host makes. Its instances do turn critical without their agent."""
 
@@ -95,14 +97,14 @@ class Traffic:
             )
 
     def _settle_if_quiet(self) -> None:
-        """A minute in which nothing happens must be enough, even if a minority of the servers is off."""
+        """The mesh must settle if nothing happens, even if a minority of the servers is off."""
         world = self._world
         agents = [(host.services.pid_of(AGENT), len(host.faults)) for host in world.hosts]
         state = (self._state(), agents, list(world.faults))
         if state != self._quiet or not world.is_mesh_controlled or self._mesh.is_changing:
             self._quiet = state
             self._quiet_since = KERNEL.now
-        elif KERNEL.now - self._quiet_since > PATIENCE_S:
+        elif KERNEL.now - self._quiet_since > QUIET_S:
             self.settle()
 
     def _state(self) -> object:
