@@ -29,6 +29,7 @@ pytestmark = [
 ]
 
 START, MOVE, FINISH = steps("getting-started/migrate-from-consul.md")
+NOT_HELD = "! nft list table inet lictor_migrate 2>/dev/null"
 RUNS_CONSUL = "pgrep -x consul"
 
 
@@ -145,17 +146,20 @@ def test_a_handover_is_cancelled_if_the_command_or_the_leader_is_killed(dc: Data
     kill_at(first, FINISH.script.strip(), "Copying keys")
     leader.wait_for("nft list table inet lictor_migrate")
     leader.shell("systemctl kill --signal=KILL lictor-agent")
-    dc.on_each(SERVERS, lambda machine: machine.wait_for("! nft list table inet lictor_migrate 2>/dev/null"))
+    dc.on_each(SERVERS, lambda machine: machine.wait_for(NOT_HELD))
     wait_for_traffic(dc)
     require_nothing_lost(dc)
 
 
-def test_consul_returns_if_a_server_does_not_stop_it(dc: Datacenter) -> None:
-    dc.hosts["server-3"].shell("systemctl stop lictor-migrate; systemctl stop vault")
+def test_consul_returns_if_a_server_cannot_take_over(dc: Datacenter) -> None:
+    last = dc.hosts["server-3"]
+    last.shell("install -o consul -m 700 /bin/true /etc/consul.d/handler")
+    last.write("/etc/consul.d/watch.hcl", b'watches = [{ type = "nodes" args = ["/etc/consul.d/handler"] }]')
+    assert "Let the user lictor read and run that" in last.shell(FINISH.script, check=False).stderr
     failed = dc.hosts["server-1"].shell(FINISH.script, check=False)
     assert "Consul still runs at" in failed.stderr, failed.stderr
-    dc.hosts["server-3"].shell("systemctl start lictor-migrate vault")
-    dc.unseal(dc.hosts["server-3"])
+    last.shell("rm /etc/consul.d/watch.hcl")
+    dc.on_each(SERVERS, lambda machine: machine.wait_for(NOT_HELD))
     wait_for_traffic(dc)
     require_nothing_lost(dc)
 
@@ -175,7 +179,10 @@ def test_the_handover_loses_nothing(dc: Datacenter, record_property: Callable[[s
 
 def test_everything_works_after_a_reboot_of_every_host(dc: Datacenter) -> None:
     dc.on_each(SERVERS, lambda machine: machine.wait_for("! systemctl is-enabled lictor-migrate"))
+    sessions = [session["ID"] for session in dc.api("host-1", "session/list") if not session["TTL"]]
     dc.on_each((*SERVERS, *CLIENTS), Machine.reboot)
+    for session in sessions:  # it may have held the lock, and its node is back before it is missed
+        dc.api("host-1", f"session/destroy/{session}", {})
     dc.on_each(SERVERS, dc.unseal)
     wait_for_traffic(dc)
     wait_for_services(dc, "host-2")

@@ -93,7 +93,13 @@ class ClientUnits:
         save_record(self._record)
         lictor_host.install(host)
         lictor_host.set_agent_flags(AGENT_FLAGS)
-        join_early([*AGENT_FLAGS, *self._join_flags()], DATA_DIR, self._timeout_s)
+        flags = [*AGENT_FLAGS, *self._join_flags()]
+        try:
+            join_early(flags, DATA_DIR, self._timeout_s)
+        except CliError as error:
+            raise CliError(
+                f"{error}. Has lictor migrate start run on every server, and are its ports open?"
+            ) from None
         status = self.cluster.status()
         if status.migration is None:
             return  # the move reports that

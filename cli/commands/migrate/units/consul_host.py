@@ -13,7 +13,7 @@ from cli.agent_flags import list_settings, override_settings
 from cli.commands.agent.command import commands as agent_commands
 from cli.commands.agent.consul import config_files, configuration
 from cli.commands.agent.watches import parse_watches
-from cli.commands.migrate.units import settings
+from cli.commands.migrate.units import scripts, settings
 from cli.commands.migrate.units.discovery import MANUAL_ADVICE, Sidecar, agent_among, consul_programs, sidecars_among
 from cli.commands.migrate.units.record import Endpoint, Record
 from cli.commands.migrate.units.settings import Config
@@ -88,19 +88,14 @@ class ConsulHost:
 
     def warnings(self) -> Iterator[str]:
         """Yield what Lictor's agent does differently. Raises UserFacingError."""
+        yield from self.translated().warnings
+        if files := self._scripts():
+            yield f"checks and watches will run as the user lictor, and may write almost nowhere: {', '.join(files)}"
+
+    def _scripts(self) -> list[str]:
         agent = self.translated()
-        yield from agent.warnings
         with self.user.acting():
-            checks = [*read_consul_registrations(self.data_dir).checks.values()]
-        checks += [check.definition for check in agent.checks]
-        checks += [check for service in agent.services for check in service.definition.all_checks()]
-        commands = [check.args for check in checks]
-        commands += [watch.get("args") or [watch.get("handler")] for watch in agent.watches]
-        for program in dict.fromkeys(command[0] for command in commands if command and command[0]):
-            yield (
-                f"{program}, which a check or a watch runs, will run as the user lictor, in a sandbox that lets it "
-                "write almost nowhere: see docs/reference/units.md"
-            )
+            return scripts.files_of(agent, read_consul_registrations(self.data_dir).checks.values())
 
     def as_reported(self, debug_config: Mapping[str, Any]) -> ConsulHost:
         """Apply what depends on Consul's version: up to 1.11, ``verify_incoming`` overrides its narrower keys."""
@@ -128,7 +123,8 @@ class ConsulHost:
         raise CliError("this host's Consul agent has no HTTP API that Lictor's would serve too: set ports.http")
 
     def record(self) -> Record:
-        """Return what must be remembered. Raises UserFacingError."""
+        """Return what must be remembered. Raises UserFacingError if Lictor's agent could not replace Consul's."""
+        scripts.require_usable(self._scripts(), self.user)
         agent = self.translated()
         ports = (agent.tables["node"].get(f"{scheme}_port") for scheme in ("http", "https"))
         sidecar_units = {sidecar.instance: sidecar.unit for sidecar in self.sidecars}

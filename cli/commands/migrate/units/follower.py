@@ -62,6 +62,8 @@ class Follower:
         duty = Duty.TAKE_OVER if self._record.is_handed_over else duty_of(Lictor(own_api()).status())
         if duty is self._done:
             return
+        previous = self._done
+        self._done = None  # after a failure, even the previous duty has work to do
         match duty:
             case Duty.RUN_CONSUL:
                 self._run_consul()
@@ -69,13 +71,13 @@ class Follower:
                 self._run_consul()
                 self._prepare()
             case Duty.HOLD_CLIENTS:
-                connection_hold.hold_local_clients(self._record.api_ports, DATA_DIR.stat().st_uid, HOLD_S_MAX)
                 self._prepare()
+                connection_hold.hold_local_clients(self._record.api_ports, DATA_DIR.stat().st_uid, HOLD_S_MAX)
             case Duty.STOP_CONSUL:
-                self._require_hold()
+                self._require_hold(previous)
                 self._stop_consul()
             case Duty.TAKE_OVER:
-                self._take_over()
+                self._take_over(previous)
         self._done = duty
 
     def _run_consul(self) -> None:
@@ -97,9 +99,9 @@ class Follower:
         self._record = saved
         self._is_prepared = True
 
-    def _require_hold(self) -> None:
+    def _require_hold(self, previous: Duty | None) -> None:
         """After a reboot, Consul may have acknowledged writes that nobody saw. The leader then cancels."""
-        if self._done is not Duty.HOLD_CLIENTS and not stand_ins.is_replaced(self._record.unit):
+        if previous is not Duty.HOLD_CLIENTS and not stand_ins.is_replaced(self._record.unit):
             raise CliError("Consul is not stopped, because this host was not ready during the pause")
 
     def _stop_consul(self) -> None:
@@ -108,14 +110,14 @@ class Follower:
         stand_ins.install({self._record.unit: AGENT_SERVICE})
         stand_ins.kill(self._record.unit)
 
-    def _take_over(self) -> None:
+    def _take_over(self, previous: Duty | None) -> None:
         try:
             self._prepare()
         except (UserFacingError, NodeError) as error:
             note(f"Warning: using Consul's configuration from lictor migrate start: {one_line(error)}")
         self._record = replace(self._record, is_handed_over=True)
         save_record(self._record)
-        if self._done is not Duty.STOP_CONSUL:
+        if previous is not Duty.STOP_CONSUL:
             self._stop_consul()
         if not self._has_consuls_ports():
             self._restart_with_consuls_ports()
