@@ -56,7 +56,7 @@ def status(args: Args) -> int:
             echo()
             echo(_rollback_window(mesh["Upgrade"]["FinalizesInSeconds"]))
         if mesh.get("Migration"):
-            from cli.commands.migrate.progress import progress_lines
+            from cli.commands.observe.migration import progress_lines
 
             echo()
             for line in progress_lines(mesh["Migration"]):

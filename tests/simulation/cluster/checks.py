@@ -106,6 +106,9 @@ def require_voters(world: World, host: Host) -> None:
     expected = sorted((server.name, f"{server.address}:8300", True) for server in world.servers)
     rows = host.get("operator/raft/configuration")["Servers"]
     listed = sorted((row["Node"], row["Address"], row["Voter"]) for row in rows)
+    if len(expected) % 2 == 0 and len(listed) == len(expected) + 1:
+        # Autopilot is in no hurry to remove a dead voter from an odd number, which would tolerate no more failures.
+        listed = [row for row in listed if row[0] in {server.name for server in world.servers}]
     require(listed == expected, f"{host.name} lists the servers {listed}, not {expected}")
 
 

@@ -101,7 +101,9 @@ class ConsulHost:
         """Apply what depends on Consul's version: up to 1.11, ``verify_incoming`` overrides its narrower keys."""
         if not debug_config.get("VerifyIncoming"):
             return self
-        narrower = {key: True for key in ("verify_incoming_https", "verify_incoming_rpc") if key in self.config}
+        narrower: Config = {
+            key: True for key in ("verify_incoming_https", "verify_incoming_rpc") if key in self.config
+        }
         return replace(self, config=self.config | narrower).with_overrides(narrower)
 
     def https_file(self, name: str) -> str:

@@ -20,7 +20,7 @@ def files_of(agent: ConsulAgent, registered: Iterable[CheckDefinition]) -> list[
     """Return each command's program, and the files among its arguments. The other arguments may be secrets."""
     checks = [*registered, *(check.definition for check in agent.checks)]
     checks += [check for service in agent.services for check in service.definition.all_checks()]
-    commands = [check.args for check in checks]
+    commands: list[Sequence[object]] = [check.args for check in checks]
     commands += [watch.get("args") or [watch.get("handler") or ""] for watch in agent.watches]
     files = []
     for command in commands:
