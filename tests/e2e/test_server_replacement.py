@@ -117,6 +117,7 @@ def test_all_servers_are_replaced_without_losing_a_write_or_a_call(tmp_path: Pat
         written |= {f"replace/{number}" for number in range(len(writes))}
         assert set(api.get("/v1/kv/", {"keys": "", "consistent": ""}).json()) == written
         assert set(api.get("/v1/status/peers").json()) == {f"127.0.0.1:{host.rpc_port}" for host in new}
+        assert "No changes" in new[0].shell("lictor setup server"), "a playbook now takes it for the first server"
         add(late, new[2], "-name late")
         off.shell("sed -i s/nodes.off/nodes.renamed/ lictor/cluster.toml")
         off.name = "renamed"

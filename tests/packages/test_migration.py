@@ -105,6 +105,7 @@ def test_lictor_starts_beside_consuls_servers(dc: Datacenter) -> None:
     dc.on_each(SERVERS[1:], lambda machine: machine.shell(START.script))
     assert "Both sides are in sync" in first.shell(START.script).stdout
     assert "On Consul: host-1, host-2" in first.shell("lictor status", check=False).stdout
+    first.shell("lictor kv put app/forwarded yes")
     assert "still run Consul" in first.shell(FINISH.script, check=False).stderr
 
 
@@ -151,15 +152,16 @@ def test_a_handover_is_cancelled_if_the_command_or_the_leader_is_killed(dc: Data
     require_nothing_lost(dc)
 
 
-def test_consul_returns_if_a_server_cannot_take_over(dc: Datacenter) -> None:
+def test_consul_returns_if_a_server_cannot_take_over_or_does_not_stop_it(dc: Datacenter) -> None:
     last = dc.hosts["server-3"]
     last.shell("install -o consul -m 700 /bin/true /etc/consul.d/handler")
     last.write("/etc/consul.d/watch.hcl", b'watches = [{ type = "nodes" args = ["/etc/consul.d/handler"] }]')
-    assert "Let the user lictor read and run that" in last.shell(FINISH.script, check=False).stderr
-    failed = dc.hosts["server-1"].shell(FINISH.script, check=False)
-    assert "Consul still runs at" in failed.stderr, failed.stderr
-    last.shell("rm /etc/consul.d/watch.hcl")
-    dc.on_each(SERVERS, lambda machine: machine.wait_for(NOT_HELD))
+    refusal = dc.hosts["server-1"].shell(FINISH.script, check=False).stderr
+    assert "server-3 cannot take over from Consul: checks or watches use /etc/consul.d/handler" in refusal
+    last.shell("rm /etc/consul.d/watch.hcl; systemctl stop lictor-migrate")
+    assert "handover is cancelled" in dc.hosts["server-1"].shell(FINISH.script, check=False).stderr
+    last.shell("systemctl start lictor-migrate")
+    dc.on_each(SERVERS, lambda machine: machine.wait_for(f"{NOT_HELD} && {RUNS_CONSUL}"))
     wait_for_traffic(dc)
     require_nothing_lost(dc)
 

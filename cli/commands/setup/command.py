@@ -89,7 +89,18 @@ def server(args: Args) -> None:
     directory = directory_of(args)
     install.switch_to_installed(directory)
     with reporting_changes(args, lambda: _state_of(directory)):
-        _set_up_server(args, directory)
+        if _has_joined_as_server(args, directory):
+            note("Note: this host is already a server of the cluster that it has joined")
+            _resume(args, supervisor_of(directory), directory)
+        else:
+            _set_up_server(args, directory)
+
+
+def _has_joined_as_server(args: Args, directory: Path) -> bool:
+    """A playbook runs `server` on its first host, which may be any server once the original one is replaced."""
+    with as_owner(directory):
+        has_joined = HostDirectory(directory).author() is Author.JOIN
+        return has_joined and not args.given("restore") and _load(args, directory)[1].is_server
 
 
 def _set_up_server(args: Args, directory: Path) -> None:

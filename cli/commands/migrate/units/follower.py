@@ -16,7 +16,7 @@ from cli.commands.migrate.units.consul_host import find_consul
 from cli.commands.migrate.units.duties import Duty, duty_of
 from cli.commands.migrate.units.lictor_host import AGENT_FLAGS, AGENT_SERVICE
 from cli.commands.migrate.units.record import Record, read_record, save_record
-from cli.commands.migrate.units.server import BESIDE_FILE, BESIDE_FLAGS, FOLLOWER_UNIT, own_api, shared_secret
+from cli.commands.migrate.units.server import BESIDE_FILE, FOLLOWER_UNIT, own_api, shared_secret
 from cli.commands.migrate.units.systemctl import systemctl
 from cli.commands.setup.tokens import create_management_token
 from cli.commands.setup.units import AGENT_UNIT, BACKUP_UNIT, Systemd, Unit
@@ -28,7 +28,8 @@ from node.errors import NodeError
 from node.host.files import remove
 from node.migration.clusters import Lictor, wait_for
 from node.migration.handover import DRAIN_S
-from raftstate.model.migration import copy_name
+from raftstate.model.migration import Stage, copy_name
+from raftstate.state.commands import AdvanceHandover
 
 IDLE_POLL_S = DRAIN_S / 2
 HANDOVER_POLL_S = 0.05
@@ -69,9 +70,9 @@ class Follower:
                 self._run_consul()
             case Duty.PREPARE:
                 self._run_consul()
-                self._prepare()
+                self._prepare_or_cancel()
             case Duty.HOLD_CLIENTS:
-                self._prepare()
+                self._prepare_or_cancel()
                 connection_hold.hold_local_clients(self._record.api_ports, DATA_DIR.stat().st_uid, HOLD_S_MAX)
             case Duty.STOP_CONSUL:
                 self._require_hold(previous)
@@ -87,13 +88,30 @@ class Follower:
             note("The handover is cancelled: starting Consul")
             stand_ins.restore(self._record.unit)
 
+    def _prepare_or_cancel(self) -> None:
+        """Cancel the handover before any Consul server is stopped, if this host could not take over."""
+        try:
+            self._prepare()
+        except (UserFacingError, NodeError) as error:
+            lictor = Lictor(own_api())
+            handover = lictor.status().handover
+            if handover is not None and handover.stage in (Stage.REQUESTED, Stage.LOADING, Stage.LOADED):
+                reason = f"{self._record.node} cannot take over from Consul: {error}"
+                lictor.write(AdvanceHandover(handover.attempt, handover.stage, Stage.CANCELLED, error=reason))
+            raise
+
     def _prepare(self) -> None:
         if self._is_prepared:
             return
         saved = read_record() or self._record  # `migrate start` may have been repeated
         if not stand_ins.is_replaced(saved.unit) and (host := find_consul()) is not None:
             host = host.with_overrides(saved.server_overrides)
-            saved = replace(host.record(), consul_servers=saved.consul_servers, server_overrides=host.added)
+            saved = replace(
+                host.record(),
+                consul_servers=saved.consul_servers,
+                server_overrides=saved.server_overrides,
+                beside_flags=saved.beside_flags,
+            )
             lictor_host.install(host)
             save_record(saved)
         self._record = saved
@@ -144,7 +162,7 @@ class Follower:
             lictor_host.set_agent_flags(AGENT_FLAGS)
             systemctl("start", AGENT_UNIT)
         except (UserFacingError, NodeError) as error:
-            lictor_host.set_agent_flags(BESIDE_FLAGS)  # the cluster needs this server's vote
+            lictor_host.set_agent_flags(self._record.beside_flags)  # the cluster needs this server's vote
             systemctl("restart", "--no-block", AGENT_UNIT)
             connection_hold.release(self._record.api_ports)
             raise PermanentError(

@@ -9,7 +9,7 @@ from cli.commands.migrate import finish as finishing
 from cli.commands.migrate.link import link
 from cli.commands.migrate.mirror import delegate
 from cli.commands.migrate.units import lictor_host, shared_token
-from cli.commands.migrate.units.consul_host import find_consul, require_consul, require_package
+from cli.commands.migrate.units.consul_host import require_consul, require_package
 from cli.commands.migrate.units.record import Record, read_record
 from cli.commands.migrate.units.server import (
     BESIDE_FILE,
@@ -93,7 +93,6 @@ def _incomplete(lictor: Lictor, peers: list[Peer]) -> str:
 
 def finish(record: Record, recovery_file: Path, timeout_s: float) -> None:
     """Hand over, and wait until each server's host has taken over from Consul."""
-    lictor_host.inherit_trust()
     consul, lictor = clusters_of(record)
     secret = shared_secret()
     wait_for(_other_handover, TAKEOVER_WAIT_S)
@@ -102,8 +101,6 @@ def finish(record: Record, recovery_file: Path, timeout_s: float) -> None:
         raise CliError("no migration is in progress: run lictor migrate start on each server")
     if status.migration is not None:
         finishing.require_ready(consul, lictor, status)
-        if (host := find_consul()) is not None:
-            host.with_overrides(record.server_overrides).record()  # the other servers' files are usually the same
         ensure_recovery(own_api(), recovery_file)
         finishing.finish(consul, lictor, status, _Followers(consul, timeout_s))
         note("Waiting for Lictor's servers to restart with Consul's ports and services")

@@ -46,6 +46,8 @@ class Record(msgspec.Struct, frozen=True):
     """Only a server has them."""
     server_overrides: dict[str, Any] = {}
     """The settings of Lictor's server that do not follow from Consul's files."""
+    beside_flags: tuple[str, ...] = ()
+    """The arguments of Lictor's server while Consul's still runs."""
     is_handed_over: bool = False
     """Set on a server once it has learned that Lictor is the owner."""
 

@@ -33,7 +33,6 @@ from raftstate.model.address import host_port, split_host_port
 
 FOLLOWER_UNIT = "lictor-migrate"
 BESIDE_FILE = ETC / "beside-consul.json"
-BESIDE_FLAGS = ("-config-file", str(BESIDE_FILE))
 PROBE_S = 2.0
 PROBE_ROUNDS = 3
 
@@ -84,7 +83,12 @@ def start_beside(host: ConsulHost, token: str) -> tuple[Record, list[Peer]]:
     for message in config_messages({}, list(host.warnings())):
         note(one_line(message))
     peers = _peers(host, consul)
-    record = replace(host.record(), consul_servers=_endpoints(host, consul, peers), server_overrides=host.added)
+    record = replace(
+        host.record(),
+        consul_servers=_endpoints(host, consul, peers),
+        server_overrides=host.added,
+        beside_flags=_beside_flags(host),
+    )
     connection_hold.require_permission(record.api_ports, advice="The handover needs that")
     secret = shared_token.ensure_in_consul(consul) if has_acls else ""
     save_record(record)
@@ -92,16 +96,23 @@ def start_beside(host: ConsulHost, token: str) -> tuple[Record, list[Peer]]:
     lictor_host.mark_as_set_up(record)
     with as_owner(DATA_DIR):
         save_tokens(DATA_DIR, {MANAGEMENT: secret} if has_acls else {})
-    _start_units(host, peers, secret)
+    _start_units(host, record, peers, secret)
     return record, peers
 
 
-def _start_units(host: ConsulHost, peers: list[Peer], secret: str) -> None:
+def _beside_flags(host: ConsulHost) -> tuple[str, ...]:
+    """The server has no HTTPS port yet, but presents that certificate to Consul when it forwards a request."""
+    node = host.translated().tables["node"]
+    keys = ("https_cert_file", "https_key_file") if host.https_file("cert_file") and node.get("https_port") else ()
+    return "-config-file", str(BESIDE_FILE), *(f"-set=node.{key}={node[key]}" for key in keys)
+
+
+def _start_units(host: ConsulHost, record: Record, peers: list[Peer], secret: str) -> None:
     addresses = [host_port(peer.address, peer.join_port) for peer in peers]
     before = BESIDE_FILE.read_bytes() if BESIDE_FILE.exists() else b""
     config = settings.beside_consul(host.lictor_config, peers[0].join_port, addresses, secret)
     lictor_host.write_config(BESIDE_FILE, config)
-    lictor_host.set_agent_flags(BESIDE_FLAGS)
+    lictor_host.set_agent_flags(record.beside_flags)
     if BESIDE_FILE.read_bytes() != before:
         systemctl("try-restart", AGENT_UNIT)
     systemctl("enable", "--now", AGENT_UNIT, FOLLOWER_UNIT)
