@@ -74,7 +74,10 @@ class ClientUnits:
         yield f"{AGENT_UNIT} replaces {self._record.unit}, and reads copies of its files: edit those, in {CONFIG_DIR}"
         for unit, replacement in lictor_host.sidecar_replacements(self._record).items():
             yield f"{replacement} replaces {unit}"
-        yield from map(one_line, config_messages({}, list(self._host.warnings())))
+        yield from map(one_line, config_messages({}, list(self._as_reported(self._host).warnings())))
+
+    def _as_reported(self, host: ConsulHost) -> ConsulHost:
+        return host.as_reported(self.agent.get("/v1/agent/self").json()["DebugConfig"])
 
     def require_reversible(self) -> None:
         directories = [Path(name) for name in self._record.config_dirs]
@@ -88,8 +91,7 @@ class ClientUnits:
             )
 
     def join(self) -> None:
-        host = self._host or require_consul()
-        host = host.as_reported(self.agent.get("/v1/agent/self").json()["DebugConfig"])
+        host = self._as_reported(self._host or require_consul())
         save_record(self._record)
         lictor_host.install(host)
         lictor_host.set_agent_flags(AGENT_FLAGS)

@@ -37,8 +37,8 @@ def require_usable(files: Sequence[str], consul: User) -> None:
     after = {(file, mode) for file, mode in _permissions(files, lictor) if not file.startswith(_HIDDEN)}
     if lost := sorted({file for file, _ in before - after}):
         raise CliError(
-            f"checks or watches use {', '.join(lost)}. Let the user {owner.pw_name} read and run that, outside of "
-            "home and temporary directories, and repeat this command"
+            f"checks or watches use {', '.join(lost)}. Let the user {owner.pw_name} enter its directories, and read "
+            "and run it, outside of home and temporary directories. Then repeat this command"
         )
 
 
