@@ -85,6 +85,8 @@ class Servers:
     non_voters: frozenset[str] = frozenset()
     former: frozenset[str] = frozenset()
     """Servers in the catalog that are down and are not Raft peers, such as those of a restored snapshot."""
+    addresses: Mapping[str, str] = field(default_factory=dict)
+    """The RPC address of each server in the catalog."""
 
 
 @dataclass(frozen=True)

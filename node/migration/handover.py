@@ -114,8 +114,8 @@ def require_only_servers(servers: Consul, lictor: Lictor) -> None:
         server = catalog.nodes[name]
         if name not in named and server.status_of(SERF_HEALTH) == PASSING:
             raise MigrationError(
-                f"the handover cannot verify that Consul's server {name} stops. If it has just failed, try again in a "
-                "minute. With -from, add an address of it that this host and Lictor's servers can reach"
+                f"the handover cannot verify that Consul's server {name} stops. If it has just failed, try again "
+                "in a minute. With -from, add an address of it that this host and Lictor's servers can reach"
             )
     if programs := list(programs_on_servers(consul, catalog, lictor)):
         raise MigrationError(

@@ -73,6 +73,18 @@ def test_check_on_a_client_skips_what_its_token_may_not_read(mesh: Mesh) -> None
     assert (statuses["agent"], statuses["raft"]) == (OK, SKIPPED)
 
 
+def test_status_on_a_client_does_not_count_a_replaced_server(mesh: Mesh) -> None:
+    servers = mesh.server.api(mesh.server.token("management"))
+    web = mesh.webs[0].api(mesh.webs[0].token("dns"))
+    down = {"CheckID": "serfHealth", "Name": "Serf Health Status", "Status": "critical"}
+    rows = {"Node": "old", "Address": "127.0.0.9", "Service": {"Service": "consul", "Port": 8300}, "Check": down}
+    servers.put("/v1/catalog/register", rows)
+    status = web.get("/v1/mesh/status").json()
+    servers.put("/v1/catalog/deregister", {"Node": "old"})
+    assert status["Servers"] == 1
+    assert "server-removed" in [problem["Code"] for problem in status["Troubles"]]
+
+
 def test_root_operates_its_own_host_and_no_other(mesh: Mesh) -> None:
     web = mesh.webs[0]
     web.shell("lictor reload; lictor info; lictor debug -duration 1s")

@@ -32,7 +32,13 @@ from node.protocol.external_rpcs import NO_AGENT, ExternalNode, ListExternal
 from node.protocol.key_rpcs import GetProtection
 from node.protocol.load_rpcs import Load
 from node.protocol.migration_rpcs import GetMigration, MigrationStatus
-from node.protocol.operator_rpcs import GetAutopilotHealth, GetFederation, GetPendingUpgrade, GetReviewerExpiries
+from node.protocol.operator_rpcs import (
+    GetAutopilotHealth,
+    GetFederation,
+    GetPendingUpgrade,
+    GetReviewerExpiries,
+    PeerAddresses,
+)
 from node.protocol.peering_rpcs import peer_links
 from node.protocol.replication_rpcs import ReplicationStatus, replication_status
 from node.queries.gateways import certificate_statuses_of, entries_with_indexes
@@ -41,6 +47,7 @@ from node.queries.server_names import SERVER_SERVICE
 from node.traffic.pairs import Pair
 from node.traffic.snapshot import ProxyState, Traffic
 from proxy.authz import Policy, compile_policy
+from raftstate.model.address import host_port
 from raftstate.model.canary import Canary
 from raftstate.model.catalog import (
     ALL_GATEWAYS,
@@ -157,7 +164,10 @@ async def _catalog(collector: Collector, evidence: Evidence) -> tuple[Evidence, 
     )
     checks = critical.decode(list[Check])
     names = frozenset(services.raw)
-    servers = Servers(frozenset(row.node for row in server_rows.decode(list[CatalogService])), no_leader)
+    addresses = {
+        row.node: host_port(row.address, row.service_port) for row in server_rows.decode(list[CatalogService])
+    }
+    servers = Servers(frozenset(addresses), no_leader, addresses=addresses)
     (instances, endpoints), decisions, canaries, (evidence, external) = await gather(
         _unhealthy_services(collector, checks, traffic.pairs),
         _decisions(collector, traffic.pairs),
@@ -234,18 +244,31 @@ async def _from_leader(
 
 async def _with_raft_peers(collector: Collector, servers: Servers, checks: Iterable[Check]) -> Servers:
     """Add the leader's view of the servers. It notices a failure before their checks turn critical."""
+    down = {check.node for check in checks if check.check_id == SERF_HEALTH}
     try:
         async with asyncio.timeout(TIMEOUT_S):
             health = await call_operator(collector.unfiltered, GetAutopilotHealth())
+    except Refused:
+        return await _with_voters(collector, servers, down)
     except (NodeError, TimeoutError):
         return servers
     rows = [row for row in health["Servers"] if collector.may_read("node", row["Name"])]
     silent_s = {row["Name"]: parse_duration_s(row["LastContact"]) for row in rows}
-    down = {check.node for check in checks if check.check_id == SERF_HEALTH}
     former = (servers.names & down).difference(silent_s) if rows else frozenset()
     # force-leave removes a server from the catalog, but not from Raft.
     names = (servers.names - former) | {name for name, seconds in silent_s.items() if seconds > LAST_CONTACT_MAX_S}
     return Servers(names, "", silent_s, frozenset(row["Name"] for row in rows if not row["Voter"]), former)
+
+
+async def _with_voters(collector: Collector, servers: Servers, down: set[str]) -> Servers:
+    """Like `_with_raft_peers`, with what any token may read."""
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            voters = await call_operator(collector.unfiltered, PeerAddresses())
+    except (NodeError, TimeoutError):
+        return servers
+    former = frozenset(name for name in servers.names & down if servers.addresses[name] not in voters)
+    return replace(servers, names=servers.names - former, former=former)
 
 
 async def _consensus(collector: Collector) -> Consensus:
