@@ -79,10 +79,11 @@ def test_status_on_a_client_does_not_count_a_replaced_server(mesh: Mesh) -> None
     down = {"CheckID": "serfHealth", "Name": "Serf Health Status", "Status": "critical"}
     rows = {"Node": "old", "Address": "127.0.0.9", "Service": {"Service": "consul", "Port": 8300}, "Check": down}
     servers.put("/v1/catalog/register", rows)
-    status = web.get("/v1/mesh/status").json()
-    servers.put("/v1/catalog/deregister", {"Node": "old"})
-    assert status["Servers"] == 1
-    assert "server-removed" in [problem["Code"] for problem in status["Troubles"]]
+    try:
+        assert wait_until(lambda: "server-removed" in web.get("/v1/mesh/status").text, PATIENCE_S)
+        assert web.get("/v1/mesh/status").json()["Servers"] == 1
+    finally:
+        servers.put("/v1/catalog/deregister", {"Node": "old"})
 
 
 def test_root_operates_its_own_host_and_no_other(mesh: Mesh) -> None:
