@@ -43,10 +43,12 @@ class ScratchApi:
 
     async def _start(self, cluster: ScratchCluster) -> None:
         # Without a handler, the API's warnings would be printed as if the command had failed.
-        log, handler = logging.getLogger("lictor"), logging.NullHandler()
+        log = logging.getLogger("lictor")
+        handler = logging.NullHandler()
         log.addHandler(handler)
         self._started.callback(log.removeHandler, handler)
-        self.backend = backend = ScratchBackend(cluster)
+        backend = ScratchBackend(cluster)
+        self.backend = backend
         self._started.push_async_callback(backend.aclose)
         # The agent is never started, so it runs no checks and has no files.
         agent = LocalAgent(backend, AgentOptions(NODE, "127.0.0.1", Path(os.devnull), cluster.datacenter))

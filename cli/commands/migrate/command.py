@@ -197,7 +197,7 @@ def _shell_commands(args: Args, timeout_s: float) -> tuple[Api, StatusSource, Pr
     Flag("timeout", "how long the pause, and then -stop-consul, may take (default 60s)", "TIME", duration),
     Flag("stop-consul", "with -from: shell command that stops all of Consul's servers permanently", "COMMAND"),
     *_CLUSTER_FLAGS,
-    example="-recovery-file /root/lictor-recovery.key",
+    example="-recovery-file recovery.key",
 )
 def finish(args: Args) -> None:
     """Stop Consul's servers, and make Lictor the owner of all data. Hosts cannot move back afterwards.

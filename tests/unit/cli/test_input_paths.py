@@ -171,7 +171,8 @@ def test_validate_reads_the_checks_beside_a_service(tmp_path: Path, capsys: Any)
 
 
 def by_write(file: Path) -> Any:
-    return checked_entry(loads(sent("config", "write", str(file))[-1], dict[str, Any]))
+    *_, body = filter(None, sent("config", "write", str(file)))  # its reads have no body
+    return checked_entry(loads(body, dict[str, Any]))
 
 
 def by_bootstrap(file: Path) -> Any:

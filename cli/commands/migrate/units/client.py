@@ -98,7 +98,7 @@ class ClientUnits:
         flags = [*AGENT_FLAGS, *self._join_flags()]
         try:
             join_early(flags, DATA_DIR, self._timeout_s)
-        except CliError as error:
+        except UserFacingError as error:
             raise CliError(
                 f"{error}. Has lictor migrate start run on every server, and are its ports open?"
             ) from None

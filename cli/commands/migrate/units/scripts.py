@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pwd
 from collections.abc import Iterable, Sequence
+from pathlib import Path
 
 from cli.commands.migrate.users import User
 from cli.errors import CliError
@@ -12,7 +13,7 @@ from cli.host_defaults import DATA_DIR
 from node.agent.definitions import CheckDefinition
 from node.consul_config.agent import ConsulAgent
 
-_HIDDEN = ("/home/", "/root/", "/tmp/", "/var/tmp/")  # noqa: S108 - the unit has its own
+_HIDDEN = ("/home", "/root", "/tmp", "/var/tmp")  # noqa: S108 - the unit has its own
 """What the agent's sandbox hides."""
 
 
@@ -34,12 +35,16 @@ def require_usable(files: Sequence[str], consul: User) -> None:
     owner = pwd.getpwuid(DATA_DIR.stat().st_uid)
     lictor = User(owner.pw_uid, owner.pw_gid, tuple(os.getgrouplist(owner.pw_name, owner.pw_gid)))
     before = _permissions(files, consul)
-    after = {(file, mode) for file, mode in _permissions(files, lictor) if not file.startswith(_HIDDEN)}
+    after = {(file, mode) for file, mode in _permissions(files, lictor) if not _is_hidden(file)}
     if lost := sorted({file for file, _ in before - after}):
         raise CliError(
             f"checks or watches use {', '.join(lost)}. Let the user {owner.pw_name} enter its directories, and read "
             "and run it, outside of home and temporary directories. Then repeat this command"
         )
+
+
+def _is_hidden(file: str) -> bool:
+    return any(map(Path(file).is_relative_to, _HIDDEN))
 
 
 def _permissions(files: Sequence[str], user: User) -> set[tuple[str, int]]:

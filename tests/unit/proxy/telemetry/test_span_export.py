@@ -83,8 +83,8 @@ async def test_only_recorded_spans_are_sent() -> None:
         exporter.record(recorded(flags=0))
         exporter.record(recorded(flags=2))
         exporter.record(recorded())
-        await until(lambda: bool(collector.spans))
-        assert (exporter.exported, exporter.dropped) == (1, 0)
+        await until(lambda: bool(exporter.exported))
+        assert (exporter.exported, exporter.dropped, len(collector.spans)) == (1, 0, 1)
 
 
 async def test_overflow_is_dropped_and_counted(monkeypatch: pytest.MonkeyPatch) -> None:

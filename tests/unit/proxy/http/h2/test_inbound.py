@@ -132,7 +132,7 @@ async def test_ping_replies_to_a_client_that_never_reads_are_bounded() -> None:
 
 
 async def test_a_response_before_the_end_of_the_request_ends_both() -> None:
-    async with setting(linger_s=0.02) as s:
+    async with setting(linger_s=1.0) as s:
         s.request(end=False)
         await s.step()
         (app,) = s.apps
