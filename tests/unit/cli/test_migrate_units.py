@@ -11,7 +11,7 @@ from cli.commands.migrate.units.consul_host import ConsulHost
 from cli.commands.migrate.units.discovery import Program, Sidecar, sidecars_among
 from cli.commands.migrate.units.duties import Duty, duty_of
 from cli.commands.migrate.users import User
-from cli.errors import CliError
+from cli.errors import UserFacingError
 from node.consul_config.host import Host
 from node.consul_config.merge import merge
 from node.consul_config.translate import translate
@@ -83,7 +83,7 @@ def test_a_sidecar_keeps_its_token(words: str, environment: dict[str, str], toke
 
 
 def test_a_gateway_is_not_left_behind_silently(tmp_path: Path) -> None:
-    with pytest.raises(CliError, match=r"edge\.service runs a gateway"):
+    with pytest.raises(UserFacingError, match=r"edge\.service runs a gateway"):
         list(
             sidecars_among([Program("edge.service", ["connect", "envoy", "-gateway=ingress"], {}, tmp_path, User())])
         )
