@@ -12,7 +12,7 @@ from tests.simulation.system.network import NETWORK, Packet
 
 ABOUT_THE_PAST = {"audit-log-gap", "calls-were-denied", "frequent-elections", "server-stalls"}
 """The findings that outlast a recovery."""
-ABOUT_ABANDONED_HOSTS = {"server-removed", "agent-down", "instance-agent-down"}
+ABOUT_ABANDONED_HOSTS = {"server-down", "server-removed", "agent-down", "instance-agent-down"}
 ALL_IS_WELL = "All is well."
 DETECTION_S = 8.0
 """Enough for the failure detector to notice a fault."""
