@@ -82,6 +82,7 @@ def test_status_on_a_client_does_not_count_a_replaced_server(mesh: Mesh) -> None
     try:
         assert wait_until(lambda: "server-removed" in web.get("/v1/mesh/status").text, PATIENCE_S)
         assert web.get("/v1/mesh/status").json()["Servers"] == 1
+        assert "no longer vote: old" in mesh.server.shell("lictor check || true")
     finally:
         servers.put("/v1/catalog/deregister", {"Node": "old"})
 

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import datetime
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
 from cli.commands.check.finding import FAILED, OK, WARNING, Finding, pluralize
 from cli.member_versions import EARLY_RELEASES, UNKNOWN, by_version, display_version, mixed_versions
 from cli.output import name_list
+from raftstate.model.address import host_port
 from raftstate.model.catalog import NODE_WARNING
 from raftstate.model.new_defaults import undecided
 
@@ -28,9 +29,15 @@ def agent(agent_self: Mapping[str, Any], installed: str) -> Finding:
     return Finding("agent", OK, text)
 
 
-def members(rows: Rows) -> Iterator[Finding]:
+def replaced_servers(instances: Rows, voters: Collection[str]) -> set[str]:
+    """Return the servers that ``/v1/catalog/service/consul`` lists, but ``/v1/status/peers`` does not."""
+    return {row["Node"] for row in instances if host_port(row["Address"], row["ServicePort"]) not in voters}
+
+
+def members(rows: Rows, replaced: Collection[str] = ()) -> Iterator[Finding]:
     """Evaluate ``/v1/agent/members``: the agents and their versions."""
-    missing = [row["Name"] for row in rows if row["Status"] != ALIVE]
+    down = [row["Name"] for row in rows if row["Status"] != ALIVE]
+    missing = [name for name in down if name not in replaced]
     if missing:
         yield Finding(
             "agents",
@@ -39,6 +46,9 @@ def members(rows: Rows) -> Iterator[Finding]:
             "start them, or check their logs and their access to port 8300 on the servers; to remove one "
             "permanently: lictor force-leave NODE",
         )
+    elif down:
+        text = f"these servers are down, and no longer vote: {name_list(down)}"
+        yield Finding("agents", WARNING, text, "if they are gone, revoke their credentials: lictor expel NODE")
     else:
         yield Finding("agents", OK, f"{pluralize(len(rows), 'agent')}, all alive")
     yield _versions(rows)

@@ -199,13 +199,23 @@ def _check_node(
         yield from host.servers(others, may_be_down=True)
 
 
+def _replaced_servers(api: Api) -> set[str]:
+    try:
+        voters = api.get("/v1/status/peers").json()
+        return cluster.replaced_servers(api.get("/v1/catalog/service/consul", {"stale": ""}).json(), voters)
+    except UserFacingError:
+        return set()
+
+
 def _check_cluster(api: Api, agent_self: dict[str, Any], *, is_local: bool) -> Iterator[Finding]:
     now = utc_now()
     members: list[dict[str, Any]] = []
 
     def agents(rows: list[dict[str, Any]]) -> Iterable[Finding]:
         members.extend(rows)
-        return cluster.members(rows)
+        if all(row["Status"] == cluster.ALIVE for row in rows):
+            return cluster.members(rows)
+        return cluster.members(rows, _replaced_servers(api))
 
     def defaults(in_effect: list[str]) -> Iterable[Finding]:
         return cluster.defaults(in_effect, api.get("/v1/config/mesh").json() or ())

@@ -12,7 +12,6 @@ from tests.simulation.system.network import NETWORK, Packet
 
 ABOUT_THE_PAST = {"audit-log-gap", "calls-were-denied", "frequent-elections", "server-stalls"}
 """The findings that outlast a recovery."""
-ABOUT_ABANDONED_HOSTS = {"server-down", "server-removed", "agent-down", "instance-agent-down"}
 ALL_IS_WELL = "All is well."
 DETECTION_S = 8.0
 """Enough for the failure detector to notice a fault."""
@@ -175,6 +174,5 @@ def _require_all_clear(world: World) -> None:
 
 
 def _is_about_the_past(world: World, problem: dict[str, str]) -> bool:
-    if problem["Code"] in ABOUT_ABANDONED_HOSTS:
-        return problem["Node"] in world.abandoned
-    return problem["Code"] in ABOUT_THE_PAST
+    """Status rightly keeps naming a host that was terminated without cleanup, with its last warnings."""
+    return problem.get("Node") in world.abandoned or problem["Code"] in ABOUT_THE_PAST

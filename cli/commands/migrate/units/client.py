@@ -22,7 +22,7 @@ from cli.commands.setup.directory import as_owner
 from cli.commands.setup.services import sidecar_units
 from cli.commands.setup.tokens import issue_token, valid_host_token
 from cli.commands.setup.units import AGENT_UNIT, Systemd, Unit
-from cli.errors import CliError, Rejected
+from cli.errors import CliError, Rejected, UserFacingError
 from cli.host_defaults import DATA_DIR
 from cli.input.files import files_in, read_bytes
 from cli.output import note, one_line

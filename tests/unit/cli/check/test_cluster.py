@@ -55,6 +55,7 @@ THREE = [_server("a", leader=True), _server("b"), _server("c")]
     [
         (cluster.members([_member("a"), _member("b")]), OK, "2 agents, all alive"),
         (cluster.members([_member("a"), _member("b", 4)]), FAILED, "1 of 2 agents are missing: b"),
+        (cluster.members([_member("a"), _member("b", 4)], {"b"}), WARNING, "no longer vote: b"),
         (cluster.members([_member("a"), _member("b", lictor="0.9")]), WARNING, "0.9 on b; 1.0 on a"),
         (cluster.warnings([_warning("clock", CLOCK)]), FAILED, "b: the clock of b is 900 s behind"),
         (cluster.warnings([_warning("disk", "400 MiB left")]), WARNING, "b: 400 MiB left"),
