@@ -92,7 +92,8 @@ def require_nothing_lost(dc: Datacenter) -> None:
 def kill_at(machine: Machine, command: str, line: str) -> None:
     """Run a command, and kill it once it has printed a line."""
     machine.shell(f"""
-        {command} >output 2>&1 &
+        : >output
+        {command} >>output 2>&1 &
         until grep -q '{line}' output; do kill -0 $! || {{ cat output; exit 1; }}; sleep 0.05; done
         kill -9 $!
     """)
