@@ -19,7 +19,7 @@ PREVIEW, UPGRADE_SERVER, RELOAD, FINALIZE, DOWNGRADE, AWAIT_HEALTH = (
     step.script for step in steps("tasks/rolling-upgrade.md")
 )
 CALL = "curl -fsS --max-time 60 localhost:21000/greeting"
-WRITE = 'curl -fsS --max-time 60 -H @/root/writer -X PUT -d "$n" "localhost:8500/v1/kv/writes/$n"'
+WRITE = 'curl -fsS --max-time 60 -H @writer -X PUT -d "$n" "localhost:8500/v1/kv/writes/$n"'
 TRAFFIC = {
     "calls": f"{CALL} >>/run/calls 2>&1",
     "writes": f'((++n)); [ "$({WRITE})" != true ] || echo $n >>/run/writes',
@@ -54,7 +54,7 @@ def machines(debian: Path, package_0_6: Path) -> Iterator[Machines]:
         machines.by_name["server-1"].wait_for("lictor operator raft list-peers | grep -cw true | grep -x 3")
         for name, script in TRAFFIC.items():
             web.write(f"{name}.sh", f"until [ -e /run/stop ]; do {script}; sleep 0.2; done".encode())
-            web.shell(f"systemd-run --unit={name} bash /root/{name}.sh")
+            web.shell(f"systemd-run --same-dir --unit={name} bash {name}.sh")
         yield machines
 
 
