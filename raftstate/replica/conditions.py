@@ -15,14 +15,15 @@ class Conditions:
         self._waiting: list[tuple[Callable[[], bool], asyncio.Future[None]]] = []
 
     async def until(self, predicate: Callable[[], bool], timeout_s: float) -> None:
-        """Return once `predicate` holds. Raises NoQuorum after `timeout_s`, or the error passed to `fail`."""
+        """Return while `predicate` holds. Raises NoQuorum after `timeout_s`, or the error passed to `fail`."""
         if predicate():
             return
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.append((predicate, future))
         try:
             async with asyncio.timeout(timeout_s):
-                await future
+                while not predicate():  # the state can change again between `check` and this task's turn
+                    future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+                    self._waiting.append((predicate, future))
+                    await future
         except TimeoutError:
             raise NoQuorum(
                 f"timed out after {timeout_s:g} s waiting for the cluster's state: see `lictor status`"
