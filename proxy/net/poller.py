@@ -65,7 +65,7 @@ class Handler:
         """Close the connection after :meth:`on_ready` raised an exception. Other connections continue."""
 
     def finish(self) -> None:
-        """Finish deferred work, because the poller is about to close."""
+        """Close the connection now: the poller is about to close, and will report no more events."""
 
 
 class WaitState:
@@ -194,7 +194,7 @@ class Poller:
         self._schedule_turn()
 
     def close(self) -> None:
-        """Finish deferred work, and stop watching all descriptors. Idempotent."""
+        """Close the remaining connections, and stop watching all descriptors. Idempotent."""
         for item in list(self._handlers):
             if item is not None:
                 item.finish()

@@ -286,6 +286,8 @@ class TcpTransport(Handler):
     def finish(self) -> None:
         if self._reset_deadline:
             self._reset_now()
+        else:
+            self.end(None)
 
     def check_peer(self, silence_ms: int = PEER_CHECK_MS) -> None:
         if self._state != _OPEN and self._state != _CLOSING:

@@ -412,3 +412,16 @@ async def test_a_listener_out_of_descriptors_has_one_pending_retry_and_none_whil
         await done.wait()
         assert tried == before
         acceptor.close()
+
+
+@all_loops
+async def test_closing_the_poller_closes_a_connection_that_waits_for_its_peer() -> None:
+    """TLS half-closes, and leaves the rest to the peer's EOF or to a timer."""
+    poller = Poller()
+    recorder, transport = dialer(poller)
+    with socket.create_server(("127.0.0.1", 0)) as silent_peer:
+        transport.connect(((socket.AF_INET, silent_peer.getsockname()),))
+        await until(lambda: "made" in recorder.told)
+        transport.write_eof()
+        poller.close()
+        assert recorder.told == ["made", "lost"]
