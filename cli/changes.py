@@ -58,10 +58,12 @@ def reporting_changes(args: Args, state: Callable[[], object]) -> Iterator[None]
 def stored(api: Api, path: str, params: Params = ()) -> object:
     """Return the API's response for a path, as a state for `reporting_changes`.
 
-    A failed read equals nothing else, so the command goes on, and reports a change.
+    A read that fails, or that ACLs filter, equals nothing else. The command then goes on, and reports a change.
     """
     try:
         response = api.copy_with(wait_s=0.0).get(path, params, allow_404=True)
     except UserFacingError:
+        return object()
+    if response.is_filtered:
         return object()
     return response.body if response.status == 200 else None

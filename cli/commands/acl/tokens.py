@@ -5,6 +5,7 @@ from __future__ import annotations
 import uuid
 from typing import Any
 
+from cli.changes import JSON_FLAG, reporting
 from cli.client import API_FLAGS, READ_FLAGS, Api
 from cli.commands.acl.rows import (
     APPEND,
@@ -137,10 +138,13 @@ def clone(args: Args) -> None:
     print_row(api.put(f"/v1/acl/token/{quote(_accessor(args, api))}/clone", body).json(), args)
 
 
-@commands.add("acl token delete", _ACCESSOR, *API_FLAGS, example="-id 5e0f")
+@commands.add("acl token delete", _ACCESSOR, JSON_FLAG, *API_FLAGS, example="-id 5e0f")
 def delete(args: Args) -> None:
     """Delete a token."""
     api = Api.of(args)
-    accessor = _accessor(args, api)
-    api.write("DELETE", f"/v1/acl/token/{quote(accessor)}")
-    print_deleted("Token", accessor, f"Token deleted: {accessor}")
+    with reporting(args) as report:
+        accessor = _accessor(args, api)
+        response = api.write("DELETE", f"/v1/acl/token/{quote(accessor)}", allow_404=args.boolean("json"))
+        report.is_changed = response.status != 404
+        if report.is_changed:
+            print_deleted("Token", accessor, f"Token deleted: {accessor}")

@@ -270,9 +270,13 @@ def _is_exported(api: Api, service: str, peer: str) -> bool:
     return any(service.lower() in ("*", row["Service"].lower()) and peer in row["Consumers"]["Peers"] for row in rows)
 
 
+def _selects_by_id(args: Args) -> bool:
+    return len(args.positional) == 1 and not args.given("from")
+
+
 def _lookup(api: Api, args: Args, command: str) -> tuple[dict[str, Any], str]:
     """Return the intention that an id or a pair of names selects, and its name for messages."""
-    if len(args.positional) == 1 and not args.given("from"):
+    if _selects_by_id(args):
         if not _UUID.fullmatch(args.positional[0]):
             raise UsageError(
                 f"lictor intentions {command}: {args.positional[0]!r} is not an intention's id; give two names"
@@ -301,12 +305,26 @@ def delete(args: Args) -> None:
     """Delete an intention."""
     api = Api.of(args)
     with reporting(args):
-        row, label = _lookup(api, args, "delete")
+        try:
+            row, label = _lookup(api, args, "delete")
+        except AlreadyAbsent as absence:
+            if args.boolean("json"):
+                _require_not_hidden(api, args, absence)
+            raise
         if row.get("ID"):
             api.write("DELETE", f"{INTENTIONS}/{quote(row['ID'])}")
         else:  # in Consul, the intentions of a configuration entry have no ID
             api.write("DELETE", EXACT, params=_pair(*_source_and_destination(args, "delete")))
         echo(f"Intention deleted: {label}")
+
+
+def _require_not_hidden(api: Api, args: Args, absence: AlreadyAbsent) -> None:
+    """The API reports an intention that the token may not read as missing. Raises UserFacingError."""
+    if not _selects_by_id(args):
+        pair = _pair(*_source_and_destination(args, "delete"))
+        api.write("DELETE", EXACT, params=pair)  # denied without the permission
+    elif api.get(INTENTIONS).is_filtered:
+        raise CliError(f"{absence}. ACLs may hide it: name its source and destination instead")
 
 
 def _on_ports(ports: Any) -> str:

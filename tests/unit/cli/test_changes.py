@@ -6,12 +6,15 @@ import asyncio
 import json
 import shlex
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from cli.client import Api
 from cli.main import main
 from tests.support.acl import ROOT, guarded, token_with
 
+ACCESSOR = "5e0f52c1-7a1b-4a57-9c3e-0d6b1f2a8c44"
 STEPS = (
     "kv put a/b 1",
     "kv put a/b 2",
@@ -36,6 +39,7 @@ STEPS = (
     "acl role create -replace -name ops -policy-name web",
     "acl token update -id anonymous -append-policy-name web",
     "acl role delete -name ops",
+    f"acl token delete -id {ACCESSOR}",
     "acl policy delete -name web",
 )
 
@@ -52,6 +56,7 @@ async def test_only_the_first_run_reports_a_change(
             code = await asyncio.to_thread(main, [*shlex.split(command), "-http-addr", node.url, "-token", token])
             return code, capsys.readouterr().out
 
+        assert (await run(f"acl token create -accessor {ACCESSOR}"))[0] == 0
         for command in STEPS:
             for is_changed in (True, False):
                 code, output = await run(f"{command} -json")
@@ -64,3 +69,26 @@ async def test_only_the_first_run_reports_a_change(
         assert await run("kv put a 1 -json", await token_with(node.backend, "")) == (1, "")
         monkeypatch.setattr("sys.argv", ["consul"])
         assert await run("config write grpc.hcl") == (0, written)
+
+
+async def test_hidden_objects_are_not_reported_as_unchanged(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async with guarded(tmp_path) as node:
+        db = await token_with(node.backend, 'service "db" { policy = "write" intentions = "write" }')
+
+        async def run(command: str, token: str) -> tuple[int, Any]:
+            arguments = [*shlex.split(command), "-json", "-http-addr", node.url, "-token", token]
+            code = await asyncio.to_thread(main, arguments)
+            return code, json.loads(capsys.readouterr().out or "null")
+
+        await run("intentions create web api", ROOT)
+        _, (hidden,) = await run("intentions list", ROOT)
+        assert await run("intentions delete web api", db) == (1, None)
+        assert await run(f"intentions delete {hidden['ID']}", db) == (1, None)
+        assert await run("intentions delete web db", db) == (0, {"Changed": False})
+        assert await run(f"intentions delete {ACCESSOR}", ROOT) == (0, {"Changed": False})
+
+        await asyncio.to_thread(Api(node.url, token=ROOT).put, "/v1/agent/service/register", {"Name": "db"})
+        assert await run("maint -enable -service db", db) == (0, {"Changed": True})
+        assert await run("maint -disable -service db", db) == (0, {"Changed": True})
