@@ -63,7 +63,8 @@ class Revocation(Row, frozen=True):
     ends with ``*`` matches all certificates of an expelled host; see `raftstate.model.hosts`.
 
     An instance on one node is revoked by a ``serial`` row for each of its certificates, which every proxy enforces.
-    These rows have ``node`` and ``service_id``, so that the instance gets no new certificate.
+    These rows have ``node`` and ``service_id``, so that the instance gets no new certificate. Their ``service``
+    repeats the instance's ID, which keeps them apart from a revocation of the same certificate by its serial number.
     """
 
     field_levels: ClassVar[Mapping[str, int]] = {"node": 5, "service_id": 5}

@@ -121,10 +121,7 @@ def revoke(step: Step, command: Revoke) -> bool:
     require_text(command.reason, "reason", length_max=REASON_MAX)
     if command.service and command.kind != "instance":
         raise Refused(INVALID, f"a service can be specified only when revoking an instance, not a {command.kind}")
-    key = (command.kind, command.service, command.value)
-    new = Revocation(command.kind, command.value, command.service, created_at=step.at)
-    row = step.store.revocations.rows.get(key, new)
-    step.put(step.store.revocations, msgspec.structs.replace(row, reason=command.reason), ("revocations",))
+    _put_revocation(step, Revocation(command.kind, command.value, command.service, command.reason, step.at))
     return True
 
 
@@ -132,13 +129,19 @@ def revoke_on_node(step: Step, command: RevokeOnNode) -> bool:
     """Revoke the certificates of one node's instance."""
     require_name(command.node, "node name")
     require_name(command.service_id, "instance to revoke")
-    table = step.store.revocations
+    require_text(command.reason, "reason", length_max=REASON_MAX)
+    instance = command.service_id
     for serial in command.serials:
-        revoke(step, Revoke("serial", serial, reason=command.reason))
-        row = table.rows["serial", "", serial]
-        row = msgspec.structs.replace(row, node=command.node, service_id=command.service_id)
-        step.put(table, row, ("revocations",))
+        require_name(serial, "serial to revoke")
+        _put_revocation(step, Revocation("serial", serial, instance, command.reason, step.at, command.node, instance))
     return True
+
+
+def _put_revocation(step: Step, row: Revocation) -> None:
+    """Store a revocation, or update its reason."""
+    table = step.store.revocations
+    stored = table.rows.get((row.kind, row.service, row.value), row)
+    step.put(table, msgspec.structs.replace(stored, reason=row.reason), ("revocations",))
 
 
 def unrevoke(step: Step, command: Unrevoke) -> bool:

@@ -275,9 +275,12 @@ def test_an_instance_is_revoked_on_one_node(mesh: Mesh) -> None:
     with pytest.raises(Rejected, match="instance 'web' on web-2 is revoked"):
         revoked.api(revoked.token("service/web")).get("/v1/agent/connect/ca/leaf/web")
     assert (is_allowed(mesh.ports[0]), is_allowed(mesh.ports[1])) == (True, False)
-    assert "Nothing is revoked" in server.shell(
-        "lictor identity restore -service-id web -node web-2; lictor identity list"
-    )
+    serial = json.loads(server.shell("lictor identity list -json"))[0]["Value"]
+    server.shell(f"lictor identity revoke -serial {serial} -reason leaked")
+    server.shell("lictor identity restore -service-id web -node web-2")
+    (remaining,) = json.loads(server.shell("lictor identity list -json"))
+    assert (remaining["Value"], remaining["Reason"]) == (serial, "leaked")
+    server.shell(f"lictor identity restore -serial {serial}")
     assert wait_until(partial(is_allowed, mesh.ports[1]), PATIENCE_S)
 
 

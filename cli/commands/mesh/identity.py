@@ -74,7 +74,7 @@ def _print_matches(header: str) -> None:
     if matched["Count"] > 1:
         note(
             f"Warning: all {matched['Count']} instances are cut off. To cut off only one, repeat this with "
-            "-node NODE, then run lictor identity restore without -node"
+            "-node NODE and without -service, then run lictor identity restore with the original flags"
         )
 
 

@@ -199,7 +199,8 @@ async def uninstall(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 def _revocations(result: ReadResult) -> list[Revocation]:
-    return sorted(result.decode(list[Revocation]), key=lambda row: (row.kind, row.service, row.value))
+    rows = [msgspec.structs.replace(row, service="") if row.node else row for row in result.decode(list[Revocation])]
+    return sorted(rows, key=lambda row: (row.kind, row.service, row.value))
 
 
 @routes.add("GET", "/v1/connect/revocations", response=list[Revocation])
@@ -298,10 +299,10 @@ async def restore(ctx: Context, request: web.Request) -> web.StreamResponse:
     _check_node(kind, node, service)
     if kind == ON_NODE:
         rows = (await ctx.backend.query("connect.revocations", {})).decode(list[Revocation])
-        serials = [row.value for row in rows if row.is_for(node, value)]
-        for serial in serials:
-            await write(ctx, request, commands.Unrevoke("serial", serial), step=serial)
-        was_revoked = bool(serials)
+        matches = [row for row in rows if row.is_for(node, value)]
+        for row in matches:
+            await write(ctx, request, commands.Unrevoke(row.kind, row.value, row.service), step=row.value)
+        was_revoked = bool(matches)
     else:
         was_revoked = await write(ctx, request, commands.Unrevoke(kind, _value(kind, value), service))
     if not was_revoked:
