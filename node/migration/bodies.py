@@ -23,9 +23,9 @@ def session_request(body: bytes, own_node: str) -> tuple[SessionBody, str]:
     return session, session.node or own_node
 
 
-def session_on_copy(session: SessionBody, node: str) -> bytes:
-    """Return the request for a session that ends when a Lictor host fails, instead of with Consul's server."""
-    checks = [LICTOR_HEALTH if check == SERF_HEALTH else check for check in session.all_node_checks()]
+def session_on(session: SessionBody, node: str, agent_check: str) -> bytes:
+    """Return the request for a session that ends with a node's ``agent_check``, instead of with Consul's server."""
+    checks = [agent_check if check == SERF_HEALTH else check for check in session.all_node_checks()]
     fields = {
         "Name": session.name,
         "Node": node,

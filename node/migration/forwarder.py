@@ -29,7 +29,7 @@ from node.reads.live_views import View
 from node.tasks import Tasks
 from raftstate.model.catalog import SERF_HEALTH, Check
 from raftstate.model.input_warnings import warn
-from raftstate.model.migration import Migration, Phase
+from raftstate.model.migration import LICTOR_HEALTH, Migration, Phase, copy_name
 
 TIMEOUT_S = 15.0
 """For Consul's response, in addition to a blocking query's wait time."""
@@ -195,9 +195,16 @@ async def _body_for_consul(ctx: Context, request: web.Request) -> bytes:
     if request.path != "/v1/session/create":
         return body
     session, node = bodies.session_request(body, ctx.agent.options.node)
+    if await _runs_both(ctx, node):
+        return bodies.session_on(session, node, SERF_HEALTH)
     if ctx.is_own_node(node) or await _runs_lictor(ctx, node):
-        return bodies.session_on_copy(session, node)
+        return bodies.session_on(session, node, LICTOR_HEALTH)
     return body
+
+
+async def _runs_both(ctx: Context, node: str) -> bool:
+    """Whether Lictor's server runs beside Consul's. Consul then has its own node instead of a copy."""
+    return (await ctx.unfiltered.query("catalog.node", {"node": copy_name(node)})).raw is not None
 
 
 async def _runs_lictor(ctx: Context, node: str) -> bool:

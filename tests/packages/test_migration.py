@@ -106,7 +106,7 @@ def test_lictor_starts_beside_consuls_servers(dc: Datacenter) -> None:
     dc.on_each(SERVERS[1:], lambda machine: machine.shell(START.script))
     assert "Both sides are in sync" in first.shell(START.script).stdout
     assert "On Consul: host-1, host-2" in first.shell("lictor status", check=False).stdout
-    first.shell("lictor kv put app/forwarded yes")
+    first.shell("lictor lock app/on-server lictor kv put app/forwarded yes")
     assert "still run Consul" in first.shell(FINISH.script, check=False).stderr
 
 
