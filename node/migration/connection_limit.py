@@ -11,6 +11,7 @@ from typing import Any
 
 from node.api_client.client import ApiClient
 from node.api_client.errors import CONNECTION_LIMIT_ADVICE
+from raftstate.user_errors import UserFacingError
 
 RESERVED_CONNECTIONS = 20
 """For short requests, and for the mirror and the handover if Lictor's leader runs on the same host."""
@@ -31,7 +32,14 @@ def limit_warnings(servers: Sequence[ApiClient]) -> Iterator[str]:
         return
     available = limit - RESERVED_CONNECTIONS
     busy = [server for server, agent in zip(servers, agents, strict=True) if _goroutines(agent) > available]
-    count = _blocking_queries(busy)
+    try:
+        count = _blocking_queries(busy)
+    except UserFacingError as error:
+        yield (
+            f"Consul's blocking queries cannot be counted: {error}. If a host may have more than "
+            f"{max(available, 0)} watches of keys, sessions or events, {CONNECTION_LIMIT_ADVICE}"
+        )
+        return
     if count > available:
         yield (
             f"Consul's servers have {count} blocking queries, and accept {limit} connections from one host. Each "

@@ -26,6 +26,14 @@ def test_the_check_compares_blocking_queries_with_the_limit(limit, queries, warn
         assert any(SETTING in text for text in limit_warnings([ApiClient(consul.address)])) is warns
 
 
+def test_blocked_metrics_cause_only_a_warning():
+    with recorded_consul("with-mesh") as consul:
+        consul.responses["/v1/agent/metrics"] = {"status": 403, "headers": {}, "body": "Endpoint is blocked"}
+        (warning,) = limit_warnings([ApiClient(consul.address)])
+    assert "Endpoint is blocked" in warning
+    assert SETTING in warning
+
+
 async def test_a_rejected_write_goes_to_the_next_server():
     warnings = []
     async with AsyncExitStack() as stack:
