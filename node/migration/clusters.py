@@ -74,6 +74,14 @@ class Consul:
         """Return the servers that respond."""
         return [server for server in self.servers if server.is_reachable(timeout_s=5.0)]
 
+    def distinct(self) -> Consul:
+        """Return the servers with only one address for each that responds. Raises UserFacingError."""
+        running = self.running()
+        by_name: dict[str, ApiClient] = {}
+        for server in running:
+            by_name.setdefault(server.get("/v1/agent/self").json()["Config"]["NodeName"], server)
+        return Consul([server for server in self.servers if server in by_name.values() or server not in running])
+
     def listening(self) -> list[ApiClient]:
         """Return the servers that accept connections."""
         return [server for server in self.servers if _connection_error(server) is None]

@@ -92,6 +92,18 @@ class Logins:
 
     async def check(self, command: c.UpsertAuthMethod | c.UpsertBindingRule) -> None:
         """Raise BadRequest for a method or rule that cannot work. This fetches the provider's keys."""
+        await self.check_settings(command)
+        if isinstance(command, c.UpsertBindingRule):
+            return
+        if command.method.type == KUBERNETES:
+            return  # as in Consul, the API server need not exist yet
+        try:
+            await Provider(command.method, self._proxy_environment).check()
+        except Refused as error:
+            raise BadRequest(f"Invalid Auth Method: {error}") from None
+
+    async def check_settings(self, command: c.UpsertAuthMethod | c.UpsertBindingRule) -> None:
+        """Like `check`, without contacting the provider."""
         if isinstance(command, c.UpsertBindingRule):
             check_rule(command.rule, await self._get_method(command.rule.auth_method, http_status=400))
             return
@@ -102,12 +114,6 @@ class Logins:
             existing.raw is not None and bool(existing.decode(AuthMethod).sealed_secret)
         )
         check_method(method, has_secret=has_secret and method.type != JWT)
-        if method.type == KUBERNETES:
-            return  # as in Consul, the API server need not exist yet
-        try:
-            await Provider(method, self._proxy_environment).check()
-        except Refused as error:
-            raise BadRequest(f"Invalid Auth Method: {error}") from None
 
     # -- RPCs ------------------------------------------------------------------------------------------------------
 

@@ -16,7 +16,6 @@ from node.backend import APPLY_TIMEOUT_S, Applied, Contact, QueryResult, ReadMod
 from node.ca.key_ring import KeyRing
 from node.config.settings import Limits
 from node.errors import Refused, Unsupported
-from node.login.outbound_proxy import proxy_variables
 from node.protocol import migration_rpcs
 from node.protocol import operator_rpcs as rpcs
 from node.protocol.access_settings import AccessDefaults
@@ -33,7 +32,6 @@ from node.server.token_secrets import TokenSecrets
 from raftstate.clock import utc_now
 from raftstate.model.catalog import Node
 from raftstate.model.levels import LEVEL, RequiredLevel
-from raftstate.model.new_defaults import PROXY_FROM_ENVIRONMENT
 from raftstate.model.wire import from_msgpack, to_msgpack
 from raftstate.replica.watch import Watches
 from raftstate.state import commands as c
@@ -86,9 +84,8 @@ class ScratchBackend:
             migration_rpcs.WriteMigration: migration.write,
         }
         if self.tokens is not None:
-            proxies = partial(proxy_variables, (PROXY_FROM_ENVIRONMENT.name,), ())
-            logins = Logins(self, secrets, self._cluster.datacenter, proxy_environment=proxies)
-            writes = AclWrites(self.apply, self.tokens, secrets, Path(os.devnull), self._query_locally, logins.check)
+            check = Logins(self, secrets, self._cluster.datacenter).check_settings
+            writes = AclWrites(self.apply, self.tokens, secrets, Path(os.devnull), self._query_locally, check)
             handlers |= {rpcs.WriteAcl: writes.run, rpcs.OpenSecrets: writes.secrets}
         return handlers
 

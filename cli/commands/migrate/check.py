@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Any
@@ -50,13 +50,16 @@ def has_mesh(consul: ApiClient) -> bool:
     return bool(consul.get("/v1/agent/self").json()["DebugConfig"].get("ConnectEnabled"))
 
 
-def check_migration(servers: Consul, lictor: Lictor) -> Findings:
-    """Return what prevents a migration, and what it would change. Raises UserFacingError."""
+def check_migration(servers: Consul, lictor: Lictor, *, after_start: bool = False) -> Findings:
+    """Return what prevents a migration, and what it would change. Raises UserFacingError.
+
+    ``after_start``: Lictor's servers are from ``lictor migrate start``, so they will take over from Consul's.
+    """
     with closing(IdleConnections()) as idle:
-        return _check(servers.reusing(idle), lictor)
+        return _check(servers.reusing(idle), lictor, after_start=after_start)
 
 
-def _check(servers: Consul, lictor: Lictor) -> Findings:
+def _check(servers: Consul, lictor: Lictor, *, after_start: bool) -> Findings:
     consul = servers.api()
     if not consul.runs_consul():
         raise CliError(f"-from {consul.address} is a Lictor agent: use the addresses of Consul's servers")
@@ -78,7 +81,7 @@ def _check(servers: Consul, lictor: Lictor) -> Findings:
     for program in programs_on_servers(consul, catalog, lictor):
         findings.differences.append(f"{program}: finish waits until it has ended, or uses a Lictor agent")
     if status.migration is None:
-        findings.blockers += _lictor_blockers(lictor, catalog)
+        findings.blockers += _lictor_blockers(lictor, catalog, catalog.servers() if after_start else ())
     if len(servers.servers) < len(catalog.servers()):
         findings.differences.append("Lictor's agents fail over only between the servers in -from: name all of them")
     return findings
@@ -192,7 +195,7 @@ def _check_settings(findings: Findings, consul: ApiClient, lictor: ApiClient, *,
     findings.own_objects = tuple(sorted(read_settings(lictor).listed - report.source.listed))
 
 
-def _lictor_blockers(lictor: Lictor, catalog: ConsulCatalog) -> Iterator[str]:
+def _lictor_blockers(lictor: Lictor, catalog: ConsulCatalog, taken_over: Iterable[str]) -> Iterator[str]:
     api = lictor.api
     if _keys(api) or api.get("/v1/session/list").json():
         yield "Lictor has keys or sessions, which Consul's would replace: delete them, or use a new cluster"
@@ -200,7 +203,7 @@ def _lictor_blockers(lictor: Lictor, catalog: ConsulCatalog) -> Iterator[str]:
         yield f"Lictor is linked with other clusters: {_AT_ONCE}"
     taken = {name.lower() for name in (*catalog.names(Origin.AGENT), *catalog.names(Origin.EXTERNAL))}
     nodes = lictor.nodes()
-    shared = shared_servers(nodes, catalog.nodes).intersection(catalog.servers())
+    shared = shared_servers(nodes, catalog.nodes).intersection(taken_over)
     for name, whole in nodes.items():
         is_beside_consul = name in shared and whole.node.address == catalog.nodes[name].node.address
         if whole.status_of(SERF_HEALTH) and name.lower() in taken and not is_beside_consul:

@@ -114,7 +114,7 @@ def check(args: Args) -> int:
     It changes nothing. The exit code is 1 if something prevents the migration.
     """
     consul, lictor = _clusters(args)
-    findings = check_migration(consul, lictor)
+    findings = check_migration(consul, lictor, after_start=not args.given("from"))
     print_findings(findings)
     if findings.blockers:
         return EXIT_FAILED
@@ -133,7 +133,7 @@ def run(args: Args) -> None:
     mesh is enabled, this command reads the private key of its CA, and uses it in memory only.
     """
     consul, lictor = _clusters(args)
-    link(consul, lictor)
+    link(consul, lictor, after_start=not args.given("from"))
     mirror_until_end(consul, lictor)
     echo("The migration has ended.")
 
@@ -227,8 +227,13 @@ def _finish_with_shell_command(args: Args) -> None:
         echo(_NO_MIGRATION)
         return
     consul.require_source_of(migration)
+    if status.awaited_servers:
+        raise CliError(
+            f"both clusters have a server named {status.awaited_servers[0]}. After lictor migrate start, run this "
+            "command without -from. Otherwise, give Lictor's server another node_name"
+        )
     finishing.require_ready(consul, lictor, status)
-    finishing.finish(consul, lictor, status, finishing.ShellStop(consul, _hook(args, "stop-consul")))
+    finishing.finish(consul.distinct(), lictor, status, finishing.ShellStop(consul, _hook(args, "stop-consul")))
     echo("The migration is finished: Lictor owns all data. Do not start Consul again.")
     if status.is_delegated and migration.root_ids:
         echo(finishing.ROOT_NOTICE)

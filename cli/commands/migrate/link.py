@@ -19,9 +19,10 @@ def print_findings(findings: Findings) -> None:
         echo(Styled(f"Blocks:  {one_line(text)}", "red"))
 
 
-def link(consul: Consul, lictor: Lictor) -> None:
+def link(consul: Consul, lictor: Lictor, *, after_start: bool) -> None:
     """Begin the migration, or update the addresses of one that has begun. Raises UserFacingError."""
-    findings = check_migration(consul, lictor) if lictor.status().migration is None else Findings()
+    has_begun = lictor.status().migration is not None
+    findings = Findings() if has_begun else check_migration(consul, lictor, after_start=after_start)
     migration = lictor.status().migration  # the same command on another server may have begun it during the check
     if migration is None:
         print_findings(findings)

@@ -93,6 +93,27 @@ def test_consul_1_15_is_checked_mirrored_and_handed_over(name: str, lictor: Lict
     wait_for(lambda: "" if api.get("/v1/kv/", {"recurse": ""}).json() == recorded["/v1/kv/?recurse"] else "keys", 60)
 
 
+def test_the_check_does_not_contact_identity_providers(lictor: Lictor) -> None:
+    """Only the servers need to reach them."""
+    with recorded_consul("with-mesh") as recorded:
+        config = recorded["/v1/acl/auth-method/jobs"]["Config"]
+        config |= {"JWKSURL": f"http://{recorded.address}/jwks", "JWTValidationPubKeys": []}
+        assert check_migration(Consul([ApiClient(recorded.address)]), lictor).blockers == []
+    assert not any("jwks" in path for _, path, _ in recorded.requests)
+
+
+def test_servers_share_a_name_only_after_migrate_start(lictor: Lictor) -> None:
+    with recorded_consul("with-mesh") as recorded:
+        own = lictor.api.get("/v1/catalog/nodes").json()[0]
+        server = recorded["/v1/internal/ui/nodes"][0]
+        server |= {"Node": own["Node"], "Address": own["Address"]}
+        server["Checks"] = [check | {"Node": own["Node"]} for check in server["Checks"]]
+        consul = Consul([ApiClient(recorded.address)])
+        assert check_migration(consul, lictor, after_start=True).blockers == []
+        (blocker,) = check_migration(consul, lictor).blockers
+    assert "both clusters have this name" in blocker
+
+
 def add_faults(consul: RecordedConsul) -> list[str]:
     """Add objects that only a write to Lictor rejects, and return their names."""
     consul["/v1/config/service-splitter"].append(

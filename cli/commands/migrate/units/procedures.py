@@ -76,7 +76,7 @@ def start(token: str) -> None:
         wait_for(lambda: _incomplete(lictor, peers), CLUSTER_WAIT_S)
     except UserFacingError as error:
         raise CliError(f"{error}. See journalctl -u {AGENT_UNIT} on each server, and repeat this command") from None
-    link(consul, lictor)
+    link(consul, lictor, after_start=True)
     delegate(consul, lictor)
     note("Copying Consul's catalog, ACLs, intentions and configuration entries")
     lictor.wait_for_mirror(*Part, timeout_s=FIRST_COPY_WAIT_S)

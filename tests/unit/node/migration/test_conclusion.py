@@ -10,6 +10,7 @@ from node.api_client.client import ApiClient
 from node.migration.clusters import Consul
 from node.migration.conclusion import Decision, decide
 from raftstate.model.migration import Handover, Stage
+from tests.support.recorded_consul import recorded_consul
 
 
 @pytest.mark.parametrize(
@@ -29,6 +30,16 @@ from raftstate.model.migration import Handover, Stage
 def test_decision(stage: Stage, stage_s: float, is_running: bool, refusing_s: float, expected: Decision) -> None:
     handover = Handover("first", ("http://consul.example:8500",), 60.0, stage)
     assert decide(handover, stage_s=stage_s, is_running=is_running, refusing_s=refusing_s) is expected
+
+
+def test_a_server_with_two_addresses_counts_once() -> None:
+    with recorded_consul("with-mesh") as one, recorded_consul("with-mesh") as same, socket.socket() as down:
+        down.bind(("127.0.0.1", 0))
+        addresses = one.address, same.address, f"127.0.0.1:{down.getsockname()[1]}"
+        servers = Consul([ApiClient(address) for address in addresses])
+        assert [server.endpoint for server in servers.distinct().servers] == [
+            server.endpoint for server in servers.servers[::2]
+        ]
 
 
 @pytest.mark.parametrize(("peers", "has_lost_quorum"), [(0, False), (3, True), (4, True), (5, False)])
