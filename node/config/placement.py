@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import logging
 import os
-import socket
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +19,7 @@ from node.config.settings import NodeConfig
 from node.config.sources import read_cluster_file
 from node.config.state_ownership import load_config_of
 from node.errors import ClonedHost
-from node.host.addresses import addresses_like, has_address, source_address
+from node.host.addresses import addresses_like, connection_error, has_address, source_address
 from node.host.directory import Author, HostDirectory
 from node.host.files import read_json_file, update_private
 
@@ -101,7 +100,7 @@ def _next_address(configured: Configuration, node: NodeConfig, directory: HostDi
     remedy = f"replace {configured.node.advertise_address} with its new address in {configured.cluster.path}"
     if last is not None and directory.is_set_up() and last.machine_id != _machine_id():  # a container's ID changes
         raise ClonedHost(f"its data is from a host with another machine ID, at {lost}", remedy)
-    if node.is_server and _accepts_connections(lost, node.rpc_port):
+    if node.is_server and connection_error(lost, node.rpc_port, PROBE_TIMEOUT_S) is None:
         raise ClonedHost(f"a server is running at its previous address, {node.rpc_endpoint}", remedy)
     if last is not None and len(found := addresses_like(lost).get(last.interface, [])) == 1:
         return found[0]
@@ -116,11 +115,3 @@ def _machine_id() -> str:
         return MACHINE_ID.read_text().strip()
     except OSError:
         return ""
-
-
-def _accepts_connections(address: str, port: int) -> bool:
-    try:
-        socket.create_connection((address, port), PROBE_TIMEOUT_S).close()
-    except OSError:
-        return False
-    return True

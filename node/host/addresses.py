@@ -1,4 +1,4 @@
-"""This host's IP addresses."""
+"""This host's IP addresses, and what it can reach."""
 
 from __future__ import annotations
 
@@ -31,3 +31,12 @@ def source_address(host: str, port: int) -> str:
             return str(probe.getsockname()[0])
     except OSError:
         return ""
+
+
+def connection_error(host: str, port: int, timeout_s: float) -> OSError | None:
+    """Return why this host cannot open a TCP connection; None if it can."""
+    try:
+        socket.create_connection((host, port), timeout_s).close()
+    except OSError as error:
+        return error
+    return None

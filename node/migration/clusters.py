@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 import time
 import uuid
 from abc import ABC, abstractmethod
@@ -14,6 +13,7 @@ import msgspec
 from node.api_client.client import PROBE_TIMEOUT_S, ApiClient
 from node.api_client.errors import CONNECTION_LIMIT_ADVICE
 from node.api_client.idle_connections import IdleConnections
+from node.host.addresses import connection_error
 from node.migration.errors import MigrationError
 from node.protocol.migration_rpcs import (
     ROUNDS_TO_COPY,
@@ -122,11 +122,7 @@ class Consul:
 
 
 def _connection_error(server: ApiClient) -> OSError | None:
-    try:
-        socket.create_connection((server.endpoint.host, server.endpoint.port), PROBE_TIMEOUT_S).close()
-    except OSError as error:
-        return error
-    return None
+    return connection_error(server.endpoint.host, server.endpoint.port, PROBE_TIMEOUT_S)
 
 
 class StatusSource(ABC):

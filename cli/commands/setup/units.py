@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import IO
 
 from cli.commands.setup.directory import as_owner
+from cli.commands.setup.systemctl import run_systemctl
 from cli.errors import CliError, UserFacingError
 from cli.host_defaults import DATA_DIR
 
@@ -61,7 +62,7 @@ class Systemd:
 
     def reload(self, unit: Unit) -> None:
         """Make a proxy use new settings: by a hot restart if possible, or else a restart. Raises UserFacingError."""
-        has_failed = _run_systemctl("reload", unit.name).returncode != 0
+        has_failed = run_systemctl("reload", unit.name).returncode != 0
         self.start(unit, restart=has_failed)
 
     def stop(self, unit: Unit) -> None:
@@ -70,7 +71,7 @@ class Systemd:
 
     def is_enabled(self, unit: Unit) -> bool:
         """Whether a unit starts at boot."""
-        return _run_systemctl("is-enabled", unit.name).returncode == 0
+        return run_systemctl("is-enabled", unit.name).returncode == 0
 
     def failure(self, unit: Unit) -> str:
         """Return why a unit has exited for good. systemd restarts it."""
@@ -81,7 +82,7 @@ class Systemd:
         return f"journalctl -u {unit.name}"
 
     def _systemctl(self, unit: Unit, *words: str) -> None:
-        done = _run_systemctl(*words, unit.name)
+        done = run_systemctl(*words, unit.name)
         if done.returncode:
             raise CliError(f"systemctl {words[0]} {unit.name} failed: {done.stderr.strip()}. See {self.log_of(unit)}")
 
@@ -171,7 +172,7 @@ Supervisor = Systemd | Background
 def is_started(supervisor: Supervisor, unit: Unit) -> bool:
     """Whether starting a unit would change nothing."""
     if isinstance(supervisor, Systemd):
-        return _run_systemctl("is-active", unit.name).returncode == 0 and supervisor.is_enabled(unit)
+        return run_systemctl("is-active", unit.name).returncode == 0 and supervisor.is_enabled(unit)
     return not supervisor.failure(unit)
 
 
@@ -179,7 +180,7 @@ def supervisor_of(directory: Path) -> Supervisor:
     """Return systemd if it is running, has the package's units, and these can use the directory."""
     may_apply = directory == DATA_DIR and os.geteuid() == 0 and shutil.which("systemctl")
     probes = (("show-environment",), ("cat", AGENT_UNIT))
-    if may_apply and not any(_run_systemctl(*words).returncode for words in probes):
+    if may_apply and not any(run_systemctl(*words).returncode for words in probes):
         return Systemd()
     return Background(directory)
 
@@ -231,10 +232,6 @@ def configure_agent_unit(arguments: tuple[str, ...], default: tuple[str, ...]) -
             DEFAULTS_FILE.write_text("\n".join((*lines, "")))
     except OSError as error:
         raise CliError(f"cannot update {DEFAULTS_FILE}: {error.strerror}") from None
-
-
-def _run_systemctl(*words: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(["systemctl", *words], check=False, capture_output=True, text=True)
 
 
 def _try_lock(file: IO[str]) -> bool:

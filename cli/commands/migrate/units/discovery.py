@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 import psutil
 
-from cli.commands.migrate.units.systemctl import running_services
 from cli.commands.migrate.users import User
+from cli.commands.setup.systemctl import running_services
 from cli.errors import CliError
 from cli.input.files import read_text
 from node.host.host_tokens import file_name_problem

@@ -17,7 +17,7 @@ from cli.commands.migrate.units.duties import Duty, duty_of
 from cli.commands.migrate.units.lictor_host import AGENT_FLAGS, AGENT_SERVICE
 from cli.commands.migrate.units.record import Record, read_record, save_record
 from cli.commands.migrate.units.server import BESIDE_FILE, FOLLOWER_UNIT, own_api, shared_secret
-from cli.commands.migrate.units.systemctl import systemctl
+from cli.commands.setup.systemctl import systemctl
 from cli.commands.setup.tokens import create_management_token
 from cli.commands.setup.units import AGENT_UNIT, BACKUP_UNIT, Systemd, Unit
 from cli.errors import CliError, PermanentError, UserFacingError

@@ -15,9 +15,9 @@ from cli.commands.agent.consul import configuration
 from cli.commands.migrate.units import settings, stand_ins
 from cli.commands.migrate.units.consul_host import ConsulHost
 from cli.commands.migrate.units.record import ETC, Record, read_record
-from cli.commands.migrate.units.systemctl import systemctl
 from cli.commands.setup.directory import as_owner
 from cli.commands.setup.services import sidecar_unit_name
+from cli.commands.setup.systemctl import systemctl
 from cli.commands.setup.units import AGENT_UNIT, DEFAULTS_FILE
 from cli.errors import CliError
 from cli.flags import Args

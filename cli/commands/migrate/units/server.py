@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 import time
 from typing import NamedTuple
 
@@ -16,8 +15,8 @@ from cli.commands.migrate.units import lictor_host, settings, shared_token
 from cli.commands.migrate.units.consul_host import ConsulHost
 from cli.commands.migrate.units.record import ETC, Endpoint, Record, save_record
 from cli.commands.migrate.units.settings import PORT_OFFSET
-from cli.commands.migrate.units.systemctl import systemctl
 from cli.commands.setup.directory import as_owner
+from cli.commands.setup.systemctl import systemctl
 from cli.commands.setup.units import AGENT_UNIT
 from cli.errors import CliError, UserFacingError
 from cli.host_defaults import DATA_DIR
@@ -25,6 +24,7 @@ from cli.output import note, one_line
 from node.api_client.tls_settings import TlsSettings
 from node.config.settings import is_loopback
 from node.consul_config.parsed_config import classify_keys
+from node.host.addresses import connection_error
 from node.host.files import read_json_file
 from node.host.host_tokens import MANAGEMENT, read_token, save_tokens
 from node.migration.mirror.trust import ROOTS_PATH
@@ -177,15 +177,7 @@ def _exposed_api(host: ConsulHost) -> tuple[str, int, list[TlsSettings]]:
 def missing_peers(peers: list[Peer]) -> list[Peer]:
     """Return the servers beside which no Lictor server responds. One closes its ports for a moment when it joins."""
     for _ in range(PROBE_ROUNDS):
-        peers = [peer for peer in peers if not _listens(peer.address, peer.join_port)]
+        peers = [peer for peer in peers if connection_error(peer.address, peer.join_port, PROBE_S)]
         if peers:
             time.sleep(PROBE_S)
     return peers
-
-
-def _listens(address: str, port: int) -> bool:
-    try:
-        socket.create_connection((address, port), PROBE_S).close()
-    except OSError:
-        return False
-    return True

@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from cli.commands.migrate.units.systemctl import systemctl
+from cli.commands.setup.systemctl import systemctl
 from cli.errors import UserFacingError
 from node.host.files import remove, write_public
 from node.migration.clusters import wait_for

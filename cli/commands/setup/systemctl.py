@@ -7,9 +7,14 @@ import subprocess
 from cli.errors import CliError
 
 
+def run_systemctl(*words: str) -> subprocess.CompletedProcess[str]:
+    """Return its result, also if it fails."""
+    return subprocess.run(["systemctl", *words], check=False, capture_output=True, text=True, errors="replace")
+
+
 def systemctl(*words: str) -> str:
     """Return its output. Raises CliError."""
-    done = subprocess.run(["systemctl", *words], check=False, capture_output=True, text=True, errors="replace")
+    done = run_systemctl(*words)
     if done.returncode:
         raise CliError(f"systemctl {' '.join(words)} failed: {done.stderr.strip()}")
     return done.stdout
