@@ -11,6 +11,7 @@ import socket
 from collections.abc import Callable
 from typing import Any
 
+from node.errors import Unreachable
 from node.rpc.frames import (
     BadFrame,
     Cancel,
@@ -210,16 +211,20 @@ class FrameConnection(asyncio.Protocol):
 
     @property
     def local_address(self) -> str:
-        """This end's IP address, while the connection is open."""
-        assert self._transport is not None
-        return str(self._transport.get_extra_info("sockname")[0])
+        """This end's IP address. Raises Unreachable once the connection is lost."""
+        return self._address("sockname")[0]
 
     @property
     def peer_address(self) -> tuple[str, int]:
-        """The peer's IP address and port, while the connection is open."""
-        assert self._transport is not None
-        host, port = self._transport.get_extra_info("peername")[:2]
-        return host, port
+        """The peer's IP address and port. Raises Unreachable once the connection is lost."""
+        return self._address("peername")
+
+    def _address(self, name: str) -> tuple[str, int]:
+        # A TLS transport forgets its addresses before it reports the loss, so `closed` may still be false.
+        address = None if self._transport is None else self._transport.get_extra_info(name)
+        if address is None:
+            raise Unreachable(f"the connection to {self.peer.node} broke")
+        return address[0], address[1]
 
     @property
     def can_write(self) -> bool:

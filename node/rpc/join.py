@@ -87,7 +87,7 @@ async def authenticated_connection(
                 if token.shared
                 else f"the server at {endpoint} does not recognize this join token: it belongs to another cluster"
             )
-        yield AuthenticatedServer(connection, certificate, str(transport.get_extra_info("sockname")[0]))
+        yield AuthenticatedServer(connection, certificate, connection.local_address)
     finally:
         connection.close()
 

@@ -396,3 +396,18 @@ async def test_closing_as_a_handshake_completes_leaves_no_transport_on_a_closed_
         [(sock, descriptor)] = descriptors
         assert descriptor >= 0
         await eventually(lambda: sock.fileno() < 0)
+
+
+@both_loops
+async def test_a_connection_that_is_being_lost_has_its_addresses_or_is_unreachable(tmp_path: Path) -> None:
+    """A TLS transport forgets them one turn of the loop before it reports the loss."""
+    async with rpc_ends(tmp_path, Served().methods) as ends:
+        connection = await ends.dial()
+        addresses = connection.local_address, connection.peer_address
+        connection._transport.abort()
+        while not connection.closed:
+            with suppress(Unreachable):
+                assert (connection.local_address, connection.peer_address) == addresses
+            await asyncio.sleep(0)
+        with pytest.raises(Unreachable, match="server-1"):
+            _ = connection.peer_address
