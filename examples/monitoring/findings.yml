@@ -43,7 +43,7 @@ groups:
         expr: 'lictor_finding{code="server-removed", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "server {{ $labels.node }} is down and is not a Raft peer, so it does not count toward the quorum", action: "lictor status shows the details; if it is gone, revoke its credentials: lictor expel {{ $labels.node }}; if it belongs to the cluster whose snapshot was restored here: lictor force-leave {{ $labels.node }}; otherwise, on {{ $labels.node }}: systemctl start lictor-agent"}
+        annotations: {summary: "server {{ $labels.node }} is down and is not a Raft peer, so it does not count toward the quorum", action: "lictor status shows the details; if it has been replaced, revoke its credentials: lictor expel {{ $labels.node }}; if it is gone, or belongs to the cluster whose snapshot was restored here: lictor force-leave {{ $labels.node }}; otherwise, on {{ $labels.node }}: systemctl start lictor-agent"}
       - alert: LictorFindingAgentDown
         expr: 'lictor_finding{code="agent-down", severity="problem"}'
         for: 1m

@@ -22,6 +22,7 @@ from node.host.directory import HostDirectory
 from node.host.host_socket import socket_address
 from tests.e2e.support_dev import running
 from tests.e2e.support_setup import Echo, call, echoes, is_allowed, is_listening, resolves
+from tests.support.advice import commands_in
 from tests.support.apps import serving
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
@@ -83,6 +84,11 @@ def test_status_on_a_client_does_not_count_a_replaced_server(mesh: Mesh) -> None
         assert wait_until(lambda: "server-removed" in web.get("/v1/mesh/status").text, PATIENCE_S)
         assert web.get("/v1/mesh/status").json()["Servers"] == 1
         assert "no longer vote: old" in mesh.server.shell("lictor check || true")
+        problems = servers.get("/v1/mesh/status").json()["Troubles"]
+        (remedy,) = (problem["Remedy"] for problem in problems if problem["Code"] == "server-removed")
+        assert commands_in(remedy)[0] == ["expel", "old"]
+        mesh.server.shell("lictor expel old")
+        assert wait_until(lambda: "server-removed" not in web.get("/v1/mesh/status").text, PATIENCE_S)
     finally:
         servers.put("/v1/catalog/deregister", {"Node": "old"})
 

@@ -12,10 +12,7 @@ _RECOVER = "if their disks are lost: lictor operator raft recover -help"
 _FORCE_LEAVE = (
     "if it is gone, or belongs to the cluster whose snapshot was restored here: lictor force-leave {node!q}"
 )
-_EXPEL = (
-    "if it is gone, revoke its credentials: lictor expel {node!q}; if it belongs to the cluster whose snapshot was "
-    "restored here: lictor force-leave {node!q}"
-)
+_EXPEL = "if it has been replaced, revoke its credentials: lictor expel {node!q}"
 _AGENT_LOG = "if it is running, check its log and port 8300"
 _PROMOTE = "lictor operator federation promote -datacenter {secondary!q}"
 _OR_PROMOTE = "; or, to continue without {primary}, make {secondary} a primary: " + _PROMOTE
@@ -118,7 +115,8 @@ SERVER_NOT_VOTING = Code(
 SERVER_REMOVED = Code(
     "server-removed", "server", WARNING,
     "server {node} is down and is not a Raft peer, so it does not count toward the quorum",
-    f"{_EXPEL}; otherwise, {_START}", {Case.LOCAL: f"{_FORCE_LEAVE}; otherwise, {_START_LOCAL}"},
+    f"{_EXPEL}; {_FORCE_LEAVE}; otherwise, {_START}",
+    {Case.LOCAL: f"{_EXPEL}; {_FORCE_LEAVE}; otherwise, {_START_LOCAL}"},
 )
 LAST_BACKUP = Code("last-backup", "backup", NOTE, "the last backup succeeded {age} ago")
 BACKUP_UPLOAD_FAILED = Code(
