@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from tests.simulation.cluster import ttl_checks
 from tests.simulation.cluster.hosts import Failed, Host
 from tests.simulation.cluster.verdict import Invariant, eventually, require, retry, violate
 from tests.simulation.cluster.world import World
@@ -13,6 +14,8 @@ from tests.simulation.system.network import NETWORK, Packet
 ABOUT_THE_PAST = {"audit-log-gap", "calls-were-denied", "frequent-elections", "server-stalls"}
 """The findings that outlast a recovery."""
 ALL_IS_WELL = "All is well."
+BAD_CERTIFICATE = 19
+"""An exit code of ``lictor why``."""
 DETECTION_S = 8.0
 """Enough for the failure detector to notice a fault."""
 ALL_CLEAR_S = 360.0
@@ -56,6 +59,10 @@ def check_convergence(world: World) -> None:
 def _check_updates(world: World, hosts: list[Host]) -> None:
     for host in hosts:
         eventually(Invariant.SYNC, partial(world.registrations.require_synced, host), UPDATE_S)
+    check_watches(world, hosts)
+
+
+def check_watches(world: World, hosts: list[Host]) -> None:
     for host in hosts:
         eventually(Invariant.WATCH, partial(world.watches.require_current, host), UPDATE_S)
 
@@ -89,8 +96,17 @@ def check_recovery(world: World) -> None:
         check_calls(world)
     eventually(Invariant.RELEASE, partial(world.locks.require_released, world.a_server(), world.retired), UPDATE_S)
     eventually(Invariant.RELEASE, partial(world.locks.require_expired, world.a_server()))
+    eventually(Invariant.RENEWAL, partial(_require_certificates, world.a_server()))
+    for host in world.hosts:
+        eventually(Invariant.TTL, partial(ttl_checks.remove_expired, host), UPDATE_S)
     if world.mesh.is_allowed:
         eventually(Invariant.ALL_CLEAR, partial(_require_all_clear, world), ALL_CLEAR_S)
+
+
+def _require_certificates(host: Host) -> None:
+    """Calls may use a session that is already open, but the probes of ``lictor why`` need a new handshake."""
+    process = host.execute(["why", "web", "api"])
+    require(process.exit_code != BAD_CERTIFICATE, process.stdout.getvalue())
 
 
 def require_replicated(world: World, servers: list[Host]) -> None:

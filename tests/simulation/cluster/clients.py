@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import itertools
 import random
-from collections.abc import Iterator
+import threading
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 
 from tests.simulation.cluster.hosts import Failed, Host
-from tests.simulation.cluster.verdict import Invariant, require, violate
-from tests.simulation.system.kernel import WaitQueue, sleep
+from tests.simulation.cluster.verdict import Invariant, violate
+from tests.simulation.system.kernel import KERNEL, Thread, WaitQueue, sleep
 
 
 class Clients:
@@ -18,6 +20,7 @@ class Clients:
         """The keys that were written. Each is written once."""
         self.locks_acquired = 0
         self._pause_s = pause_s
+        self._hosts: list[Host] = []
         self._numbers = itertools.count()
         self._trust_domain = ""
         self._holders: list[str] = []
@@ -28,14 +31,36 @@ class Clients:
     def run(self, host: Host) -> None:
         """Use a host's agent until the host is retired."""
         operations = (self.write, self.write, self.write, self._read, self._read, self._lock, self.identify)
+        self._hosts.append(host)
         while not host.is_retired:
-            self._changed.wait_for(lambda: not self._is_suspended)
-            self._active += 1
-            with suppress(Failed):
-                random.choice(operations)(host)
-            self._active -= 1
-            self._changed.notify()
+            self._attempt(random.choice(operations), host)
             sleep(random.expovariate(1 / self._pause_s))
+        self._hosts.remove(host)
+
+    def _attempt(self, operation: Callable[[Host], object], host: Host) -> None:
+        self._changed.wait_for(lambda: not self._is_suspended)
+        self._active += 1
+        with suppress(Failed):
+            operation(host)
+        self._active -= 1
+        self._changed.notify()
+
+    def start_write(self, host: Host, wait_s: float) -> None:
+        """Write in the background. Return the moment that this ends, or after ``wait_s``."""
+        ended = threading.Event()
+
+        def run() -> None:
+            self._attempt(self.write, host)
+            ended.set()
+
+        if host in self._hosts:
+            Thread(KERNEL.process, run)
+            ended.wait(wait_s)
+
+    def start_reads(self) -> None:
+        """Read the last write through every host, in the background."""
+        for host in self._hosts:
+            Thread(KERNEL.process, partial(self._attempt, self._read_last, host))
 
     @contextmanager
     def suspended(self) -> Iterator[None]:
@@ -46,16 +71,24 @@ class Clients:
         self._changed.notify()
 
     def write(self, host: Host) -> str:
+        """Create a key. With check-and-set, a write that is applied again fails."""
         key = f"written/{next(self._numbers)}-{host.name}"
-        require(host.put(f"kv/{key}", key), f"{host.name} rejects a write")
+        path = f"kv/{key}" + random.choice(("", "?cas=0", "?cas=0", "?cas=0"))
+        if not host.put(path, key):
+            violate(Invariant.ONCE, f"{host.name} returns false for the only PUT /v1/{path}")
         self.acknowledged.append(key)
         return key
 
     def _read(self, host: Host) -> None:
-        if not self.acknowledged:
-            return
-        key = random.choice((self.acknowledged[-1], random.choice(self.acknowledged)))
-        query = random.choice(("raw", "raw&consistent"))
+        if self.acknowledged:
+            self._read_key(host, random.choice((self.acknowledged[-1], random.choice(self.acknowledged))))
+
+    def _read_last(self, host: Host) -> None:
+        if self.acknowledged:
+            self._read_key(host, self.acknowledged[-1])
+
+    def _read_key(self, host: Host, key: str) -> None:
+        query = random.choice(("raw", "raw", "raw&consistent"))
         value = host.get(f"kv/{key}?{query}")
         if value != key:
             self._report_loss(host, f"{host.name} returns {value} for {key}?{query}")

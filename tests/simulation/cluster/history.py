@@ -6,7 +6,7 @@ import random
 from dataclasses import dataclass
 from functools import partial
 
-from tests.simulation.cluster import checks, operations, program
+from tests.simulation.cluster import checks, operations, program, ttl_checks
 from tests.simulation.cluster.clients import Clients
 from tests.simulation.cluster.hosts import Host
 from tests.simulation.cluster.plan import CHECKS, FAULTS, HOST_EVENTS, OPERATIONS, Plan, Step, Target
@@ -95,6 +95,8 @@ def _take(world: World, step: Step) -> None:
     world.random.seed(step.seed)
     host = _resolve(world, step.target)
     world.random.seed(step.seed)
+    world.attempt_later(ttl_checks.abandon, host, 0)
+    sleep(ttl_checks.START_S)
     _start_chores(world, random.Random(step.seed))
     if step.action in CHECKS:
         world.narrate(step.action)

@@ -107,6 +107,14 @@ class Mesh:
         source = {"Name": "web", "Action": "allow" if self.is_allowed else "deny"}
         host.put("config", {"Kind": "service-intentions", "Name": "api", "Sources": [source]})
 
+    def prefer_default_policy(self, host: Host) -> None:
+        """Like `write_intention`, but delete the intention if the default policy has the same effect."""
+        policy = host.get("agent/self")["DebugConfig"]["DefaultIntentionPolicy"]
+        if policy == ("allow" if self.is_allowed else "deny"):
+            host.delete("config/service-intentions/api")
+        else:
+            self.write_intention(host)
+
     def expected_responses(self) -> list[str]:
         return sorted(item.id for item in self.live_instances("api")) if self.is_allowed else [""]
 

@@ -255,13 +255,19 @@ def downtime(world: World, target: Host) -> None:
 
 
 def absence(world: World, host: Host) -> None:
-    """Keep one host off for weeks, so that the others give up on it. For them, these weeks pass in an instant."""
+    """Keep one host or all servers off for weeks. For the others, these weeks pass in an instant.
+
+    They give up on a single host. Without servers, they fail to renew their certificates, and must try again.
+    """
     world.heal()
-    host.power_off()
+    absent = world.random.choice(([host], world.servers)) if host.is_server else [host]
+    for other in absent:
+        other.power_off()
     sleep(2 * checks.DETECTION_S)
     KERNEL.skip(world.random.uniform(1, 8) * WEEK_S)
     sleep(2 * checks.DETECTION_S)
-    host.power_on()
+    for other in absent:
+        other.power_on()
     checks.check_convergence(world)
 
 
@@ -306,23 +312,27 @@ def roll_back_disk(world: World, host: Host) -> None:
 
 
 def back_up(world: World, host: Host) -> None:
-    backup = Backup(Path(KERNEL.directory, f"{KERNEL.now:.3f}.snap"), list(world.clients.acknowledged))
+    file = Path(KERNEL.directory, f"{KERNEL.now:.3f}.snap")
+    backup = Backup(file, list(world.clients.acknowledged), world.mesh.is_allowed)
     world.insist(partial(host.run, f"snapshot save {backup.file}"))
     world.backup = backup
 
 
 def restore(world: World, host: Host) -> None:
+    """Go back to the last backup. Watches and proxies must follow, although their indexes move back."""
     if world.backup is None:
         back_up(world, host)
+    world.insist(partial(world.watches.change, host))
     world.locks.restored_at = math.inf
-    with world.mesh.changing():
-        with world.clients.suspended():
-            world.insist(partial(host.run, f"snapshot restore {world.backup.file}"))
-            world.clients.acknowledged = list(world.backup.keys)
-        world.insist(partial(world.mesh.write_intention, host))
+    with world.mesh.changing(), world.clients.suspended():
+        world.insist(partial(host.run, f"snapshot restore {world.backup.file}"))
+        world.clients.acknowledged = list(world.backup.keys)
+        world.mesh.is_allowed = world.backup.is_allowed
     world.locks.restored_at = KERNEL.now
     names = {member.name for member in world.hosts}
     world.abandoned += [gone.name for gone in world.retired if gone.name not in names]
+    if not world.faults:
+        checks.check_watches(world, world.hosts)
 
 
 def rotate_mesh_ca(world: World, host: Host) -> None:
@@ -439,9 +449,10 @@ def break_application(world: World, host: Host) -> None:
 
 
 def flip_intention(world: World, host: Host) -> None:
+    change = world.random.choice((world.mesh.write_intention, world.mesh.prefer_default_policy))
     with world.mesh.changing():
         world.mesh.is_allowed = not world.mesh.is_allowed
-        world.insist(partial(world.mesh.write_intention, host))
+        world.insist(partial(change, host))
     checks.check_calls(world)
 
 

@@ -7,8 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import uuid
 from pkgutil import resolve_name
 from typing import Any
+
+import msgspec
 
 from tests.simulation.cluster.__main__ import main
 
@@ -110,10 +113,54 @@ def ignored_failures() -> None:
     original = _replace("node.agent.checks.runner.Thresholds.record", record)
 
 
+def new_request_ids() -> None:
+    """A client agent retries a write under a new request ID."""
+
+    def call(connection: Any, method: str, body: bytes, *args: Any, **options: Any) -> Any:
+        if method == wire.APPLY:
+            request = wire.decode(body, wire.ApplyRequest)
+            body = wire.encode(msgspec.structs.replace(request, request_id=uuid.uuid4().hex))
+        return original(connection, method, body, *args, **options)
+
+    wire = resolve_name("node.protocol.wire")
+    original = _replace("node.rpc.client.ClientConnection.call", call)
+
+
+def ttl_without_timer() -> None:
+    """A TTL check that is restored after a restart never expires."""
+
+    def restore_ttl(manager: Any, check_id: str) -> None:
+        original(manager, check_id)
+        manager._cancel_ttl_timer(check_id)
+
+    original = _replace("node.agent.checks.manager.CheckManager.restore_ttl", restore_ttl)
+
+
+def monotonic_cache() -> None:
+    """A client agent's cache ignores a lower index, even after a restore."""
+
+    def store(query: Any, result: Any) -> None:
+        if query.latest is None or result.index >= query.latest.index:
+            original(query, result)
+
+    original = _replace("node.client.query_cache.CachedQuery.store", store)
+
+
+def unconfirmed_reads() -> None:
+    """A leader serves default reads without a lease, and before it has applied its predecessor's writes."""
+
+    def barrier(barriers: Any, mode: str = "default", timeout_s: float = 5.0) -> Any:
+        is_skipped = mode == "default" and barriers._running_core().is_leader
+        return original(barriers, "stale" if is_skipped else mode, timeout_s)
+
+    original = _replace("raftstate.replica.read_barriers.ReadBarriers.barrier", barrier)
+
+
 BUGS = (
     *(second_bootstrap, unchecked_removal, unnoticed_rollback, stranded_agent, ignored_retry_join),
     *(lost_write, lock_without_holder, silent_status, leaked_watches),
     *(immortal_sessions, no_anti_entropy, ignored_failures),
+    *(new_request_ids, ttl_without_timer, monotonic_cache, unconfirmed_reads),
 )
 
 if __name__ == "__main__":

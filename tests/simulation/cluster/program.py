@@ -7,7 +7,7 @@ import errno
 import importlib
 import sys
 from collections.abc import Sequence
-from functools import partialmethod
+from functools import cache, partialmethod
 from importlib.machinery import FileFinder, SourceFileLoader
 from pathlib import Path
 
@@ -39,6 +39,8 @@ def load() -> None:
             module.datetime = _Datetime
     sys.modules["raftstate.storage.journal_sync"].DiskAio = _no_asynchronous_io
     sys.modules["cli.commands.setup.units"].Background = lambda directory: KERNEL.machine.services
+    key_pair = sys.modules["node.tls.pem_files"].KeyPair
+    key_pair.problem = cache(key_pair.problem)  # it depends only on the pair, which OpenSSL is slow to parse
 
 
 def _source_finder(path: str) -> FileFinder:

@@ -9,7 +9,7 @@ import asyncio
 import gc
 from collections import Counter, deque
 from collections.abc import Iterator
-from functools import partial
+from functools import cache, partial
 from types import FrameType, ModuleType
 
 from tests.simulation.cluster import checks
@@ -23,7 +23,11 @@ ROUNDS = 8
 GROWTH_MAX = ROUNDS - 2
 IDLE_S = 70.0
 EXPIRY_S = 600.0
+PAUSE_S = 20.0
+"""A measurement takes about as much CPU time as simulating this long."""
 SHARED_MODULES = ("tests.simulation.system.sockets", "tests.simulation.system.kernel", "logging", "typing")
+OPAQUE_TYPES = (str, bytes, int, float, type, ModuleType, FrameType, asyncio.AbstractEventLoop)
+CONTAINERS = (dict, list, set, deque)
 BOUNDED = {
     "Changes.rows": "TOMBSTONES_MAX",
     "Changes.tombstones": "TOMBSTONES_MAX",
@@ -60,7 +64,7 @@ def check_churn(world: World) -> None:
         for _ in range(ROUNDS):
             _churn(world, host)
         sleep(IDLE_S)
-        eventually(Invariant.BOUNDED, partial(_require_no_growth, world, before), EXPIRY_S)
+        eventually(Invariant.BOUNDED, partial(_require_no_growth, world, before), EXPIRY_S, PAUSE_S)
 
 
 def _churn(world: World, host: Host) -> None:
@@ -128,29 +132,32 @@ def _tables(roots: list[object]) -> Iterator[tuple[str, int]]:
         if id(value) in seen or name in BOUNDED or _is_opaque(value):
             continue
         seen[id(value)] = value
-        if name and isinstance(value, dict | list | set | deque):
+        if name and isinstance(value, CONTAINERS):
             yield name, len(value)
         queue.extend(_children(name, value))
 
 
 def _is_opaque(value: object) -> bool:
     """Whether an object has a fixed limit, or leads to what all simulated processes share."""
-    if isinstance(value, str | bytes | int | float | type | ModuleType | FrameType | asyncio.AbstractEventLoop):
-        return True
     if isinstance(value, deque):
         return value.maxlen is not None
     if isinstance(value, dict):
         return "__name__" in value  # a module's globals
-    return type(value).__module__.startswith(SHARED_MODULES)
+    return _is_opaque_type(type(value))
+
+
+@cache
+def _is_opaque_type(kind: type) -> bool:
+    return issubclass(kind, OPAQUE_TYPES) or kind.__module__.startswith(SHARED_MODULES)
 
 
 def _children(name: str, value: object) -> Iterator[tuple[str, object]]:
     kind = type(value)
-    if kind.__module__.partition(".")[0] in PACKAGES and not isinstance(value, dict | list | tuple):
+    if kind.__module__.partition(".")[0] in PACKAGES and not isinstance(value, (dict, list, tuple)):
         slots = [slot for base in kind.__mro__ for slot in vars(base).get("__slots__", ())]
         for attribute in (*slots, *getattr(value, "__dict__", ())):
             yield f"{kind.__name__}.{attribute}", getattr(value, attribute, None)
     else:
-        is_container = isinstance(value, dict | list | set | deque | tuple)
+        is_container = isinstance(value, (*CONTAINERS, tuple))
         inherited = name if is_container else ""  # local variables and the tables of libraries are not measured
         yield from ((inherited, child) for child in gc.get_referents(value))

@@ -10,12 +10,14 @@ from tests.simulation.cluster.hosts import Failed
 from tests.simulation.system.kernel import KERNEL, sleep
 
 PATIENCE_S = 60.0
+PAUSE_S = 0.5
 T = TypeVar("T")
 
 
 class Invariant(Enum):
     ONE_CLUSTER = "safety: there is one cluster"
-    DURABILITY = "safety: no acknowledged write is lost"
+    DURABILITY = "safety: no acknowledged write is lost, or missing from a later read"
+    ONCE = "safety: a write is applied once"
     ONE_HOLDER = "safety: a lock has one holder"
     QUORUM = "safety: no removal loses the quorum"
     DRAIN = "safety: only a denial or the drain time cuts a call"
@@ -28,6 +30,8 @@ class Invariant(Enum):
     CONVERGENCE = "liveness: nodes converge after the faults end"
     PROXIES = "liveness: proxies follow the health checks and the intention"
     RELEASE = "liveness: an abandoned lock is released"
+    TTL = "liveness: a TTL check without updates turns critical"
+    RENEWAL = "liveness: sidecars have valid certificates"
     WATCH = "liveness: a watch sees the last change"
     SYNC = "liveness: the catalog follows the agents"
     CANARY = "liveness: a bad canary is withdrawn"
@@ -50,7 +54,7 @@ def violate(invariant: Invariant, details: str) -> None:
     KERNEL.halt()
 
 
-def retry(attempt: Callable[[], T], patience_s: float = PATIENCE_S) -> T:
+def retry(attempt: Callable[[], T], patience_s: float = PATIENCE_S, pause_s: float = PAUSE_S) -> T:
     """Return an attempt's result. Raises Failed if even an attempt that starts after ``patience_s`` does."""
     started_at = KERNEL.now
     while True:
@@ -60,12 +64,14 @@ def retry(attempt: Callable[[], T], patience_s: float = PATIENCE_S) -> T:
         except Failed:
             if waited_s >= patience_s:
                 raise
-        sleep(0.5 + waited_s / 5)
+        sleep(pause_s + waited_s / 5)
 
 
-def eventually(invariant: Invariant, attempt: Callable[[], T], patience_s: float = PATIENCE_S) -> T:
+def eventually(
+    invariant: Invariant, attempt: Callable[[], T], patience_s: float = PATIENCE_S, pause_s: float = PAUSE_S
+) -> T:
     try:
-        return retry(attempt, patience_s)
+        return retry(attempt, patience_s, pause_s)
     except Failed as error:
         violate(invariant, str(error))
 

@@ -56,3 +56,5 @@ class Watches:
         for path, seen in self._seen.get(host, {}).items():
             actual = SUMMARIES[path](host.get(f"{path}&consistent"))
             require(seen == actual, f"the watch of {path} on {host.name} has seen {seen}, not {actual}")
+            cached = SUMMARIES[path](host.get(f"{path}&stale"))
+            require(cached == actual, f"a stale read of {path} on {host.name} returns {cached}, not {actual}")

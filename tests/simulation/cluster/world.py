@@ -23,6 +23,8 @@ from tests.simulation.cluster.watches import Watches
 from tests.simulation.system.kernel import KERNEL, Thread, WaitQueue, sleep
 from tests.simulation.system.network import NETWORK
 
+WRITE_S = 0.5
+"""Enough for a write in a healthy cluster."""
 T = TypeVar("T")
 FaultKind = Callable[["World", Host], AbstractContextManager[None]]
 
@@ -31,6 +33,8 @@ class Backup(NamedTuple):
     file: Path
     keys: list[str]
     """The writes that were acknowledged before it was taken."""
+    is_allowed: bool
+    """Whether its intention lets ``web`` call ``api``."""
 
 
 class World:
@@ -147,13 +151,21 @@ class World:
         return None
 
     def inject(self, kind: FaultKind, host: Host, duration_s: float | None) -> None:
-        """Apply a fault in the background. A transient one starts a little later, within the next operation."""
+        """Apply a fault in the background.
+
+        A transient one starts a little later, within the next operation, and at a bad moment for clients: during a
+        write through its host or just after the response, and just before reads through all hosts.
+        """
         fault = Fault(kind.__name__, host, duration_s)
         effect = kind(self, host)
         delay_s = self.random.uniform(0, self.random.choice((0.05, 0.3, 2))) if duration_s else 0
+        write_s = random.choice((WRITE_S, random.uniform(0, 4 * NETWORK.latency_s + Host.sync_s)))
 
         def run() -> None:
             if not fault.healed.wait(delay_s):
+                if duration_s:
+                    self.clients.start_write(host, write_s)
+                    self.clients.start_reads()
                 self.narrate(f"{fault.name} of {fault.host.name} begins")
                 with effect:
                     fault.healed.wait(fault.duration_s)

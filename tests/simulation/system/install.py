@@ -65,6 +65,7 @@ def _install_clocks() -> None:
     time.clock_gettime = lambda clock: monotonic()
     time.process_time = lambda: 0.0
     time.sleep = sleep
+    asyncio.BaseEventLoop.time = staticmethod(monotonic)  # saves a call in the most frequent operation
 
 
 def _install_openssl_clock() -> None:
