@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import base64
+import logging
 import time
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
 from typing import TypeVar
 
 import msgspec
 
 from node.backend import Applied
+from node.errors import NodeError
 from node.protocol.key_rpcs import (
     BackupRecord,
     FailedUpload,
@@ -23,6 +25,8 @@ from raftstate.model.kv import INTERNAL_PREFIX
 from raftstate.state.cluster_keys import key_state
 from raftstate.state.commands import Command, KVSet
 from raftstate.state.store import Store
+
+log = logging.getLogger("lictor.server")
 
 KEY = INTERNAL_PREFIX + "last-backup"
 FAILURE_KEY = INTERNAL_PREFIX + "last-failed-upload"
@@ -52,6 +56,23 @@ class Backups:
         """Store the time and node of a failed upload."""
         record = FailedUpload(Time=time.time(), Node=request.node)
         (await self._apply(KVSet(FAILURE_KEY, msgspec.json.encode(record)))).unwrap()
+
+    @asynccontextmanager
+    async def preserved(self) -> AsyncIterator[None]:
+        """Keep the records across a restore. The snapshot's are older, and would make a backup seem overdue."""
+        before = self._records()
+        yield
+        after = self._records()
+        try:
+            for key, value in before.items():
+                if after.get(key) != value:
+                    (await self._apply(KVSet(key, value))).unwrap()
+        except NodeError as error:
+            log.warning("backup: until the next backup, status shows the last one before the snapshot: %s", error)
+
+    def _records(self) -> dict[str, bytes]:
+        rows = {key: self._store().kv.rows.get(key) for key in (KEY, FAILURE_KEY)}
+        return {key: row.value for key, row in rows.items() if row is not None and row.value}
 
     async def status(self, request: GetProtection) -> ProtectionStatus:
         """Read this server's state."""

@@ -321,6 +321,7 @@ def make_keys(
         uses_encrypt=_is_encrypt(policy.key),
         is_key_derived=lambda: keys.ring.active_id == key_id(policy.cluster_key),
     )
+    core.handlers.around_restore = backups.preserved
     core.handlers.add(key_rpcs.ChangeServerKeys, keys.change_own)
     core.handlers.add(key_rpcs.RotateKey, keys.rotate)
     core.handlers.add(key_rpcs.RetireKeys, keys.retire)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import nullcontext
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -72,6 +72,8 @@ class OperatorHandlers:
         self._events = events
         self.on_restored: Callable[[KVEntry | None], Awaitable[None]] | None = None
         """Called on the leader after a restore, with the backup's node CA."""
+        self.around_restore: Callable[[], AbstractAsyncContextManager[None]] = nullcontext
+        """Entered on the leader for the duration of a restore."""
         self._handlers: dict[str, Callable[[Params], Awaitable[Any]]] = {}
         self.add(rpcs.GetRaftConfiguration, self._configuration)
         self.add(rpcs.RemovePeer, self._remove_peer)
@@ -312,15 +314,16 @@ class OperatorHandlers:
                         http_status=409,
                     ) from error
 
-            try:
-                await self._replica.restore_snapshot(
-                    chunks, admit=admit, note=lambda: self._events.restore_note(caller)
-                )
-            except RaftError as error:
-                raise translate(error) from error
-            if warning := restore_warning(before, _external_signer(machine.store)):
-                log.warning("ca: %s", warning)
-            await self._finish_restore(saved_node_ca)
+            async with self.around_restore():
+                try:
+                    await self._replica.restore_snapshot(
+                        chunks, admit=admit, note=lambda: self._events.restore_note(caller)
+                    )
+                except RaftError as error:
+                    raise translate(error) from error
+                if warning := restore_warning(before, _external_signer(machine.store)):
+                    log.warning("ca: %s", warning)
+                await self._finish_restore(saved_node_ca)
             return
         connection = await self._leader_connection(forwarded)
         await transfer.upload(

@@ -33,6 +33,9 @@ FOUND = {
     "an agent stays with a follower whose disk hangs, and gets no more changes": (
         "2881 --steps hung_disk:follower:192 flip_intention:leader:1"
     ),
+    "after the restore of an old snapshot, status reports that backups are overdue": (
+        "2 --steps back_up:agent:1 absence:agent:59 restore:agent:554"
+    ),
 }
 """What searches have found, and the arguments of ``replay`` that showed it."""
 PLANTED = {
