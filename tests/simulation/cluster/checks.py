@@ -59,12 +59,15 @@ def check_convergence(world: World) -> None:
 def _check_updates(world: World, hosts: list[Host]) -> None:
     for host in hosts:
         eventually(Invariant.SYNC, partial(world.registrations.require_synced, host), UPDATE_S)
-    check_watches(world, hosts)
-
-
-def check_watches(world: World, hosts: list[Host]) -> None:
     for host in hosts:
         eventually(Invariant.WATCH, partial(world.watches.require_current, host), UPDATE_S)
+
+
+def check_caches(world: World) -> None:
+    """Check that the watches and the stale reads on all hosts agree with the servers."""
+    for host in world.hosts:
+        eventually(Invariant.WATCH, partial(world.watches.require_current, host), UPDATE_S)
+        eventually(Invariant.WATCH, partial(world.watches.require_fresh, host), UPDATE_S)
 
 
 def check_calls(world: World) -> None:
@@ -96,7 +99,8 @@ def check_recovery(world: World) -> None:
         check_calls(world)
     eventually(Invariant.RELEASE, partial(world.locks.require_released, world.a_server(), world.retired), UPDATE_S)
     eventually(Invariant.RELEASE, partial(world.locks.require_expired, world.a_server()))
-    eventually(Invariant.RENEWAL, partial(_require_certificates, world.a_server()))
+    if KERNEL.skipped_s:  # otherwise no certificate is old enough
+        eventually(Invariant.RENEWAL, partial(_require_certificates, world.a_server()))
     for host in world.hosts:
         eventually(Invariant.TTL, partial(ttl_checks.remove_expired, host), UPDATE_S)
     if world.mesh.is_allowed:

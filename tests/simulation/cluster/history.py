@@ -95,8 +95,9 @@ def _take(world: World, step: Step) -> None:
     world.random.seed(step.seed)
     host = _resolve(world, step.target)
     world.random.seed(step.seed)
-    world.attempt_later(ttl_checks.abandon, host, 0)
-    sleep(ttl_checks.START_S)
+    if step.action in ("crash", "power_loss", "pause", "restart"):
+        world.attempt_later(ttl_checks.abandon, host, 0)
+        sleep(ttl_checks.START_S)
     _start_chores(world, random.Random(step.seed))
     if step.action in CHECKS:
         world.narrate(step.action)

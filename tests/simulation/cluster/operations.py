@@ -332,7 +332,7 @@ def restore(world: World, host: Host) -> None:
     names = {member.name for member in world.hosts}
     world.abandoned += [gone.name for gone in world.retired if gone.name not in names]
     if not world.faults:
-        checks.check_watches(world, world.hosts)
+        checks.check_caches(world)
 
 
 def rotate_mesh_ca(world: World, host: Host) -> None:

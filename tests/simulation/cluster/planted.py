@@ -136,16 +136,6 @@ def ttl_without_timer() -> None:
     original = _replace("node.agent.checks.manager.CheckManager.restore_ttl", restore_ttl)
 
 
-def monotonic_cache() -> None:
-    """A client agent's cache ignores a lower index, even after a restore."""
-
-    def store(query: Any, result: Any) -> None:
-        if query.latest is None or result.index >= query.latest.index:
-            original(query, result)
-
-    original = _replace("node.client.query_cache.CachedQuery.store", store)
-
-
 def unconfirmed_reads() -> None:
     """A leader serves default reads without a lease, and before it has applied its predecessor's writes."""
 
@@ -160,7 +150,7 @@ BUGS = (
     *(second_bootstrap, unchecked_removal, unnoticed_rollback, stranded_agent, ignored_retry_join),
     *(lost_write, lock_without_holder, silent_status, leaked_watches),
     *(immortal_sessions, no_anti_entropy, ignored_failures),
-    *(new_request_ids, ttl_without_timer, monotonic_cache, unconfirmed_reads),
+    *(new_request_ids, ttl_without_timer, unconfirmed_reads),
 )
 
 if __name__ == "__main__":

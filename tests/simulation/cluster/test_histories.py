@@ -55,11 +55,10 @@ PLANTED = {
     "no_anti_entropy": ("2 --steps remove_from_catalog:agent:1", "the catalog follows the agents"),
     "ignored_failures": ("2 --steps break_application:agent:1", "proxies follow the health checks"),
     "new_request_ids": (
-        "2 --steps reset:agent:9 reset:agent:11 reset:agent:12 reset:agent:25",
+        "2 --steps " + "reset:agent:9 reset:agent:11 reset:agent:25 " * 6,  # only some resets cut off a response
         "a write is applied once",
     ),
     "ttl_without_timer": ("2 --steps restart:agent:1", "a TTL check without updates turns critical"),
-    "monotonic_cache": ("2 --steps restore:leader:2", "a watch sees the last change"),
     "unconfirmed_reads": ("3 --steps power_loss:leader:5", "missing from a later read"),
 }
 

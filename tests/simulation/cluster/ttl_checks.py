@@ -17,18 +17,19 @@ START_S = 0.05
 
 
 def abandon(host: Host) -> None:
-    """The check is removed once it has expired. Otherwise ``lictor status`` would always have a problem to report."""
+    """An expired instance is removed, or ``lictor status`` would always have a problem to report."""
     id = PREFIX + secrets.token_hex(4)
-    host.put("agent/check/register", {"Name": id, "ServiceID": registrations.ID, "TTL": f"{TTL_S}s"})
+    check = {"CheckID": id, "TTL": f"{TTL_S}s"}
+    host.put("agent/service/register", {"Name": registrations.ID, "ID": id, "Check": check})
     host.put(f"agent/check/pass/{id}")
     sleep(TTL_S + 0.1)
     retry(partial(remove_expired, host))
 
 
 def remove_expired(host: Host) -> None:
-    """Remove a host's expired checks, and require that it has no others."""
+    """Remove a host's expired instances, and require that it has no others."""
     statuses = {id: row["Status"] for id, row in host.get("agent/checks").items() if id.startswith(PREFIX)}
     remaining = {id: status for id, status in statuses.items() if status != "critical"}
     for id in sorted(statuses.keys() - remaining.keys()):
-        host.put(f"agent/check/deregister/{id}")
+        host.put(f"agent/service/deregister/{id}")
     require(not remaining, f"on {host.name}, these checks outlast their TTL of {TTL_S} s: {remaining}")

@@ -56,5 +56,9 @@ class Watches:
         for path, seen in self._seen.get(host, {}).items():
             actual = SUMMARIES[path](host.get(f"{path}&consistent"))
             require(seen == actual, f"the watch of {path} on {host.name} has seen {seen}, not {actual}")
+
+    def require_fresh(self, host: Host) -> None:
+        for path in self._seen.get(host, ()):
+            actual = SUMMARIES[path](host.get(f"{path}&consistent"))
             cached = SUMMARIES[path](host.get(f"{path}&stale"))
             require(cached == actual, f"a stale read of {path} on {host.name} returns {cached}, not {actual}")

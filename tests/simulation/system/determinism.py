@@ -30,8 +30,8 @@ def seed_everything(seed: int) -> None:
 
 
 def _serial_hash(instance: object) -> int:
-    if hasattr(instance, "__dict__"):
-        return vars(instance).setdefault("_serial_hash", next(_serials))
+    if (attributes := getattr(instance, "__dict__", None)) is not None:
+        return attributes.setdefault("_serial_hash", next(_serials))
     return _slotted.setdefault(id(instance), (next(_serials), instance))[0]
 
 
