@@ -12,13 +12,15 @@ from cli.commands.setup.services import SHARED_DIRECTORY, sidecar_units
 from cli.commands.setup.units import AGENT_UNIT, BACKUP_UNIT, LockedOut, Supervisor, Unit
 from cli.output import note
 from node.client.clone_guard import reject_known_copy
+from node.client.known_servers import KnownServers
 from node.config.settings import ClusterConfig, NodeConfig
 from node.config.state_ownership import states_in
 from node.errors import NodeError, TimedOut, UnknownMethod, UntrustedServer
-from node.host.directory import HostDirectory
+from node.host.directory import HostDirectory, StateDirectory
 from node.host.join_addresses import read_join_addresses
 from node.rpc.client import dial
 from node.rpc.join import server_addresses
+from node.server.remembered_members import last_known_servers
 from node.tls.contexts import ALPN_RPC, TlsFiles, client_context
 
 REJECTED = (
@@ -44,13 +46,21 @@ def reject_copy(directory: Path) -> None:
 
 def reject_if_locked_out(config: ClusterConfig, node: NodeConfig, directory: Path) -> None:
     """Raise LockedOut if at least one server is reachable, and this host cannot use any of them."""
-    configured = [server.rpc_endpoint for server in config.servers()]
     files = TlsFiles(HostDirectory(directory).tls)
     with as_owner(directory):
-        addresses = server_addresses({*configured, *read_join_addresses(directory)} - {node.rpc_endpoint})
+        addresses = server_addresses(_known_servers(config, node, directory) - {node.rpc_endpoint})
         causes = {asyncio.run(_probe(address, files, node.name, config.datacenter)) for address in addresses}
     if causes - {None} and "" not in causes:
         raise LockedOut(REJECTED if REJECTED in causes else OTHER_CA)
+
+
+def _known_servers(config: ClusterConfig, node: NodeConfig, directory: Path) -> set[str]:
+    """Return every address that the agent would try. The servers that it joined may all have been replaced."""
+    addresses = {server.address for server in last_known_servers(config, node)}
+    addresses.update(read_join_addresses(directory))
+    for state in states_in(HostDirectory(directory).states):
+        addresses.update(KnownServers({}, StateDirectory(state).known_servers).learned.values())
+    return addresses
 
 
 async def _probe(address: tuple[str, int], files: TlsFiles, node: str, datacenter: str) -> str | None:
