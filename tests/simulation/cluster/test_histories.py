@@ -55,7 +55,7 @@ PLANTED = {
     "no_anti_entropy": ("2 --steps remove_from_catalog:agent:1", "the catalog follows the agents"),
     "ignored_failures": ("2 --steps break_application:agent:1", "proxies follow the health checks"),
     "new_request_ids": (
-        "2 --steps " + "reset:agent:9 reset:agent:11 reset:agent:25 " * 6,  # only some resets cut off a response
+        "2 --steps " + "reset:agent:12 " * 60,  # only some resets cut off a response
         "a write is applied once",
     ),
     "ttl_without_timer": ("2 --steps restart:agent:1", "a TTL check without updates turns critical"),
