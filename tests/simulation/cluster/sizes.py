@@ -29,6 +29,8 @@ SHARED_MODULES = ("tests.simulation.system.sockets", "tests.simulation.system.ke
 OPAQUE_TYPES = (str, bytes, int, float, type, ModuleType, FrameType, asyncio.AbstractEventLoop)
 CONTAINERS = (dict, list, set, deque)
 BOUNDED = {
+    "Actors._encoded": "CACHE_SIZE",
+    "Authorizer._names": "one entry for each kind of ACL resource",
     "Changes.rows": "TOMBSTONES_MAX",
     "Changes.tombstones": "TOMBSTONES_MAX",
     "Deadlines._due": "twice the TTL of a destroyed session",
@@ -43,6 +45,7 @@ BOUNDED = {
     "LogState.entries": "log compaction",
     "RenderCache._bodies": "the cache's size",
     "Requests.rows": "the number of request IDs that are kept",
+    "Tokens.resolved": "RESOLVED_MAX",
     "Tombstones.rows": "TOMBSTONES_MAX",
     "Tombstones.order": "TOMBSTONES_MAX",
     "TreeTombstones.rows": "TOMBSTONES_MAX",

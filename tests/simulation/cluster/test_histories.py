@@ -25,7 +25,9 @@ FOUND = {
     ),
     "an agent counts the ports of deregistered services": "2 --steps check_churn:agent:1",
     "a deregistration closes calls in flight": "2 --steps check_drain:agent:1 check_drain:agent:2",
-    "replaced servers stay voters until the quorum is lost": "3 --steps refresh_servers:leader:1",
+    "replaced servers stay voters until the quorum is lost; setup join then misses a lockout": (
+        "3 --steps refresh_servers:leader:1 replace_leaked_node_ca:agent:1"
+    ),
     "a server that was removed during a partition stays out": "5 --steps replace_too_early:leader:5",
     "an agent that misses a rotation of the node CA is locked out even without a leak": (
         "3 --steps power_loss:agent:1 rotate_node_ca:leader:1 replace_leaked_node_ca:agent:1"
