@@ -1,7 +1,33 @@
-# The steps of .ci/run that install programs. If one is unavailable, the tests that need it fail and name it.
+# What .ci/run and .ci/full share. If a program is unavailable, the tests that need it fail and name it.
 
-NEWEST_PYTHON=$(grep -o 'Python :: 3\.[0-9]*' pyproject.toml | cut -d' ' -f3 | sort -V | tail -n1)
+export CI=1                    # a test that would be skipped fails instead
+export LICTOR_PURE=0           # the build fails if the data plane cannot be compiled
 export DEBIAN_FRONTEND=noninteractive
+unset PYTHONDONTWRITEBYTECODE  # containers often set it, which doubles the start time of a node
+CACHE=${LICTOR_CI_CACHE:-/var/cache/lictor-ci}  # builds that the next run can reuse; deleting it is safe
+NEWEST_PYTHON=$(grep -o 'Python :: 3\.[0-9]*' pyproject.toml | cut -d' ' -f3 | sort -V | tail -n1)
+
+# Compiled code is stored under a digest of its sources and tools, so it is reused only if neither has changed.
+link_build_caches() {
+    for name in compiled bundle; do
+        mkdir -p build "$CACHE/$name"
+        [ -e "build/$name" ] || ln -sfT "$CACHE/$name" "build/$name"
+    done
+    export MYPY_CACHE_DIR=$CACHE/mypy
+}
+
+# Usage: prepare_artifacts [SOURCES]
+# Debian's root directory and the previous releases depend only on their recipe. The packages are built again, unless
+# the last run has named the same sources.
+prepare_artifacts() {
+    export LICTOR_ARTIFACTS=$CACHE/artifacts
+    cmp -s tests/packages/artifacts.py "$LICTOR_ARTIFACTS/recipe" || rm -rf --one-file-system "$LICTOR_ARTIFACTS"
+    install -D tests/packages/artifacts.py "$LICTOR_ARTIFACTS/recipe"
+    if [ -z "${1:-}" ] || ! cmp -s - "$LICTOR_ARTIFACTS/sources" <<<"$1"; then
+        rm -rf --one-file-system "$LICTOR_ARTIFACTS"/{packages,installed}
+    fi
+    echo "${1:-}" >"$LICTOR_ARTIFACTS/sources"
+}
 
 install_build_tools() {
     can_use_apt || return 0
@@ -9,18 +35,20 @@ install_build_tools() {
     apt_install ca-certificates gcc git libc6-dev python3-dev python3-venv
 }
 
+# Usage: start_installing_programs merge|full
 # The downloads run in the background while Lictor compiles.
-start_installing_test_programs() {
+start_installing_programs() {
+    tier=$1
     install_debian_programs &
     debian_pid=$!
     { install_oldest_envoy; install_conda_programs; } &
     others_pid=$!
 }
 
-finish_installing_test_programs() {
+finish_installing_programs() {
     wait "$debian_pid"
     wait "$others_pid"
-    install_npm_registry
+    [ "$tier" = merge ] || install_npm_registry
     export_program_paths
 }
 
@@ -39,6 +67,7 @@ install_debian_programs() {
 
 # The packages are not installed, because Podman must not find runc, and no daemon may start.
 unpack_kubernetes_runtime() (
+    [ ! -x /opt/kubernetes/deb/usr/sbin/runc ] || return 0
     mkdir -p /opt/kubernetes
     cd "$(mktemp -d)"
     apt-get download -qq -o APT::Sandbox::User=root containerd runc
@@ -64,17 +93,19 @@ install_oldest_envoy() {
 
 install_conda_programs() {
     command -v micromamba >/dev/null || return 0
-    conda_install /opt/newest "python=$NEWEST_PYTHON"
     conda_install /opt/beside consul traefik
+    conda_install /opt/kubernetes/env kubernetes-{server,node,client}=1.34 kubernetes-helm cni-plugins coredns etcd
+    [ "$tier" = full ] || return 0
+    conda_install /opt/newest "python=$NEWEST_PYTHON"
     conda_install /opt/users terraform vault
     conda_install /opt/nomad nomad
     conda_install /opt/opa opa
     conda_install /opt/s3 minio-server
-    conda_install /opt/kubernetes/env kubernetes-{server,node,client}=1.34 kubernetes-helm cni-plugins coredns etcd
 }
 
 # This version still runs on Node.js 18.
 install_npm_registry() {
+    [ ! -x /opt/verdaccio/node_modules/.bin/verdaccio ] || return 0
     timeout 300 npm install --silent --no-audit --no-fund --prefix /opt/verdaccio verdaccio@6.1.6 || true
 }
 
@@ -92,19 +123,6 @@ export_program_paths() {
     export ENVOY_LOWEST_PROGRAM
 }
 
-install_dependencies_for_newest_python() {
-    /opt/newest/bin/python -m venv /tmp/newest
-    /tmp/newest/bin/python >/tmp/newest/requirements.txt <<'END'
-import tomllib
-
-with open("pyproject.toml", "rb") as file:
-    project = tomllib.load(file)["project"]
-test_tools = [name for name in project["optional-dependencies"]["test"] if name.startswith(("pytest", "hypothesis"))]
-print(*project["dependencies"], *test_tools, sep="\n")
-END
-    /tmp/newest/bin/pip install -q -c requirements.lock -r /tmp/newest/requirements.txt
-}
-
 can_use_apt() {
     command -v apt-get >/dev/null && [ "$(id -u)" = 0 ]
 }
@@ -117,4 +135,9 @@ apt_install() {
 conda_install() {
     [ ! -d "$1" ] || return 0
     timeout 300 micromamba create -y -q -p "$1" -c conda-forge "${@:2}" >/dev/null || rm -rf "$1"
+}
+
+fail() {
+    echo "$1" >&2
+    exit 1
 }

@@ -12,7 +12,7 @@ from enum import IntEnum
 from pathlib import Path
 
 from cli.compiled import PACKAGES, ROOT
-from tests.support.selection import LAYERS, MARKERS
+from tests.tiers.rules import FULL_MARKERS, MARKED_LAYERS
 
 FILES_MAX = 15
 """Many modules are imported by a hundred test files. This many take well under a minute, typically."""
@@ -75,14 +75,14 @@ def _run(*command: str | Path) -> int:
 
 def _run_tests(changed: Sequence[Path]) -> int:
     files = [path.relative_to(ROOT) for path in ROOT.glob("tests/**/test_*.py")]
-    sources = {file: (ROOT / file).read_text() for file in files if file.parts[1] not in LAYERS}
+    sources = {file: (ROOT / file).read_text() for file in files if file.parts[1] not in MARKED_LAYERS}
     related = related_tests(changed, sources)
     closest = related[: max(FILES_MAX, len(sources.keys() & changed))]
     if not closest:
         print("No test file is close to these changes. Run pytest to test them.")
         return 0
     print(f"Running the closest {len(closest)} of {len(related)} related test files, without marked tests.")
-    unmarked = f"not ({' or '.join(MARKERS)})"
+    unmarked = f"not ({' or '.join(FULL_MARKERS)})"
     code = _run("pytest", "-q", "-n", "2", "--dist=loadfile", "-m", unmarked, *closest)
     return 0 if code == NO_TESTS_COLLECTED else code
 

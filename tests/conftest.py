@@ -20,7 +20,8 @@ from cli.cluster.processes import reap
 from cli.compiled import stale_warning
 from tests.support.isolation import isolate
 from tests.support.late_accepts import close_late_accepts
-from tests.support.selection import is_plain
+from tests.tiers.rules import Tier, layer_of
+from tests.tiers.selection import selected_tier
 
 # No example of a property test has a deadline, and no slow generation of examples fails one: on a loaded machine both
 # would measure the machine. Each test as a whole has pytest's timeout. Examples are the same in every run.
@@ -45,14 +46,13 @@ close_late_accepts()
 LONG = ("kubernetes", "simulation", "soak", "e2e", "chaos", "hosts", "packages", "ui")
 """The layers with files that take minutes, in the order in which they start.
 
-Kubernetes takes longest and needs the most CPU, so it runs beside e2e, which needs the least. The packages come late,
-because ``.ci/run`` builds them meanwhile.
+Kubernetes takes longest and needs the most CPU, so it runs beside e2e, which needs the least.
 """
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_cmdline_main(config: pytest.Config) -> None:
-    """Run a full test run in parallel, unless -n is given.
+    """Run in parallel, unless -n or a path is given.
 
     Uses two workers per CPU, since tests spend a third of their time waiting, and at most four, since clusters have
     eleven port ranges. Each file stays on one worker so that its tests share a cluster.
@@ -70,7 +70,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     files: dict[str, list[pytest.Item]] = {}
     for item in items:
         files.setdefault(item.nodeid.split("::")[0], []).append(item)
-    layers = {name: name.split("/")[1] if "/" in name else "" for name in files}
+    layers = {name: layer_of(name) for name in files}
     long = sorted((name for name in files if layers[name] in LONG), key=lambda name: LONG.index(layers[name]))
     quick = (name for name in files if layers[name] not in LONG)
     order = itertools.chain.from_iterable(itertools.zip_longest(quick, long))
@@ -91,7 +91,7 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> LoadFil
 
 def pytest_report_header(config: pytest.Config) -> str | None:
     """Print how long a plain run is expected to take."""
-    return "this run takes five to ten minutes on two cores" if is_plain(config) else None
+    return "the quick tier takes about three minutes on two cores" if selected_tier(config) == Tier.QUICK else None
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -1,4 +1,4 @@
-# Runs the README's two commands as an ordinary user. The remaining tests need root on Debian: see .ci/run.
+# Runs the README's two commands as an ordinary user. The other tiers need root on Debian: see .ci/run.
 name: Tests
 
 on:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import platform
 import shlex
 import shutil
@@ -87,7 +88,7 @@ def _add_python_packages(sdist: Path, tree: Path, work: Path) -> None:
         *(*pip, "wheel", *locked, "--no-deps", "--wheel-dir", work / "wheels", sdist, "pysyncobj"),
         CC=compiler,
         LDSHARED=f"{compiler} -shared",  # Python's default makes libraries search the toolchain's directory
-        LICTOR_PURE="0",
+        LICTOR_PURE=os.environ.get("LICTOR_PURE") or "0",
         LICTOR_COMPILED=str(CACHE / "compiled"),
     )
     tags = ["linux", "manylinux2014", *(f"manylinux_2_{minor}" for minor in range(GLIBC_MINOR, 4, -1))]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import datetime
 import json
 import subprocess
 import sys
@@ -20,9 +19,17 @@ from tests.support.ports import cluster_offset
 FAULTS = "kill,pause,partition,one-way,kill-all"
 
 
+@pytest.mark.quick
 def test_client_history_under_faults_is_linearizable(tmp_path: Path) -> None:
-    """Three servers on one day, five on the next; what is printed repeats both at any time."""
-    servers, seed = ((3, 1), (5, 2))[datetime.datetime.now(datetime.UTC).toordinal() % 2]
+    check_history_under_faults(tmp_path, servers=3, seed=1)
+
+
+@pytest.mark.slow
+def test_client_history_is_linearizable_with_five_servers(tmp_path: Path) -> None:
+    check_history_under_faults(tmp_path, servers=5, seed=2)
+
+
+def check_history_under_faults(tmp_path: Path, servers: int, seed: int) -> None:
     command = [sys.executable, "-P", "-m", "cli", "chaos", "run", "-seed", str(seed), "-minutes", "0.5"]
     command += ["-servers", str(servers), "-faults", FAULTS, "-port-offset", str(cluster_offset(servers, 2))]
     done = subprocess.run(

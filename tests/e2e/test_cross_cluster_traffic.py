@@ -28,6 +28,7 @@ INSPECTIONS = {"sidecars"}
 REDIRECT = {"Service": "api", "Datacenter": "dc2"}
 
 
+@pytest.mark.smoke
 async def test_calls_follow_intentions_revocations_and_the_link(tmp_path: Path) -> None:
     async with federation(tmp_path, clients=1, acl=True) as fed, AsyncExitStack() as stack:
         dc1, dc2 = fed["dc1"], fed["dc2"]

@@ -151,6 +151,7 @@ def test_drain_waits_for_a_connection_and_undrain_for_a_call(stage: Mesh, kind: 
 
 
 @with_both_proxies
+@pytest.mark.smoke
 def test_drain_waits_for_requests_but_not_for_idle_connections(stage: Mesh, kind: str) -> None:
     stage.api().put("/v1/config", {"Kind": "service-defaults", "Name": "site", "Protocol": "http"})
     allow(stage, "shop", "site")

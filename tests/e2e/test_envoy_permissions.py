@@ -1,6 +1,6 @@
 """Envoy and a Lictor sidecar enforce permissions identically: both receive the same requests.
 
-The tests also run the Envoy in ``ENVOY_LOWEST_PROGRAM``, where `.ci/run` installs the oldest supported version. A
+The tests also run the Envoy in ``ENVOY_LOWEST_PROGRAM``, where `.ci/full` installs the oldest supported version. A
 third Envoy uses the first release's bootstrap, which makes it reject some permissions.
 """
 

@@ -1,6 +1,6 @@
 """Unmodified npm and boto3 work through a gateway and a sidecar, with the paths that they need.
 
-Runs where ``VERDACCIO_PROGRAM`` and ``MINIO_PROGRAM`` name the servers; `.ci/run` installs them where it can.
+Runs where ``VERDACCIO_PROGRAM`` and ``MINIO_PROGRAM`` name the servers; `.ci/full` installs them where it can.
 """
 
 from __future__ import annotations

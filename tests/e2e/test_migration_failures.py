@@ -147,6 +147,7 @@ def test_a_refused_or_aborted_migration_leaves_consul_as_it_was(pair: Pair) -> N
     assert pair.old.get("/v1/kv/key", {"raw": ""}).text == "written through Lictor"
 
 
+@pytest.mark.smoke
 def test_a_handover_that_fails_or_crashes_loses_nothing(pair: Pair) -> None:
     pair.new.write("DELETE", "/v1/kv/ready")
     pair.old.put("/v1/catalog/register", {"Node": "external", "Address": "192.0.2.1", "Service": {"Service": "db"}})

@@ -52,6 +52,7 @@ def test_the_readmes_test_passes(tmp_path):
     assert_passes(tmp_path, text)
 
 
+@pytest.mark.quick
 def test_the_failover_example_passes(tmp_path):
     assert_passes(tmp_path, (ROOT / "examples/test_failover.py").read_text())
 

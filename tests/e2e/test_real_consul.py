@@ -1,6 +1,6 @@
 """Real Consul with Lictor: its CLI, its proxy, and migration of its data.
 
-Runs where ``CONSUL_PROGRAM`` names Consul's program; `.ci/run` installs one where it can.
+Runs where ``CONSUL_PROGRAM`` names Consul's program; `.ci/full` installs one where it can.
 """
 
 from __future__ import annotations

@@ -37,6 +37,7 @@ MESH = {"Kind": "mesh", "DrainTimeout": "5s"}
 """An entry that needs level 5."""
 
 
+@pytest.mark.smoke
 async def test_no_write_is_lost_in_an_upgrade_a_rollback_and_another_upgrade(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,6 +1,6 @@
 """Traefik with Lictor's catalog: it finds services, and calls into the mesh with an identity of its own.
 
-Runs where ``TRAEFIK_PROGRAM`` names its program; `.ci/run` installs one where it can.
+Runs where ``TRAEFIK_PROGRAM`` names its program; `.ci/full` installs one where it can.
 """
 
 from __future__ import annotations

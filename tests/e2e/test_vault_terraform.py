@@ -1,6 +1,6 @@
 """Vault and Terraform with Lictor replacing Consul: both use it for state and locks, and Vault registers itself.
 
-Runs where ``VAULT_PROGRAM`` and ``TERRAFORM_PROGRAM`` name the programs; `.ci/run` installs them where it can.
+Runs where ``VAULT_PROGRAM`` and ``TERRAFORM_PROGRAM`` name the programs; `.ci/full` installs them where it can.
 """
 
 from __future__ import annotations

@@ -82,6 +82,7 @@ def _good(done: subprocess.CompletedProcess[str], output: str) -> None:
     assert (done.returncode, done.stdout) == (0, output), done
 
 
+@pytest.mark.quick
 def test_the_walkthrough_line_by_line(shell: Shell, programs: tuple[list[str], list[str]]) -> None:
     mesh = shell.mesh
     server, client = programs
@@ -232,6 +233,7 @@ def test_contradictions_are_one_clear_error(shell: Shell, line: str, status: int
     assert text in done.stderr
 
 
+@pytest.mark.quick
 def test_every_command_works_at_any_node(shell: Shell) -> None:
     supervisor = shell.mesh.supervisor
     shell.type("lictor services register -name echo-client -port 0 -id echo-client-1")

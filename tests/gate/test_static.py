@@ -87,7 +87,6 @@ def test_ruff_format() -> None:
     _run(_tool("ruff"), "format", "--no-cache", "--check", ".")
 
 
-@pytest.mark.slow
 def test_types_are_strict() -> None:
     _run(_tool("mypy"))
 
@@ -190,7 +189,8 @@ def test_the_lock_file_has_only_version_pins() -> None:
 
 def test_the_lock_file_covers_all_declared_dependencies() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    wanted = [*project["dependencies"], *project["optional-dependencies"]["test"]]
+    extras = project["optional-dependencies"]
+    wanted = [*project["dependencies"], *extras["test"], *extras["test-all"]]
     locked = {line.partition("==")[0].lower() for line in (ROOT / "requirements.lock").read_text().splitlines()}
     names = {re.split(r"[^A-Za-z0-9._-]", line)[0].lower() for line in wanted}
     assert names <= locked, f"{sorted(names - locked)} not locked; see CONTRIBUTING.md"

@@ -2,7 +2,7 @@
 paths, gateways and a transparent proxy, on an agent with ACLs enabled.
 
 Runs where ``NOMAD_PROGRAM`` names Nomad, and Debian's ``containernetworking-plugins`` and ``iptables`` are installed;
-`.ci/run` installs them where it can. With ``NOMAD_MINUTES=10`` the job has to stay healthy for so long.
+`.ci/full` installs them where it can. With ``NOMAD_MINUTES=10`` the job has to stay healthy for so long.
 """
 
 from __future__ import annotations

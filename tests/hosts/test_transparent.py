@@ -134,6 +134,7 @@ def mesh() -> Iterator[Mesh]:
         yield Mesh(alice, bob, web, batch, servers, programs)
 
 
+@pytest.mark.smoke
 def test_unconfigured_programs_call_under_their_users_identities(mesh: Mesh) -> None:
     calls = {
         "curl -fsS http://echo-server.virtual.consul:1234/": HELLO,

@@ -36,6 +36,7 @@ def connect(cluster: HostCluster, host: str, name: str, port: int) -> None:
 
 
 @pytest.mark.parametrize("prefix", [IPV4, IPV6], ids=["ipv4", "ipv6"])
+@pytest.mark.smoke
 def test_the_walkthrough_works_between_two_hosts(prefix: str) -> None:
     a, b = "client-1", "server-1"
     with host_cluster(prefix, servers=1, clients=1) as cluster:

@@ -19,7 +19,7 @@ from tests.kubernetes.images import LICTOR, PYTHON
 if len(sys.argv) < 2 or sys.argv[1].startswith("-"):
     sys.exit(__doc__)
 if missing := missing_programs():
-    sys.exit(f"needs {', '.join(missing)}: see .ci/run")
+    sys.exit(f"needs {', '.join(missing)}: see .ci/install.sh")
 script = Path(sys.argv[1]).absolute()
 for number in (signal.SIGINT, signal.SIGTERM):
     signal.signal(number, lambda number, frame: sys.exit())

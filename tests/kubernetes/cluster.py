@@ -26,7 +26,7 @@ import psutil
 from tests.kubernetes.images import PAUSE, ROOT, write_images
 
 PROGRAMS = Path("/opt/kubernetes")
-"""Where ``.ci/run`` puts conda-forge's programs (``env``) and Debian's (``deb``)."""
+"""Where ``.ci/install.sh`` puts conda-forge's programs (``env``) and Debian's (``deb``)."""
 
 
 class Node(NamedTuple):

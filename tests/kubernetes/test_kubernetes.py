@@ -85,6 +85,7 @@ def test_the_readme_example_runs_in_both_directions_by_the_manual(site: Site) ->
     wait_for(lambda: cluster_ip not in str(site.api("internal/kubernetes/services")), "the ClusterIP to be released")
 
 
+@pytest.mark.smoke
 def test_pods_and_hosts_call_each_other_until_an_intention_denies_it(site: Site) -> None:
     site.create(*pod("ticker", template("ticker", command=["python3", "/examples/echo_server.py"], ports=PORTS)))
     cluster_ip = site.get("service/web")["spec"]["clusterIP"]

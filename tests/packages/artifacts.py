@@ -50,7 +50,8 @@ def build_once(directory: Path) -> Path:
 
 def build_packages(directory: Path) -> None:
     need("dpkg-deb", "rpmbuild")
-    run(ROOT / "packaging/build", directory, PYTHON=PYTHON)
+    variables = {"FORMATS": "deb", "LICTOR_PURE": "1"} if os.environ.get("LICTOR_SMOKE_PACKAGE") else {}
+    run(ROOT / "packaging/build", directory, PYTHON=PYTHON, **variables)
 
 
 def build_0_5(directory: Path) -> None:

@@ -36,6 +36,7 @@ def machines(installed: Path) -> Iterator[Machines]:
         yield made
 
 
+@pytest.mark.smoke
 def test_the_installation_guide_ends_in_a_working_call(machines: Machines) -> None:
     outputs = [machines.type(step.where, step.script) for step in steps(INSTALLATION)[1:]]
     assert "Hello from api" in outputs[-1]

@@ -262,7 +262,6 @@ async def answers(node: Node, token: str) -> dict[str, tuple[int, str, str]]:
     return found
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 async def test_hidden_data_does_not_affect_responses(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch

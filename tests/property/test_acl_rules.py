@@ -58,7 +58,6 @@ def merged(rules: list[Rule], resource: str) -> int:
     return DENY if DENY in said else max(said)
 
 
-@pytest.mark.slow
 @given(st.lists(rule(), max_size=12), st.sampled_from((DENY, WRITE)), names)
 @example([Rule("operator", "", False, DENY)], WRITE, "")
 def test_the_most_specific_rule_decides(rules: list[Rule], default: int, name: str) -> None:
@@ -153,7 +152,6 @@ pieces = st.sampled_from(
 )
 
 
-@pytest.mark.slow
 @given(st.one_of(st.lists(pieces, max_size=20).map(" ".join), st.text(max_size=60)))
 def test_any_text_parses_or_is_rejected_with_a_position(text: str) -> None:
     try:

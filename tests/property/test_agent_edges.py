@@ -122,7 +122,6 @@ def _outcome(value: Any, kind: Any, *, always_fold: bool = False) -> Any:
             return str(error)
 
 
-@pytest.mark.slow
 @settings(suppress_health_check=[HealthCheck.too_slow], deadline=None)
 @given(st.sampled_from([Registration, Deregistration, Intention, KVEntry]).flatmap(_pair))
 def test_the_exact_key_fast_path_matches_key_folding(pair: tuple[Any, Any]) -> None:

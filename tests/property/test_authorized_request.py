@@ -207,7 +207,6 @@ async def exhaust_limit(limiting: Member, send: Send, port: int) -> None:
         await send(port, sent)
 
 
-@pytest.mark.slow
 @both_versions
 async def test_a_gateway_forwards_nothing_that_needs_a_jwt_or_leaves_its_prefix(send: Send) -> None:
     def fault(seen: Seen) -> str:
@@ -235,7 +234,6 @@ async def test_a_gateway_forwards_nothing_that_needs_a_jwt_or_leaves_its_prefix(
         assert [seen.target for seen in app.seen] == harmless
 
 
-@pytest.mark.slow
 @both_versions
 async def test_a_gateway_forwards_nothing_that_is_over_a_rate_limit(send: Send) -> None:
     async with site_in_mesh() as (mesh, site, app), gateway(mesh) as edge:
@@ -244,7 +242,6 @@ async def test_a_gateway_forwards_nothing_that_is_over_a_rate_limit(send: Send) 
         await check(send, edge.port, app, protected)
 
 
-@pytest.mark.slow
 @both_versions
 async def test_a_sidecar_forwards_nothing_that_is_over_a_rate_limit(send: Send) -> None:
     async with site_in_mesh(send) as (mesh, site, app):
@@ -253,7 +250,6 @@ async def test_a_sidecar_forwards_nothing_that_is_over_a_rate_limit(send: Send) 
         await check(send, port, app, protected)
 
 
-@pytest.mark.slow
 @both_versions
 async def test_a_sidecar_forwards_nothing_that_a_permission_denies(send: Send) -> None:
     denied = [
@@ -267,7 +263,6 @@ async def test_a_sidecar_forwards_nothing_that_a_permission_denies(send: Send) -
         await check(send, await caller(mesh, site), app, protected_path_or_header)
 
 
-@pytest.mark.slow
 @both_versions
 async def test_a_service_router_rewrite_cannot_escape_its_prefix(send: Send) -> None:
     routes = [
@@ -286,7 +281,6 @@ async def test_a_service_router_rewrite_cannot_escape_its_prefix(send: Send) -> 
         await check(send, port, app, outside_of_prefix)
 
 
-@pytest.mark.slow
 @both_versions
 async def test_preserved_escaped_slashes_cannot_bypass_a_permission(send: Send) -> None:
     denied = [Permission(DENY, HTTPMatch(path_exact=one)) for one in EXACT.values()]

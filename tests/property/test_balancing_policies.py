@@ -36,7 +36,6 @@ def places(made: Balancer, now: float = 0.0) -> dict[int, str]:
     return found
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("policy", "moved_max"), [(RING_HASH, 0.0), (MAGLEV, 0.03)])
 @settings(max_examples=15, deadline=None)
 @given(count=st.integers(2, 66), gone=st.integers(0, 65))

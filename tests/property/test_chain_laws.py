@@ -102,7 +102,6 @@ def followed(plan: Plan, node: str, above: tuple[str, ...] = ()) -> None:
             assert plan.targets[target].id == target
 
 
-@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(entries(), services)
 def test_entries_compile_to_a_valid_plan_or_one_error(given_: Entries, service: str) -> None:
@@ -122,7 +121,6 @@ def test_entries_compile_to_a_valid_plan_or_one_error(given_: Entries, service: 
     assert instance is not None
 
 
-@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(entries(), services, st.sampled_from(("service-resolver", "service-splitter", "service-router")), st.data())
 def test_only_plans_reported_as_affected_change(given_: Entries, name: str, kind: str, data: st.DataObject) -> None:

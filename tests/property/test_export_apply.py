@@ -73,7 +73,6 @@ async def lictor(node: Node, capsys: pytest.CaptureFixture[str], command: str, *
     return out
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(SEEDS))
 async def test_applying_an_export_changes_nothing(
     seed: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
@@ -87,7 +86,6 @@ async def test_applying_an_export_changes_nothing(
             assert output.startswith("Nothing to do"), f"{form}: {output}"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(SEEDS))
 async def test_an_export_restores_an_empty_cluster(
     seed: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]

@@ -7,7 +7,6 @@ from collections import Counter
 from fnmatch import fnmatchcase
 from typing import Any
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -76,7 +75,6 @@ def searched(routes: dict[str, Any], host: str, path: str, method: str) -> str:
     return min(found)[-1] if found else ""
 
 
-@pytest.mark.slow
 @given(st.lists(route_sets, min_size=1, max_size=3))
 def test_the_most_specific_rule_wins_after_any_changes(history: list[dict[str, Any]]) -> None:
     compiler, updated = ListenerCompiler(), routing(listener_plan(BASE))

@@ -205,7 +205,6 @@ def apply(pair: Pair, step: tuple[Any, ...]) -> None:
         pair.give_back(*rest)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("client", [False, True])
 @settings(max_examples=400, deadline=None)
 @given(history=st.lists(steps, max_size=25))
@@ -221,7 +220,6 @@ def test_every_frame_sequence_matches_the_h2_package(client: bool, history: list
             return
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("client", [False, True])
 @settings(max_examples=300, deadline=None)
 @given(fields=field_lists(), end=st.booleans(), after=st.booleans())

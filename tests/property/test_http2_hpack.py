@@ -60,7 +60,6 @@ def table(theirs: TheirDecoder) -> list[tuple[bytes, bytes]]:
     return [(bytes(name), bytes(value)) for name, value in theirs.header_table.dynamic_entries]
 
 
-@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(st.lists(lists | st.integers(0, 6000), max_size=12))
 def test_the_hpack_package_decodes_our_output(steps: list[Any]) -> None:
@@ -77,7 +76,6 @@ def test_the_hpack_package_decodes_our_output(steps: list[Any]) -> None:
             assert theirs.header_table_size <= TABLE_BYTES
 
 
-@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.tuples(lists, st.booleans()) | st.integers(0, TABLE_BYTES), max_size=12))
 def test_we_decode_the_hpack_packages_output(steps: list[Any]) -> None:
@@ -103,7 +101,6 @@ def test_we_decode_the_hpack_packages_output(steps: list[Any]) -> None:
                 assert is_never_indexed(field)
 
 
-@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.lists(lists, max_size=3), st.lists(st.binary(max_size=40), min_size=1, max_size=4), st.randoms())
 def test_garbage_is_handled_as_by_the_hpack_package(before: list[Any], junk: list[bytes], random: Any) -> None:

@@ -87,7 +87,6 @@ EXPRESSIONS = st.recursive(
 )
 
 
-@pytest.mark.slow
 @given(EXPRESSIONS, st.lists(ROWS, max_size=4))
 @settings(max_examples=300, deadline=None)
 def test_expressions_match_a_naive_evaluator(expression: tuple[str, Any], rows: list[dict[str, Any]]) -> None:

@@ -8,7 +8,6 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from itertools import pairwise
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -235,7 +234,6 @@ def by_path(request: Request) -> Decision:
     return DENIED if request.target == "/deny" else ALLOWED
 
 
-@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(st.one_of(st.lists(tokens, max_size=25).map(b"".join), st.binary(max_size=300)), cuts)
 def test_any_bytes_in_any_splits(data: bytes, where: list[int]) -> None:
@@ -244,7 +242,6 @@ def test_any_bytes_in_any_splits(data: bytes, where: list[int]) -> None:
     assert not any(b"/deny " in head for head, _ in app.seen)
 
 
-@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.sampled_from(GOOD), max_size=8), st.sampled_from(LAST), cuts)
 def test_the_splits_make_no_difference(messages: list[bytes], last: bytes, where: list[int]) -> None:

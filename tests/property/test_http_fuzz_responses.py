@@ -7,7 +7,6 @@ from __future__ import annotations
 import asyncio
 import re
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -81,7 +80,6 @@ tokens = st.sampled_from(
 cuts = st.lists(st.integers(0, 100_000), max_size=12)
 
 
-@pytest.mark.slow
 @settings(max_examples=400, deadline=None)
 @given(
     st.sampled_from([b"GET", b"HEAD", b"POST"]),

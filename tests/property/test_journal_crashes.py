@@ -42,7 +42,6 @@ def run_seed(seed: int, disk: SimDisk) -> int:
     return run.crashes
 
 
-@pytest.mark.slow
 def test_many_seeds_of_long_runs() -> None:
     assert sum(run_seed(seed, SimDisk(seed)) for seed in range(400)) > 2000
 
@@ -97,7 +96,6 @@ def test_damage_to_any_marked_byte_is_rejected(operations: list[tuple[str, int]]
                 assert state_of(Journal(disk, DIRECTORY)) == run.history[-1], (path, newest)
 
 
-@pytest.mark.slow
 @settings(max_examples=10, deadline=None)
 @given(calm_steps, calm_steps)
 def test_a_tail_torn_at_any_byte_is_truncated_to_a_written_state(

@@ -124,7 +124,6 @@ data_steps = st.one_of(
 )
 
 
-@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(st.lists(data_steps, max_size=40))
 def test_the_single_frame_fast_path_matches_the_general_path(steps: list[tuple[str, int]]) -> None:
@@ -151,7 +150,6 @@ def test_the_single_frame_fast_path_matches_the_general_path(steps: list[tuple[s
     assert short.overrun() == long.overrun()
 
 
-@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(st.lists(data_steps, max_size=40))
 def test_a_streams_inline_accounting_matches_its_window(steps: list[tuple[str, int]]) -> None:

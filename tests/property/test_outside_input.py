@@ -9,7 +9,6 @@ import json
 import string
 from typing import Any
 
-import pytest
 from dnslib import DNSRecord
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
@@ -194,7 +193,6 @@ FIELDS = st.dictionaries(
 )
 
 
-@pytest.mark.slow
 @given(WORDS, st.one_of(JSON, FIELDS.map(json.dumps), WORDS))
 @settings(max_examples=150, deadline=None)
 def test_any_envoy_metadata_gives_a_registration_or_a_clear_error(node_id: str, brought: Any) -> None:
@@ -229,7 +227,6 @@ REQUESTS: st.SearchStrategy[dict[str, Any]] = st.builds(
 )
 
 
-@pytest.mark.slow
 @given(st.lists(REQUESTS, max_size=6))
 @example([{"type_url": types.LISTENER, "initial_resource_versions": {types.MESH_LISTENER: "9" * 5000 + ".a"}}])
 @example([{"type_url": types.LISTENER, "initial_resource_versions": {types.MESH_LISTENER: "\u0661.a.b"}}])

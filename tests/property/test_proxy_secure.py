@@ -6,7 +6,6 @@ import asyncio
 import random
 import ssl
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -67,7 +66,6 @@ class Ends:
             self.to_peer.write(bytes(queue.popleft()))
 
 
-@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(
     st.lists(st.one_of(st.integers(1, 60), st.integers(1, 40_000)), max_size=12),
@@ -141,7 +139,6 @@ sizes_of_pieces = st.one_of(
 )
 
 
-@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(st.lists(sizes_of_pieces, max_size=12), st.integers(0, 2**32))
 def test_chunks_are_sent_in_one_write_as_full_records(sizes: list[int], seed: int) -> None:

@@ -150,7 +150,6 @@ async def compare(app: ScriptedApp, client: str, port: int) -> None:
     assert not differences, "\n".join(differences)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("client", CALL)
 @pytest.mark.parametrize("protocol", SERVE)
 async def test_through_a_gateway_and_a_sidecar(client: str, protocol: str) -> None:
@@ -165,7 +164,6 @@ async def test_through_a_gateway_and_a_sidecar(client: str, protocol: str) -> No
         await compare(app, client, edge.port)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("protocol", SERVE)
 async def test_through_two_sidecars(protocol: str) -> None:
     app = ScriptedApp(protocol)

@@ -7,7 +7,6 @@ import subprocess
 from collections.abc import Iterator
 
 import msgspec
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -80,7 +79,6 @@ def configuration_log(seed: int) -> Iterator[c.Command]:
         yield generator.random.choice((*writes, *writes, *others))
 
 
-@pytest.mark.slow
 def test_random_commands_give_the_same_state() -> None:
     with last_release() as release:
 
@@ -94,7 +92,6 @@ def test_random_commands_give_the_same_state() -> None:
             assert_same_states(release, list(configuration_log(seed)))
 
 
-@pytest.mark.slow
 def test_updates_touch_the_same_watch_keys() -> None:
     log = [
         c.CatalogRegister(
@@ -108,7 +105,6 @@ def test_updates_touch_the_same_watch_keys() -> None:
         assert_same_states(release, log)
 
 
-@pytest.mark.slow
 def test_rows_with_unused_new_fields_give_the_same_state() -> None:
     query = PreparedQuery(id="q1", name="web", service=ServiceQuery("web"))
     with last_release() as release:
@@ -118,7 +114,6 @@ def test_rows_with_unused_new_fields_give_the_same_state() -> None:
         assert_same_states(release, [c.RegisterNode(Node("n1", "10.0.0.1")), c.Txn((c.TxnService("set", sidecar),))])
 
 
-@pytest.mark.slow
 def test_reworded_errors_give_the_same_state() -> None:
     """A rejection may be worded differently; the errors of a transaction change only with the feature level."""
     web = ServiceInstance("n1", "web", "web")

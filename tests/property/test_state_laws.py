@@ -73,7 +73,6 @@ def woken(answer: ReadResult, applied: Applied) -> bool:
     return False
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("logs", [LOGS, PEERING_LOGS], ids=["any", "peerings"])
 @FEW
 @given(st.data(), st.booleans())
@@ -95,7 +94,6 @@ def test_equal_logs_give_equal_bytes_with_snapshots_in_between(
         assert chunks(plain) == chunks(restored)
 
 
-@pytest.mark.slow
 @FEW
 @given(LOGS, LOGS, st.data(), st.booleans())
 def test_a_snapshot_is_unaffected_by_commands_applied_while_it_is_read(
@@ -131,7 +129,6 @@ def test_a_snapshot_is_unaffected_by_commands_applied_while_it_is_read(
             assert copy.digest() == live.digest()
 
 
-@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(LOGS, st.booleans())
 def test_indexes_grow_watchers_wake_exactly_and_the_reference_model_agrees(log: list[c.Command], small: bool) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import grpc
+import pytest
 
 from cli.commands.connect.envoy import find_binary
 from node.sidecar.envoy_bootstrap import Admin, bootstrap
@@ -21,6 +22,8 @@ TOKEN = "11111111-2222-3333-4444-555555555555"
 ROW: dict[str, Any] = {"ID": "web-1-sidecar-proxy", "Proxy": {"DestinationServiceName": "web"}}
 
 
+@pytest.mark.external
+@pytest.mark.smoke
 async def test_the_envoy_admin_endpoint_does_not_expose_the_token(tmp_path: Path) -> None:
     """It is open to every user of the host."""
     need_envoy()

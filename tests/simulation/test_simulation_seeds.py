@@ -1,21 +1,15 @@
-"""Thousands of seeds run without a violation, runs are reproducible, and past failing seeds are regression tests."""
+"""Fixed seeds run without a violation, runs are reproducible, and past failing seeds are regression tests."""
 
 from __future__ import annotations
 
-import datetime
-import multiprocessing
 import os
 import subprocess
 import sys
 
 import pytest
 
-from tests.simulation.run import play_many, report
+from tests.simulation.run import report
 from tests.simulation.scenario import play
-
-SEEDS = int(os.environ.get("LICTOR_SIMULATION_SEEDS", "150"))
-FIRST = datetime.datetime.now(datetime.UTC).date().toordinal() * SEEDS
-"""Each day has seeds of its own, so that few a run are many in a year."""
 
 FOUND: dict[int, str] = {
     334: "a crash armed within a disk write outlived the faults, so the cluster never settled (simulation)",
@@ -27,15 +21,24 @@ FOUND: dict[int, str] = {
 """seed -> what it found. Seeds shift when the scenario changes; these stay as samples of that neighbourhood."""
 
 
-@pytest.mark.timeout(2400)
-def test_no_seed_violates_an_invariant() -> None:
+@pytest.mark.quick
+def test_ten_seeds_violate_no_invariant() -> None:
+    check_seeds(range(10))
+
+
+def test_more_seeds_violate_no_invariant() -> None:
+    check_seeds(range(10, 150))
+
+
+def check_seeds(seeds: range) -> None:
     operations = elections = 0
-    for outcome in play_many(range(FIRST, FIRST + SEEDS), multiprocessing.cpu_count()):
+    for outcome in map(play, seeds):
         assert outcome.violation is None, report(play(outcome.seed, verbose=True), lines=80)
-        operations, elections = operations + outcome.finished, elections + outcome.elections
+        operations += outcome.finished
+        elections += outcome.elections
     # A simulation in which nothing happens proves nothing.
-    assert operations > 50 * SEEDS
-    assert elections > 2 * SEEDS
+    assert operations > 50 * len(seeds)
+    assert elections > 2 * len(seeds)
 
 
 @pytest.mark.parametrize("seed", FOUND)

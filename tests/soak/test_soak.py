@@ -188,6 +188,7 @@ def test_each_request_has_a_unique_payload() -> None:
     assert len(pattern("a", 100_001)) == 100_001
 
 
+@pytest.mark.smoke
 def test_a_short_soak_finds_nothing(tmp_path: Path) -> None:
     need("faketime")
     # A machine under load may take its time to withdraw; the acceptance run asks for one second.

@@ -13,7 +13,7 @@ from tests.support.promises import PATIENCE_S
 from tests.ui.gateways import add_gateways
 from tests.ui.site import open_shop, site
 
-axe = pytest.importorskip("axe_playwright_python.async_playwright", reason="needs the extra `test`")
+axe = pytest.importorskip("axe_playwright_python.async_playwright", reason="needs the extra `test-all`")
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 RULES = {

@@ -20,6 +20,7 @@ from tests.ui.site import backend_of, check, instance, register, servers
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 
+@pytest.mark.smoke
 async def test_a_denied_call_is_shown_explained_and_allowed(shop: Node, page: Page) -> None:
     await page.goto("/")
     needs = page.get_by_role("region", name="Needs attention")

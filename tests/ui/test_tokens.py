@@ -134,7 +134,7 @@ async def test_a_concurrent_policy_change_is_not_overwritten(node: Node, manager
 
 
 async def test_the_forms_meet_wcag_aa_and_fit_a_phone(browser: Browser, node: Node) -> None:
-    axe = pytest.importorskip("axe_playwright_python.async_playwright", reason="needs the extra `test`")
+    axe = pytest.importorskip("axe_playwright_python.async_playwright", reason="needs the extra `test-all`")
     # The checker is code that the page's own policy would refuse.
     context = await browser.new_context(base_url=node.url, bypass_csp=True, viewport={"width": 360, "height": 740})
     context.set_default_timeout(PATIENCE_S * 1000)

@@ -101,6 +101,7 @@ def simulate_alone(arguments: str, *, bug: str = "", **environment: str) -> str:
     return done.stdout
 
 
+@pytest.mark.smoke
 def test_no_seed_violates_an_invariant(simulate: Simulate) -> None:
     output = simulate("search --cover")
     seeds = output.count(": ok (")

@@ -35,6 +35,8 @@ from node.tls.certificates import issue_https_cert
 from node.tls.contexts import TlsFiles
 from node.tls.shared_ca import install_shared_ca
 
+pytestmark = [pytest.mark.external, pytest.mark.smoke]  # botocore is the reference
+
 
 @dataclass
 class Request:

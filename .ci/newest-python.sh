@@ -1,0 +1,23 @@
+# A part of .ci/full. All other tests run on Debian's Python, the oldest that is supported. The newest runs the demo and
+# the tests that depend most on asyncio, TLS and JSON, uncompiled.
+set -euo pipefail
+environment=$(mktemp -d)
+trap 'rm -rf "$environment"' EXIT
+
+/opt/newest/bin/python -m venv "$environment"
+"$environment/bin/python" >"$environment/requirements.txt" <<'END'
+import tomllib
+
+with open("pyproject.toml", "rb") as file:
+    project = tomllib.load(file)["project"]
+test_tools = [name for name in project["optional-dependencies"]["test"] if name.startswith(("pytest", "hypothesis"))]
+print(*project["dependencies"], *test_tools, sep="\n")
+END
+"$environment/bin/pip" install -q -c requirements.lock -r "$environment/requirements.txt"
+
+"$environment/bin/pytest" -q -o cache_dir="$environment/cache" -n "$(nproc)" --dist=loadfile \
+    tests/unit/node/agent tests/unit/node/http/front tests/unit/node/rpc tests/unit/node/tls \
+    tests/unit/node/test_json_text.py \
+    tests/unit/proxy/{admission,identity,net,router,http/h1,{clusters,http}/test_*.py} \
+    tests/integration/node/agent tests/integration/proxy/net
+PYTHONPATH=$PWD "$environment/bin/python" -m cli demo

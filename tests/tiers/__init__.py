@@ -1,0 +1,8 @@
+"""Which tests run when. ``docs/design/testing.md`` is the manual.
+
+Every test has one *tier*: the first of quick, merge and full that runs it (`rules`). Its markers and its folder
+decide that, together with its *cost*, if ``costs.txt`` has one (`costs`). The costs in a tier must fit its *budget*.
+The full run is divided into *parts* (`parts`), which ``.ci/full`` runs and remembers (`full`).
+
+`selection`, `shares`, `meter` and `progress` are pytest plugins.
+"""

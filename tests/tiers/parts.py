@@ -1,0 +1,71 @@
+"""The parts of the full run. Each should take under ten minutes on two cores."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from fnmatch import fnmatchcase
+from typing import NamedTuple
+
+
+class Part(NamedTuple):
+    """Either a shell command, or the tests with a marker of the full tier in some files."""
+
+    name: str
+    command: str = ""
+    files: str = ""
+    """Patterns below ``tests/``, separated by spaces. A file belongs to the first part that matches it."""
+    workers: int = 3
+    """Three clusters keep two cores busy. A fourth only adds heartbeats and polling, and lets deadlines pass."""
+
+
+def _e2e(names: str) -> str:
+    return " ".join(f"e2e/test_{name}.py" for name in names.split())
+
+
+PARTS = (
+    Part("quick", command="pytest"),
+    Part("merge", command="pytest --tier merge -m 'not smoke'"),
+    Part("newest-python", command="bash .ci/newest-python.sh"),
+    Part("modules", files="unit/* property/* security/* gate/*"),
+    Part("integration", files="integration/*"),
+    Part("raft-simulation", files="simulation/test_*", workers=1),
+    Part("cluster-simulation", files="simulation/*", workers=1),
+    Part("new-raft-seeds", command='python -m tests.simulation.run --seeds 1000 --start "$(date +%s)"'),
+    Part("new-cluster-seeds", command="python -m tests.simulation.cluster search --minutes 8"),
+    Part("old-releases", files=_e2e("mixed_* *upgrade* rollback feature_level *_released replaced_code versions")),
+    Part("envoy", files=_e2e("envoy* both_proxies")),
+    Part("gateways", files=_e2e("gate* ingress egress* mesh_gateways jwt external_authz")),
+    Part("traffic", files=_e2e("http* grpc* proxy_* traffic_* bad_instances canary draining named_ports *_calls")),
+    Part("datacenters", files=_e2e("federat* replication promotion peer* cross_* setup_federation shared_objects")),
+    Part("consul", files=_e2e("*consul* migration_* foreign_* client_suites vault_* traefik dns_* programs")),
+    Part("servers", files=_e2e("node_* raft_* *server* membership lost_disks disaster_* incarnations boot_* fail*")),
+    Part("trust", files=_e2e("acl agent_* audit_log *certificate* *_ca* *_keys secure *trust* join_* setup")),
+    Part("diagnosis", files=_e2e("status_* advice* check *diagnostics expiry_* jobs")),
+    Part("commands", files="e2e/*"),
+    Part("chaos", files="chaos/*", workers=2),
+    Part("soak", files="soak/*", workers=1),
+    Part("ui", files="ui/*"),
+    Part("transparent", files="hosts/test_transparent* hosts/*addressing* hosts/*redirect* hosts/*containers*"),
+    Part("hosts", files="hosts/*"),
+    Part("kubernetes", files="kubernetes/test_kubernetes.py", workers=1),
+    Part("kubernetes-apps", files="kubernetes/test_applications.py", workers=1),
+    Part("kubernetes-upgrade", files="kubernetes/*", workers=1),
+    Part("build", command="python -m tests.packages"),
+    Part("package-upgrades", files="packages/test_upgrade.py packages/test_rollback.py", workers=2),
+    Part("package-migration", files="packages/test_migration.py", workers=1),
+    Part("package-guides", files="packages/test_debian.py packages/test_host_*", workers=2),
+    Part("packages", files="packages/*"),
+)
+
+
+def part_of(file: str) -> Part | None:
+    """Return the part that runs a file's marked tests."""
+    name = file.removeprefix("tests/")
+    for part in PARTS:
+        if any(fnmatchcase(name, pattern) for pattern in part.files.split()):
+            return part
+    return None
+
+
+def files_of(part: Part, files: Iterable[str]) -> list[str]:
+    return sorted(file for file in files if part_of(file) == part)
