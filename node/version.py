@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-LICTOR_VERSION = "0.7.0"
+LICTOR_VERSION = "0.8.0"
 """The version of this release; ``pyproject.toml`` reads it from here."""
 CONSUL_VERSION, CONSUL_BUILD_DATE = "1.20.0", "2025-01-01T00:00:00Z"
 """The Consul version whose API and CLI Lictor implements; clients use it to detect features."""
