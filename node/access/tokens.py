@@ -28,12 +28,14 @@ import msgspec
 
 from node.backend import Backend, QueryResult
 from node.config.settings import ClusterConfig
+from node.config.token_kinds import TOKEN_KINDS, token_kind
 from node.config.trusted_network import trusts_network
 from node.errors import NodeError, PkiError, Refused
 from node.fairness.scheduler import urgently
 from node.host.files import Unreadable, update_private
 from node.host.host_tokens import MANAGEMENT, token_path
 from node.host.text_files import NotText, read_text
+from node.protocol.callers import SECRET_CHARS_MAX
 from raftstate.acl import (
     ALLOW_ALL,
     DENY,
@@ -59,7 +61,6 @@ caller_token: ContextVar[str] = ContextVar("caller_token", default="")
 """
 
 SECRET_CHARS_MIN = 32
-SECRET_CHARS_MAX = 512
 CACHE_SIZE = 2048
 """Size of the LRU cache of principals."""
 CACHED_TIMEOUT_S = 1.0
@@ -393,14 +394,6 @@ class AgentTokens:
     DNS. The agent's heartbeats and checks need none: its certificate suffices.
     """
 
-    KINDS = ("default", "dns", "agent", "agent_recovery", "config_file_service_registration", "replication")
-    OLD_NAMES = {
-        "acl_token": "default",
-        "acl_agent_token": "agent",
-        "acl_agent_master_token": "agent_recovery",
-        "agent_master": "agent_recovery",
-        "acl_replication_token": "replication",
-    }
     RECOVERY = "agent_recovery"
     RECOVERY_WARNING = (
         "the agent_recovery token has no effect: Lictor does not grant it any permission. For emergency access, use "
@@ -452,8 +445,8 @@ class AgentTokens:
 
     def set(self, kind: str, secret: str) -> None:
         """Set a token, durably; an empty secret clears it. Raises KeyError for an unknown kind, OSError."""
-        kind = self.OLD_NAMES.get(kind, kind)
-        if kind not in self.KINDS:
+        kind = token_kind(kind)
+        if kind not in TOKEN_KINDS:
             raise KeyError(kind)
         by_kind = {name: item for name, item in self._by_kind.items() if name != kind}
         if secret:

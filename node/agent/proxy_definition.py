@@ -5,13 +5,13 @@ from __future__ import annotations
 import msgspec
 
 from raftstate.model.caller_address import CALLER_ADDRESS_KEY, caller_address_problem
-from raftstate.model.catalog import ServiceProxy, Upstream, with_distinct_labels
+from raftstate.model.catalog import ServiceProxy, TransparentProxy, Upstream, with_distinct_labels
 from raftstate.model.clusters import cluster_name_problem
 from raftstate.model.expose import Expose
 from raftstate.model.input_warnings import warn_if_lenient
 from raftstate.model.mesh_gateway import GATEWAY_MODES, MeshGatewayConfig, RegisteredModes
 from raftstate.model.sidecar import settings_of
-from raftstate.model.transparent import MODES, TransparentProxy
+from raftstate.model.transparent import MODES
 from raftstate.model.wire import from_fields_of
 
 

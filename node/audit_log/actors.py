@@ -11,12 +11,21 @@ from typing import Any
 from msgspec import json
 from msgspec.structs import replace
 
-from node.access.tokens import SECRET_CHARS_MAX, caller_token, lookup_key
+from node.access.tokens import caller_token, lookup_key
 from node.audit_log.redaction import HIDDEN, public_text
 from node.audit_log.token_secrets import has_secret_accessor
 from node.config import settings
 from node.protocol.audit_log_rpcs import Actor
-from node.protocol.callers import AGENT, API, REPLICATION, SERVER, Caller, current_caller
+from node.protocol.callers import (
+    API,
+    NAME_CHARS_MAX,
+    REPLICATION,
+    SERVER,
+    Caller,
+    current_caller,
+    from_agent,
+    from_datacenter,
+)
 from node.tls.contexts import Peer
 from raftstate.model.acl import ANONYMOUS_ID, LOGIN_IDENTITY
 from raftstate.model.kv import INTERNAL_PREFIX
@@ -25,26 +34,10 @@ from raftstate.state.store import Store
 
 KEY = INTERNAL_PREFIX + "audit-log-key"
 """The KV key with the random key of the hashes. It exists once a leader has had the audit log on."""
-CACHE_SIZE, NAME_CHARS_MAX, DESCRIPTION_CHARS_MAX = 1024, 200, 80
+CACHE_SIZE = 1024
+DESCRIPTION_CHARS_MAX = 80
 _ANTI_ENTROPY = frozenset({"CatalogRegister", "DeregisterService", "DeregisterCheck"})
 """An agent sends these with the service's token, which need not be that of the request that caused them."""
-
-
-def from_datacenter(claimed: Caller | None, datacenter: str, token: str) -> Caller:
-    """Return the caller of a request from another datacenter, which vouches for its own node and client."""
-    claimed = claimed or Caller(API)
-    node = " in ".join(filter(None, (claimed.node, claimed.datacenter)))
-    return _bounded(claimed, node, token, datacenter)
-
-
-def from_agent(claimed: Caller | None, node: str, token: str) -> Caller:
-    """Return the caller of a request from the agent whose certificate names ``node``."""
-    return _bounded(claimed or Caller(AGENT), node, token, "")
-
-
-def _bounded(claimed: Caller, node: str, token: str, datacenter: str) -> Caller:
-    origin, address = API if claimed.origin == API else AGENT, claimed.address[:NAME_CHARS_MAX]
-    return Caller(origin, node[:NAME_CHARS_MAX], address, token[: SECRET_CHARS_MAX + 1], datacenter)
 
 
 def identity_text(claims: Mapping[str, str]) -> str:

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from node.audit_log.actors import Actors, from_agent
+from node.audit_log.actors import Actors
 from node.audit_log.objects import named, targets
 from node.audit_log.redaction import public_text
 from node.audit_log.refusals import PER_CLIENT_MAX, SourceLimit
@@ -18,7 +18,7 @@ from node.errors import BadRequest, NodeError, Refused
 from node.protocol import audit_log_rpcs as types
 from node.protocol import wire
 from node.protocol.audit_log_rpcs import DENIED, FAILED, OK, Record, ReportRefusals, bounded
-from node.protocol.callers import UNKNOWN, Caller, current_caller
+from node.protocol.callers import UNKNOWN, Caller, current_caller, from_agent
 from node.protocol.declarations import RPCS, Callers, spec_of
 from node.protocol.operator_rpcs import Login, LoginCallback, OpenKeys, OpenSecrets
 from node.protocol.wire import OperatorRequest

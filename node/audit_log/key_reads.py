@@ -7,11 +7,10 @@ import time
 
 from msgspec.structs import replace
 
-from node.access.tokens import SECRET_CHARS_MAX
 from node.audit_log.refusals import BATCH_MAX, QUEUE_MAX, WINDOW_S, deliver
 from node.backend import Reads
 from node.protocol.audit_log_rpcs import KeyRead, ReportKeyReads
-from node.protocol.callers import Caller
+from node.protocol.callers import SECRET_CHARS_MAX, Caller
 from proxy.net.jobs import rounds
 
 

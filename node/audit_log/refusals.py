@@ -9,11 +9,10 @@ from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace
 
-from node.access.tokens import SECRET_CHARS_MAX
 from node.backend import Reads
 from node.errors import BadRequest, NodeError, Refused, Unsupported
 from node.protocol.audit_log_rpcs import Refusal, ReportRefusals, bounded
-from node.protocol.callers import UNKNOWN, Caller
+from node.protocol.callers import SECRET_CHARS_MAX, UNKNOWN, Caller
 from node.protocol.declarations import OperatorRpc, call_operator
 from node.tasks import wait_for_event
 from proxy.net.jobs import rounds

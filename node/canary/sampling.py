@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from node.canary.entries import CANARY, FALLBACK, STABLE, SUBSETS
 from node.traffic.breakdown import NodeCounts, SubsetReports
-from raftstate.model.breakdown import Outcomes
 from raftstate.model.canary import Sample
+from raftstate.model.outcomes import Outcomes
 
 LATE_S = 10.0
 """The age at which a caller's report is missing."""

@@ -11,8 +11,8 @@ from typing import Any
 from node.config.settings import CLIENT, NodeConfig
 from node.config.state_ownership import certified_name, store_certified_name
 from node.errors import PkiError
-from node.protocol.wire import CertificateReply
 from node.tls.contexts import TlsFiles
+from node.tls.renewal import CertificateReply
 
 log = logging.getLogger("lictor.certificates")
 

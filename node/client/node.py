@@ -22,20 +22,12 @@ from node.host.files import write_private
 from node.jobs import AgentJob
 from node.load.limits import ConfiguredLimits
 from node.protocol.access_settings import access_defaults
-from node.protocol.wire import (
-    CERTIFICATE,
-    CertificateReply,
-    CertificateRequest,
-    HeartbeatReply,
-    Versions,
-    decode,
-    encode,
-)
+from node.protocol.wire import CERTIFICATE, CertificateRequest, HeartbeatReply, Versions, decode, encode
 from node.rpc.simulated_partitions import FaultFilter
 from node.tasks import Tasks
 from node.tls import contexts as node_tls
 from node.tls.node_warnings import HostClock, NodeWarnings
-from node.tls.renewal import CertificateRenewal
+from node.tls.renewal import CertificateRenewal, CertificateReply
 
 log = logging.getLogger("lictor.client")
 

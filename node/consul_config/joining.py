@@ -9,11 +9,12 @@ from collections.abc import Iterable
 from node.auto_join.errors import AutoJoinError
 from node.auto_join.sources import is_source, parse_source
 from node.config import trusted_network
+from node.config.settings import is_loopback
 from node.consul_config.addresses import BadAddress, expand_templates
 from node.consul_config.agent import Joining, RpcTls
 from node.consul_config.host import Host, Interfaces
 from node.consul_config.parsed_config import ParsedConfig
-from node.join_port.port import is_loopback_target
+from node.host.addresses import split_address
 
 KEY_BYTES = (16, 24, 32)
 NEEDS_PROOF = (
@@ -46,7 +47,7 @@ def read_joining(parsed: ParsedConfig, host: Host, *, dev: bool, is_final: bool,
     has_token = any(map(parsed.boolean, ("acl.tokens.agent", "acl.tokens.default", "acl.enable_token_persistence")))
     has_proof = bool(secret or (tls and (tls.cert_file or (auto_encrypt and has_token))))
     may_join = has_proof or host.trusts_network or bool(token_file)
-    keyless = not may_join and local and port > 0 and (dev if server else all(map(is_loopback_target, addresses)))
+    keyless = not may_join and local and port > 0 and (dev if server else all(map(_is_loopback_target, addresses)))
     if keyless and not server:
         parsed.warnings.append("encrypt is not set, so this agent can join only a -dev server on this host")
     elif not (may_join or keyless or initial_servers == 1):
@@ -131,3 +132,8 @@ def _is_key(text: str) -> bool:
         return len(base64.b64decode(text, validate=True)) in KEY_BYTES
     except (ValueError, binascii.Error):
         return False
+
+
+def _is_loopback_target(address: str) -> bool:
+    """Whether ``HOST`` or ``HOST:PORT`` is on loopback."""
+    return is_loopback(split_address(address, 0)[0])

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import msgspec
 
-from node.access.tokens import AgentTokens
+from node.config.token_kinds import TOKEN_KINDS, token_kind
 
 log = logging.getLogger("lictor.configuration")
 
@@ -22,5 +22,5 @@ def read_persisted_tokens(data_dir: Path) -> dict[str, str]:
     except (OSError, msgspec.MsgspecError, UnicodeDecodeError) as error:
         log.warning("acl: cannot read Consul's %s (%s): set its tokens with lictor acl set-agent-token", path, error)
         return {}
-    tokens = {AgentTokens.OLD_NAMES.get(name, name): secret for name, secret in persisted.items() if secret}
-    return {kind: secret for kind, secret in tokens.items() if kind in AgentTokens.KINDS}
+    tokens = {token_kind(name): secret for name, secret in persisted.items() if secret}
+    return {kind: secret for kind, secret in tokens.items() if kind in TOKEN_KINDS}

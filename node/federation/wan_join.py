@@ -23,7 +23,7 @@ from node.federation import rejoin
 from node.federation.links import Links
 from node.federation.membership import after_join
 from node.federation.messages import REMOVED, SAME_CLUSTER, JoinChoices, JoinOffer, JoinSide, LinkJoin, Membership
-from node.join_port.port import split_address
+from node.host.addresses import split_address
 from node.join_port.secret import PUBLIC_JOIN_KEY, SharedSecret
 from node.links.local_cluster import LocalCluster, PrimaryRole
 from node.protocol.declarations import call_operator

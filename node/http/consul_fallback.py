@@ -11,8 +11,9 @@ from node.consul_fallback.client import ConsulFallback
 from node.errors import UnknownOutcome
 from node.http.acl.middleware import request_token
 from node.http.context import REQUEST_BODY, Context
+from node.http.cross_site import cross_site_error
 from node.http.errors import HttpError, OtherDatacenter, require_datacenter
-from node.http.middleware import cross_site_error, plain_text
+from node.http.middleware import plain_text
 from node.http.options import read_options
 from node.http.writing import read_body
 from proxy.http_client.client import HttpResponse

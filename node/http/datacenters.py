@@ -17,9 +17,9 @@ from node.errors import NodeError, NoPath, Refused, Unsupported
 from node.http.acl.middleware import create_acl_middleware
 from node.http.consul_fallback import forward
 from node.http.context import REQUEST_CONTEXT, Context, Route
+from node.http.cross_site import cross_site_error
 from node.http.errors import HttpError
 from node.http.fair_share import run_handler
-from node.http.middleware import cross_site_error
 from node.http.permit import COMMAND_AUTHORIZED, PERMISSIONS, PRINCIPAL
 from raftstate.model.clusters import is_link_name
 from raftstate.model.link import Link

@@ -21,6 +21,7 @@ import msgspec
 
 from node.config.settings import SERVER, is_loopback, other_wildcard
 from node.errors import NodeError
+from node.host.addresses import split_address
 from node.join_port.admission import JoinPolicy
 from node.join_port.discovery import AgentInfo, DiscoveredCluster, Greeting, bootstrap_servers, decide, waiting_reason
 from node.join_port.secret import SharedSecret
@@ -264,16 +265,3 @@ async def _read_sized(reader: asyncio.StreamReader) -> bytes:
     if length > GREETING_BYTES_MAX:
         raise NodeError("it uses a different protocol")
     return await reader.readexactly(length)
-
-
-def is_loopback_target(address: str) -> bool:
-    """Whether ``HOST`` or ``HOST:PORT`` is on loopback."""
-    return is_loopback(split_address(address, 0)[0])
-
-
-def split_address(address: str, port: int) -> tuple[str, int]:
-    """Return host and port of ``HOST``, ``HOST:PORT`` or an IPv6 address with or without brackets."""
-    host, colon, port_text = address.rpartition(":")
-    if colon and port_text.isdigit() and (":" not in host or host.startswith("[")):
-        return host.strip("[]"), int(port_text)
-    return address.strip("[]"), port

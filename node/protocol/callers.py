@@ -8,6 +8,9 @@ import msgspec
 
 API, AGENT, SERVER, LEADER, REPLICATION, UNKNOWN = "api", "agent", "server", "leader", "replication", "unknown"
 """The origins of an action: an HTTP request, or the component that acted on its own."""
+NAME_CHARS_MAX = 200
+SECRET_CHARS_MAX = 512
+"""No ACL token has a longer secret."""
 
 
 class Caller(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -54,3 +57,21 @@ def current_caller() -> Caller | None:
 def without_token(caller: Caller | None) -> Caller | None:
     """Return a caller for another datacenter, which identifies it by the token that it checks."""
     return caller and msgspec.structs.replace(caller, token="")
+
+
+def from_datacenter(claimed: Caller | None, datacenter: str, token: str) -> Caller:
+    """Return the caller of a request from another datacenter, which vouches for its own node and client."""
+    claimed = claimed or Caller(API)
+    node = " in ".join(filter(None, (claimed.node, claimed.datacenter)))
+    return _bounded(claimed, node, token, datacenter)
+
+
+def from_agent(claimed: Caller | None, node: str, token: str) -> Caller:
+    """Return the caller of a request from the agent whose certificate names ``node``."""
+    return _bounded(claimed or Caller(AGENT), node, token, "")
+
+
+def _bounded(claimed: Caller, node: str, token: str, datacenter: str) -> Caller:
+    origin = API if claimed.origin == API else AGENT
+    address = claimed.address[:NAME_CHARS_MAX]
+    return Caller(origin, node[:NAME_CHARS_MAX], address, token[: SECRET_CHARS_MAX + 1], datacenter)

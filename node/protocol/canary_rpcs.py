@@ -8,9 +8,9 @@ from msgspec.structs import replace
 
 from node.protocol.declarations import Callers, Need, OperatorRpc, Params, Retry, Reveals, Spec, Text
 from raftstate.acl import WRITE
-from raftstate.model.breakdown import Outcomes
 from raftstate.model.canary import Canary, PauseCause, State
 from raftstate.model.durations import format_duration
+from raftstate.model.outcomes import Outcomes
 from raftstate.model.wire import Wire, from_fields_of
 
 Action = Literal["pause", "resume", "promote", "abort"]

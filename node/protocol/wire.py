@@ -192,13 +192,6 @@ class CertificateRequest(_Body, frozen=True):
     """The new name of a renamed client; empty to keep the name in its certificate."""
 
 
-class CertificateReply(_Body, frozen=True):
-    """A node's certificate and the CAs that all nodes trust, both in PEM format."""
-
-    certificate: str
-    trusted: str
-
-
 class JoinHello(_Body, frozen=True):
     """The first call of a joining host. The server responds with proof that it knows the token."""
 

@@ -12,7 +12,8 @@ from node.proxycfg.external_authz import local_upstreams, mesh_upstreams
 from node.proxycfg.leaf import LeafEntry
 from node.proxycfg.older_proxies import without_named_ports, without_port_numbers
 from node.proxycfg.preloading import PreloadingFeed
-from node.proxycfg.transparent import IntendedUpstreamsFeed, TransparentFeed, with_mode
+from node.proxycfg.transparent import IntendedUpstreamsFeed, TransparentFeed
+from node.queries.proxy_mode import with_mode
 from node.reads.live_views import View
 from raftstate.acl import Authorizer
 from raftstate.chain.extensions import external_authz_of

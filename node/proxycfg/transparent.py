@@ -15,12 +15,12 @@ from node.proxycfg.kubernetes_routes import Configure, NewFeed, RouteFeeds
 from node.proxycfg.named_ports import port_lists
 from node.proxycfg.port_routing import PortRouting
 from node.proxycfg.upstream_feed import UpstreamFeed
+from node.queries.proxy_mode import outbound_port
 from node.reads.live_views import View, ViewSet
 from proxy.authz import compile_policy
 from raftstate.acl import READ, Authorizer
 from raftstate.chain.kinds.mesh import is_mesh_only
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
-from raftstate.chain.transparent import transparent_proxy_of
 from raftstate.model.address import LOOPBACK, host_port, is_ip
 from raftstate.model.catalog import ServiceProxy, Upstream
 from raftstate.model.clusters import cluster_of, federated_datacenter, peer_of, qualified_name, split_qualified_name
@@ -31,13 +31,10 @@ from raftstate.model.sidecar import Endpoint, SidecarUpstream, settings_of
 from raftstate.model.transparent import (
     AMBIGUOUS,
     CLUSTER_IP,
-    DEFAULT_OUTBOUND_PORT,
     DNS_PORT_KEY,
     ON_DEMAND_MAX,
-    TRANSPARENT,
     MeshService,
     TransparentConfig,
-    TransparentProxy,
     instance_on_node,
     parse_upstream_name,
     port_of_upstream,
@@ -51,24 +48,6 @@ UNREADABLE_MAX = 100
 SHARED_ADDRESSES_MAX = 5
 _UNNAMED_SERVICE = "\0"
 _WILDCARDS = {"0.0.0.0": LOOPBACK, "::": "::1"}
-
-
-def with_mode(proxy: ServiceProxy, defaults: Entry, proxy_defaults: Entry) -> ServiceProxy:
-    """Return a proxy with the entries' ``Mode`` and ``TransparentProxy``. Registered values take precedence."""
-    entries = [entry for entry in (defaults, proxy_defaults) if entry]
-    settings = (proxy.transparent, *map(transparent_proxy_of, entries))
-    merged = TransparentProxy(
-        next(filter(None, (item.outbound_listener_port for item in settings)), 0),
-        any(item.dialed_directly for item in settings),
-    )
-    mode = next(filter(None, (proxy.mode, *(entry.get("Mode") for entry in entries))), "")
-    return replace(proxy, mode=mode, transparent_proxy=merged if merged != TransparentProxy() else UNSET)
-
-
-def outbound_port(proxy: ServiceProxy, defaults: Entry, proxy_defaults: Entry) -> int:
-    """Return a proxy's outbound listener port, or 0 in direct mode."""
-    proxy = with_mode(proxy, defaults, proxy_defaults)
-    return proxy.transparent.outbound_listener_port or DEFAULT_OUTBOUND_PORT if proxy.mode == TRANSPARENT else 0
 
 
 class TransparentFeed:

@@ -12,9 +12,8 @@ from msgspec.structs import replace
 from node.access.commands import required_permissions
 from node.access.permissions import Permission, denial_message, first_missing
 from node.access.tokens import TokenResolver, hash_secret
-from node.audit_log.actors import from_datacenter
 from node.errors import NoLeader, Refused
-from node.protocol.callers import ActingFor
+from node.protocol.callers import ActingFor, from_datacenter
 from node.protocol.wire import decode, encode
 from node.replication import diff, global_writes
 from node.replication.local import LocalDatacenter

@@ -45,7 +45,7 @@ from node.protocol.operator_rpcs import (
     WasRemovedAsDead,
     WriteBatch,
 )
-from node.protocol.wire import CERTIFICATE, CertificateReply, Heartbeat, Versions
+from node.protocol.wire import CERTIFICATE, Heartbeat, Versions
 from node.reads.store_reads import StoreReads
 from node.replication.local import LocalDatacenter
 from node.replication.sealing import Sealing
@@ -107,7 +107,7 @@ from node.tls.contexts import (
 )
 from node.tls.expiry import read_certificates
 from node.tls.node_warnings import HostClock, NodeWarnings
-from node.tls.renewal import CertificateRenewal
+from node.tls.renewal import CertificateRenewal, CertificateReply
 from proxy.net.jobs import Job, Work
 from raftstate.errors import RaftError, RolledBack
 from raftstate.model.levels import RAFT_PROTOCOLS, negotiated_level

@@ -36,16 +36,7 @@ from node.protocol.operator_rpcs import (
     RotationResponse,
     RotationStatus,
 )
-from node.protocol.wire import (
-    JOIN_CERTIFICATE,
-    CertificateReply,
-    CertificateRequest,
-    JoinHello,
-    JoinReply,
-    JoinRequest,
-    decode,
-    encode,
-)
+from node.protocol.wire import JOIN_CERTIFICATE, CertificateRequest, JoinHello, JoinReply, JoinRequest, decode, encode
 from node.rpc.server import Call, Methods
 from node.server.agent_reports import LaggingNodes
 from node.server.host_admission import HostAdmission
@@ -54,6 +45,7 @@ from node.tls.contexts import TlsFiles, load_cluster_key
 from node.tls.expiry import read_certificates
 from node.tls.join_tokens import DATACENTER, TOKEN_ROLES, JoinToken, create_token, derive_token, stored_id
 from node.tls.node_ca import NodeCa
+from node.tls.renewal import CertificateReply
 from raftstate.clock import utc_now
 from raftstate.model.cluster_keys import NODE_CA, NODE_CA_KEY
 from raftstate.model.cluster_settings import ClusterSetting

@@ -24,6 +24,7 @@ from node.config.toml_text import toml_of
 from node.consul_config.agent import ConsulAgent
 from node.consul_config.keyring import read_primary_key
 from node.errors import NodeError, PkiError
+from node.host.addresses import split_address
 from node.host.directory import Author, HostDirectory, StateDirectory
 from node.host.files import update_private, write_private
 from node.host.logs import setup_logging
@@ -31,7 +32,7 @@ from node.host.service_manager import notify_ready
 from node.host.text_files import NotText, read_text
 from node.join_port.admission import JoinPolicy
 from node.join_port.discovery import AgentInfo, DiscoveredCluster
-from node.join_port.port import Certificates, JoinPort, split_address
+from node.join_port.port import Certificates, JoinPort
 from node.join_port.secret import SharedSecret
 from node.startup.installation import Installation
 from node.tls.contexts import TlsFiles

@@ -8,8 +8,8 @@ from collections import deque
 from typing import Protocol
 
 from node.config.settings import RPC_PORT, ClusterConfig
+from node.host.addresses import split_address
 from node.host.join_addresses import read_join_addresses
-from node.join_port.port import split_address
 from node.startup.installation import Installation
 from proxy.net.jobs import rounds
 from raftstate.model.address import host_port

@@ -18,10 +18,10 @@ from node.config.file import parse_config
 from node.config.resolve import Configuration, Rank, Source, resolve
 from node.config.settings import RPC_PORT, SERVER, JoinSettings
 from node.config.toml_text import toml_of
+from node.host.addresses import split_address
 from node.host.directory import Author, HostDirectory
 from node.host.files import write_public
 from node.host.service_manager import notify_ready
-from node.join_port.port import split_address
 from node.rpc.join import Address, Joined
 from node.startup.credentials import TokenCredential
 from node.startup.enrollment import enroll, install_joined, patience_of

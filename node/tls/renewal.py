@@ -14,8 +14,9 @@ import random
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+import msgspec
+
 from node.errors import NodeError, PkiError
-from node.protocol.wire import CertificateReply
 from node.tasks import wait_for_event
 from node.tls.contexts import TlsFiles
 from node.tls.expiry import adopted_trust_version, datacenter_error, expiry_warning, summary_of
@@ -28,6 +29,13 @@ log = logging.getLogger("lictor.certificates")
 CHECK_INTERVAL_S = 3600.0
 RETRY_S_MAX = 300.0
 RENEWAL_FRACTION = 2 / 3
+
+
+class CertificateReply(msgspec.Struct, frozen=True, array_like=True):
+    """A node's certificate and the CAs that all nodes trust, both in PEM format."""
+
+    certificate: str
+    trusted: str
 
 
 class CertificateRenewal:

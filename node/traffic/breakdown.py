@@ -14,8 +14,9 @@ import msgspec
 from node.fairness.scheduler import batches, pause
 from node.protocol.reports import AgentTraffic, RecentBreakdown
 from node.traffic.uncounted import UncountedCaller
-from raftstate.model.breakdown import BY_INSTANCE, BY_ROUTE, BY_SUBSET, NAMES_MAX, OTHERS, Outcomes
+from raftstate.model.breakdown import BY_INSTANCE, BY_ROUTE, BY_SUBSET, NAMES_MAX, OTHERS
 from raftstate.model.latency import summed_latency
+from raftstate.model.outcomes import Outcomes
 from raftstate.model.wire import Wire
 
 PodIdentities = Callable[[str], Collection[str] | None]

@@ -9,7 +9,8 @@ from typing import NamedTuple
 from node.protocol.reports import RecentBreakdown
 from node.traffic.ledger import WINDOW_S
 from node.traffic.route_traffic import REPORTS_MAX
-from raftstate.model.breakdown import BY_SUBSET, ROWS_MAX, BreakdownRow, Outcomes, merged_rows
+from raftstate.model.breakdown import BY_SUBSET, ROWS_MAX, BreakdownRow, merged_rows
+from raftstate.model.outcomes import Outcomes
 from raftstate.model.pod_identity import may_be_mesh_name
 
 

@@ -10,9 +10,9 @@ from proxy.message.head import RequestHead
 from proxy.message.local_reply import MALFORMED, LocalReply
 from proxy.telemetry.completed_requests import CompletedRequests
 from proxy.telemetry.failures import FailureLog
-from raftstate.model.breakdown import Outcomes
 from raftstate.model.grpc import FAILED_GRPC
 from raftstate.model.latency import LATENCY_BOUNDS_S
+from raftstate.model.outcomes import Outcomes
 from raftstate.model.route_traffic import RouteCounts
 
 SUCCESS: Final = 0

@@ -9,7 +9,8 @@ import msgspec
 
 from raftstate.chain.schema import BadEntry, Problems, type_info_of
 from raftstate.chain.spelling import normalize_keys
-from raftstate.model.transparent import MODES, TransparentProxy
+from raftstate.model.catalog import TransparentProxy
+from raftstate.model.transparent import MODES
 
 
 def _parse(block: Mapping[str, Any] | None) -> TransparentProxy:

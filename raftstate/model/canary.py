@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final, Literal
 
-from raftstate.model.breakdown import Outcomes
+from raftstate.model.outcomes import Outcomes
 from raftstate.model.wire import Row, Wire
 
 State = Literal["waiting", "running", "paused", "promoted", "rolled-back"]

@@ -14,7 +14,6 @@ from raftstate.model.clusters import cluster_of
 from raftstate.model.levels import RequiredLevel
 from raftstate.model.ports import Ports, ServicePort, default_port, port_name_problem, ports_problem
 from raftstate.model.registration_limits import level_for
-from raftstate.model.transparent import TransparentProxy
 from raftstate.model.wire import Row, Wire
 
 PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
@@ -122,6 +121,19 @@ def with_distinct_labels(upstreams: Sequence[Upstream]) -> list[Upstream]:
         else item
         for item in upstreams
     ]
+
+
+class TransparentProxy(Wire, frozen=True, omit_defaults=True):
+    """``TransparentProxy`` of a registration, ``service-defaults`` or ``proxy-defaults``."""
+
+    outbound_listener_port: int = 0
+    dialed_directly: bool = False
+    """Whether transparent callers may reach one instance at its own address."""
+
+    def problem(self) -> str:
+        """Return why the settings are invalid, or ``""``."""
+        port = self.outbound_listener_port
+        return "" if 0 <= port <= 65535 else f"OutboundListenerPort must be from 1 to 65535, not {port}"
 
 
 class ServiceProxy(Wire, frozen=True):

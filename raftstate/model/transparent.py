@@ -109,19 +109,6 @@ def extra_address_problem(text: str) -> str:
     return ""
 
 
-class TransparentProxy(Wire, frozen=True, omit_defaults=True):
-    """``TransparentProxy`` of a registration, ``service-defaults`` or ``proxy-defaults``."""
-
-    outbound_listener_port: int = 0
-    dialed_directly: bool = False
-    """Whether transparent callers may reach one instance at its own address."""
-
-    def problem(self) -> str:
-        """Return why the settings are invalid, or ``""``."""
-        port = self.outbound_listener_port
-        return "" if 0 <= port <= 65535 else f"OutboundListenerPort must be from 1 to 65535, not {port}"
-
-
 class DirectInstance(Wire, frozen=True, omit_defaults=True):
     """The address and port at which an instance is dialed directly."""
 

@@ -23,12 +23,11 @@ from node.protocol.levels import LEVEL_REASONS
 from node.protocol.operator_rpcs import FinalizeUpgrade, TransferLeader
 from node.protocol.wire import APPLY, ApplyReply, ApplyRequest, decode, encode
 from node.server.node import ServerNode
-from raftstate.model.catalog import KIND_CONNECT_PROXY, Node, ServiceInstance, ServiceProxy
+from raftstate.model.catalog import KIND_CONNECT_PROXY, Node, ServiceInstance, ServiceProxy, TransparentProxy
 from raftstate.model.intention import Intention
 from raftstate.model.kv import Session
 from raftstate.model.levels import LEVEL
 from raftstate.model.peering import PENDING, Peering
-from raftstate.model.transparent import TransparentProxy
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from raftstate.state.machine import StateMachine

@@ -28,7 +28,6 @@ from node.protocol.wire import (
     HEARTBEAT,
     SIGN,
     ApplyRequest,
-    CertificateReply,
     CertificateRequest,
     Heartbeat,
     SignRequest,
@@ -43,6 +42,7 @@ from node.startup.enrollment import install_joined
 from node.tls.certificates import create_csr, install
 from node.tls.contexts import ALPN_RPC, TlsFiles, client_context
 from node.tls.join_tokens import JoinToken, parse_token
+from node.tls.renewal import CertificateReply
 from raftstate.model.acl import Token
 from raftstate.model.catalog import Node, ServiceInstance
 from raftstate.model.hosts import accessor_id_for, host_id_of, serial_for

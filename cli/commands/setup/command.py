@@ -45,11 +45,11 @@ from node.config.toml_text import toml_of
 from node.consul_config.host import Interfaces, host_addresses
 from node.consul_config.this_host import interfaces
 from node.errors import ClonedHost, PkiError
+from node.host.addresses import split_address
 from node.host.directory import Author, HostDirectory
 from node.host.files import update_private, write_public
 from node.host.host_tokens import DNS, MANAGEMENT, read_token, save_tokens, token_path
 from node.host.join_addresses import save_join_addresses
-from node.join_port.port import split_address
 from node.rpc.join import server_addresses
 from node.startup.token_join import join_cluster
 from node.tls.certificates import ensure_local_pki, require_node

@@ -9,13 +9,13 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import msgspec
 
 from node.access.reading import Reader
-from node.agent.agent import LocalAgent
 from node.backend import Backend, Reads
+from node.config.agent_options import AgentOptions
 from node.diagnosis.evidence import ListenerKey, PathProbe
 from node.errors import NodeError, Refused, Unsupported
 from node.fairness.subtasks import gather
@@ -23,6 +23,7 @@ from node.protocol.declarations import call_operator
 from node.protocol.reports import AgentProbeReply, AgentProbeRequest, GetRouteTraffic, Probe, RouteTraffic
 from node.traffic.snapshot import ProxyState, Traffic, decode_traffic
 from node.traffic.view import MeshView
+from raftstate.model.certificates import CARoots
 from raftstate.model.intention import Intention
 from raftstate.model.linked_trust import LinkedTrust
 from raftstate.model.listener_name import is_listener
@@ -40,6 +41,27 @@ PATH_PROBE_S = 6.0
 RESTRICTED = "access control hides part of the mesh from this token: it needs to read all services, nodes and mesh"
 
 
+class _Prober(Protocol):
+    async def run_probes(self, request: AgentProbeRequest) -> tuple[ProbeResult, ...]: ...
+
+
+class _Leaves(Protocol):
+    def roots(self) -> CARoots | None: ...
+
+
+class DiagnosingAgent(Protocol):
+    """What a diagnosis uses of the agent on which it runs."""
+
+    @property
+    def options(self) -> AgentOptions: ...
+
+    @property
+    def mesh_reports(self) -> _Prober: ...
+
+    @property
+    def leaves(self) -> _Leaves: ...
+
+
 @dataclass(frozen=True)
 class Collector:
     """One request's access to a datacenter. Its reads raise NodeError."""
@@ -49,7 +71,7 @@ class Collector:
     unfiltered: Backend
     view: MeshView
     reader: Reader | None
-    agent: LocalAgent
+    agent: DiagnosingAgent
     datacenter: str
     is_remote: bool
     default_allow: bool

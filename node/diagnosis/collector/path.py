@@ -30,8 +30,8 @@ from node.protocol.reports import AgentProbeRequest
 from node.proxycfg.named_ports import app_ports
 from node.proxycfg.port_routing import chain_port
 from node.proxycfg.traffic import default_protocol, endpoints_of, mode_of, protocol_of
-from node.proxycfg.transparent import outbound_port
 from node.queries.gateways import entries_of, ingress_routes_to
+from node.queries.proxy_mode import outbound_port
 from node.traffic.egress import ExternalServices
 from node.traffic.older import Entries
 from node.traffic.snapshot import ProxyState

@@ -20,8 +20,8 @@ from node.http.acl.filtered_context import filtered_context
 from node.http.acl.host_operator import host_operator, is_host_operator
 from node.http.body import Body
 from node.http.context import OPEN, REQUEST_CONTEXT, Context, Route
+from node.http.cross_site import cross_site_error
 from node.http.errors import HttpError
-from node.http.middleware import cross_site_error
 from node.http.permit import COMMAND_AUTHORIZED, PERMISSIONS, PRINCIPAL, TOKEN_WATCHED, require_permissions
 from raftstate.acl import DENY
 

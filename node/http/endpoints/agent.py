@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from node.access.permissions import Permission
 from node.access.tokens import AgentTokens
 from node.config.reload import Changes
+from node.config.token_kinds import TOKEN_KINDS, token_kind
 from node.errors import NodeError
 from node.fairness.subtasks import gather
 from node.http.context import AGENT_READ, AGENT_WRITE, FILTER, OPERATOR_WRITE, Context, Routes, by_path
@@ -391,11 +392,11 @@ async def token(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise HttpError(401, "ACL support disabled")
     body = await body_as(ctx, request, TokenBody)
     kind = request.match_info["kind"]
-    if body.token and AgentTokens.OLD_NAMES.get(kind, kind) == AgentTokens.RECOVERY:
+    if body.token and token_kind(kind) == AgentTokens.RECOVERY:
         warn(AgentTokens.RECOVERY_WARNING)
     try:
         await asyncio.to_thread(ctx.access.agent_tokens.set, kind, body.token)
     except KeyError:
-        raise NotFound(f"Token {kind[:40]!r} is unknown; known: {', '.join(ctx.access.agent_tokens.KINDS)}") from None
+        raise NotFound(f"Token {kind[:40]!r} is unknown; known: {', '.join(TOKEN_KINDS)}") from None
     ctx.agent.sidecar_tokens.recheck()
     return empty()

@@ -13,7 +13,7 @@ from aiohttp import web
 
 from node.http.context import Context
 from node.proxycfg.traffic import default_protocol, protocol_of, sidecar_config, upstream_config
-from node.proxycfg.transparent import with_mode
+from node.queries.proxy_mode import with_mode
 from raftstate.model.catalog import CatalogService, InstanceHealth, ServiceInstance, ServiceProxy, Upstream
 
 Entry = Mapping[str, Any]

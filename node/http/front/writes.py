@@ -26,12 +26,13 @@ from node.fairness.large_writes import SMALL_BYTES_MAX
 from node.fairness.scheduler import scheduler
 from node.fairness.usage import Party
 from node.http.context import Context
+from node.http.cross_site import cross_site_error
 from node.http.errors import HttpError
 from node.http.fair_share import node_at
 from node.http.front.client import Client
 from node.http.front.heads import Head, ParsedHeaders
 from node.http.front.responses import encode, json_ok
-from node.http.middleware import cross_site_error, node_error
+from node.http.middleware import node_error
 from node.http.request_log import Exchange, logs_every_request
 from node.http.request_metrics import count_path, status_of
 from node.http.respond import JSON_TYPE

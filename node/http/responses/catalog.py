@@ -10,11 +10,10 @@ from typing import Any, Literal, TypedDict
 from msgspec import UNSET, UnsetType, field
 
 from node.http.responses.common import ResponseBody
-from raftstate.model.catalog import CatalogService, Check, Node, Weights
+from raftstate.model.catalog import CatalogService, Check, Node, TransparentProxy, Weights
 from raftstate.model.expose import ExposedPath
 from raftstate.model.mesh_gateway import MeshGatewayConfig
 from raftstate.model.ports import Ports
-from raftstate.model.transparent import TransparentProxy
 from raftstate.model.wire import Wire
 
 AggregatedStatus = Literal["passing", "warning", "critical", "maintenance"]

@@ -35,6 +35,7 @@ from node.server import logins, mesh_traffic, rejoin, writes
 from node.startup import configured
 from node.tls.consul_certificates import Signature
 from node.tls.node_ca import NodeCa
+from node.tls.renewal import CertificateReply
 from proxy.identity import renewal
 from proxy.workers import ipc
 from raftstate.chain.kinds import KINDS
@@ -65,7 +66,7 @@ _MESSAGES: dict[str, Any] = {
     "rpc heartbeat reply": wire.HeartbeatReply,
     "rpc agents report": wire.AgentsReport,
     "rpc certificate request": wire.CertificateRequest,
-    "rpc certificate reply": wire.CertificateReply,
+    "rpc certificate reply": CertificateReply,
     "rpc join hello": wire.JoinHello,
     "rpc join request": wire.JoinRequest,
     "rpc join reply": wire.JoinReply,

@@ -13,10 +13,11 @@ import pytest
 from proxy.config.configuration import Configuration
 from proxy.control.traffic_reports import TrafficReports, _compatible, _compatible_observations
 from proxy.roles.report import ProxyReport
-from raftstate.model.breakdown import BY_INSTANCE, BY_SUBSET, BreakdownRow, Outcomes
+from raftstate.model.breakdown import BY_INSTANCE, BY_SUBSET, BreakdownRow
 from raftstate.model.external import STATES_MAX, ExternalState
 from raftstate.model.latency import Histogram
 from raftstate.model.observations import FailureStreak, ProxyObservations
+from raftstate.model.outcomes import Outcomes
 from raftstate.model.route_traffic import RouteCounts
 from raftstate.model.sidecar import SidecarAck, Watch
 from raftstate.model.traffic import CallerCounts, EjectedInstance, RefusalCause, SidecarTraffic, Tap, TappedCall

@@ -15,9 +15,9 @@ from node.canary import comparison
 from node.canary.decision import Observation, decide, with_state
 from node.canary.sampling import Sampler
 from node.traffic.breakdown import NodeCounts, SubsetReports
-from raftstate.model.breakdown import Outcomes
 from raftstate.model.canary import Canary, Sample, Schedule
 from raftstate.model.latency import Histogram
+from raftstate.model.outcomes import Outcomes
 from tests.support.canary import outcomes
 
 NEW = Canary("shop", "id", "version=v2", "", Schedule((5.0, 25.0, 50.0, 100.0), 20.0, 100))

@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from node.protocol.reports import AgentTraffic, GetTraffic, PairTraffic, RecentBreakdown, Report, SidecarState
-from raftstate.model.breakdown import BY_INSTANCE, BreakdownRow, Outcomes
+from raftstate.model.breakdown import BY_INSTANCE, BreakdownRow
+from raftstate.model.outcomes import Outcomes
 from raftstate.model.wire import to_msgpack
 from tests.support.acl import ROOT, ask, guarded, token_with
 

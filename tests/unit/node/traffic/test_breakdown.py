@@ -18,8 +18,9 @@ from node.traffic.uncounted import uncounted_callers
 from proxy.clusters.balancer import Balancer
 from proxy.clusters.breakdown import BreakdownCounters
 from proxy.http.counters import SUCCESS, HttpCounters
-from raftstate.model.breakdown import BY_SUBSET, NAMES_MAX, OTHERS, BreakdownRow, Outcomes
+from raftstate.model.breakdown import BY_SUBSET, NAMES_MAX, OTHERS, BreakdownRow
 from raftstate.model.latency import LATENCY_BOUNDS_S, Histogram
+from raftstate.model.outcomes import Outcomes
 from raftstate.model.permissive import PlaintextCaller, PlaintextReport
 
 NOW = 3_000_010.0

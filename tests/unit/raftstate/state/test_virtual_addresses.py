@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from msgspec import UNSET
 
-from raftstate.model.catalog import Check, ServiceProxy
+from raftstate.model.catalog import Check, ServiceProxy, TransparentProxy
 from raftstate.model.transparent import (
     AMBIGUOUS,
     NAMESPACE_NOTE,
@@ -17,7 +17,6 @@ from raftstate.model.transparent import (
     ClusterIpRoute,
     DirectInstance,
     MeshService,
-    TransparentProxy,
     candidate_addresses,
 )
 from raftstate.state import commands as c
