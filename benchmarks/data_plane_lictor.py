@@ -21,6 +21,7 @@ from pathlib import Path
 
 import msgspec
 
+from benchmarks.checkouts import benchmark_module
 from proxy.net.event_loop import SidecarLoop
 from proxy.roles.options import OFF, SidecarOptions
 from proxy.runtime.proxy import Proxy
@@ -94,7 +95,8 @@ def start(
         path = directory / f"{name}-{side}.json"
         log = f"{directory}/{name}-{side}.log" if settings.access_log else ""
         path.write_bytes(msgspec.json.encode(msgspec.structs.replace(spec, workers=settings.workers, access_log=log)))
-        command = [sys.executable, "-m", "benchmarks.data_plane_lictor", str(path), "--loop", settings.loop]
+        module = benchmark_module(root, "data_plane_lictor")
+        command = [sys.executable, "-m", module, str(path), "--loop", settings.loop]
         processes.append(subprocess.Popen([*settings.launcher, *command], cwd=root))
     return processes
 

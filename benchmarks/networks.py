@@ -24,6 +24,7 @@ import msgspec
 from benchmarks import data_plane_envoy as envoys
 from benchmarks import data_plane_lictor as sidecars
 from benchmarks import mesh_gateways
+from benchmarks.checkouts import benchmark_module
 from benchmarks.network_apps import GRPC_PORT, HTTP_PORT, Figures
 from raftstate.model.address import LOOPBACK
 from raftstate.model.intention import Intention
@@ -113,7 +114,7 @@ class Pair:
             host, root = (self.caller, caller_root) if name in CALLER_PROXIES else (self.server, server_root)
             path = host.directory / f"{name}.json"
             path.write_bytes(msgspec.json.encode(spec))
-            command = (sys.executable, "-m", "benchmarks.data_plane_lictor", str(path))
+            command = (sys.executable, "-m", benchmark_module(root, "data_plane_lictor"), str(path))
             self._processes.append((host, host.start(*command, cwd=root, stderr=None).pid))
         return specs["web"].upstreams[0][2]
 

@@ -31,6 +31,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from benchmarks import data_plane, dns, grpc_pair, http_api, traffic
+from benchmarks.checkouts import benchmark_file, benchmark_module
 from benchmarks.cpu_time import cpu_s
 from benchmarks.http_load import put_request, run_load
 from benchmarks.instructions import Callgrind
@@ -324,9 +325,9 @@ def program(words: str, figures: str, _releases: Releases, *, ours: bool = False
     older one's cannot.
     """
     name, *options = words.split()
-    run = ["-P", str(ROOT / "benchmarks" / f"{name}.py")] if ours else ["-m", "benchmarks." + name]
 
     def measure(release: Release) -> Figures:
+        run = ["-P", str(benchmark_file(ROOT, name))] if ours else ["-m", benchmark_module(release.tree, name)]
         for _ in range(2):  # on a busy machine one may be late for its own limits
             done = subprocess.run(
                 [sys.executable, *run, *options],
