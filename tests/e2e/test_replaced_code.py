@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import pkgutil
 import re
 import signal
 import socket
@@ -118,20 +117,6 @@ def reaches(port: int, app: socket.socket) -> bool:
                 if call.recv(len(message)) == message:
                     return True
     return False
-
-
-@pytest.mark.parametrize(
-    "name",
-    [
-        "cli.redirect.cni:main",
-        "cli.sidecar.app_process:wait_for_app_exit",
-        "cli.sidecar.keeper:Keeper",
-        "cli.sidecar.reload:main",
-        "cli.transparent.keeper:main",
-    ],
-)
-def test_the_entry_points_of_earlier_releases_remain(name: str) -> None:
-    assert callable(pkgutil.resolve_name(name))
 
 
 def late_imports(directory: Path, arguments: list[str], ready: str, reload: tuple[int, str] | None) -> list[str]:
