@@ -16,8 +16,8 @@ END
 "$environment/bin/pip" install -q -c requirements.lock -r "$environment/requirements.txt"
 
 "$environment/bin/pytest" -q -o cache_dir="$environment/cache" -n "$(nproc)" --dist=loadfile \
-    tests/unit/node/agent tests/unit/node/http/front tests/unit/node/rpc tests/unit/node/tls \
-    tests/unit/node/test_json_text.py \
+    tests/unit/node/agent tests/unit/node/api/http/server/front tests/unit/node/backend/rpc tests/unit/node/security/tls \
+    tests/unit/node/config/input/test_json_text.py \
     tests/unit/proxy/{admission,identity,net,router,http/h1,{clusters,http}/test_*.py} \
     tests/integration/node/agent tests/integration/proxy/net
 PYTHONPATH=$PWD "$environment/bin/python" -m cli demo

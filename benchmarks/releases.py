@@ -9,7 +9,7 @@ medians, and the median ratio with its uncertainty. If a figure is worse by more
 uncertainty, its group is measured again, and the command exits with 1 if that confirms it. On a busy machine, rely on
 CPU time per operation rather than rates.
 
-Needs what ``benchmarks.data_plane`` needs, and dnsperf; ``--only instructions`` needs Valgrind.
+Needs what ``benchmarks.proxy.data_plane`` needs, and dnsperf; ``--only instructions`` needs Valgrind.
 """
 
 from __future__ import annotations
@@ -30,14 +30,16 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from benchmarks import data_plane, dns, grpc_pair, http_api, traffic
-from benchmarks.checkouts import benchmark_file, benchmark_module
-from benchmarks.cpu_time import cpu_s
-from benchmarks.http_load import put_request, run_load
-from benchmarks.instructions import Callgrind
-from benchmarks.release_report import WORSE, Comparison, line, title
-from cli.cluster.layout import Layout
-from cli.cluster.ports import free_offset
+from benchmarks.control_plane import dns, http_api
+from benchmarks.proxy import data_plane, grpc_pair
+from benchmarks.support import traffic
+from benchmarks.support.checkouts import benchmark_file, benchmark_module
+from benchmarks.support.cpu_time import cpu_s
+from benchmarks.support.http_load import put_request, run_load
+from benchmarks.support.instructions import Callgrind
+from benchmarks.support.release_report import WORSE, Comparison, line, title
+from cli.local.cluster.layout import Layout
+from cli.local.cluster.ports import free_offset
 from tests.support.certs import TestCA
 from tests.support.grpc_echo import GrpcEcho
 

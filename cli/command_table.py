@@ -5,11 +5,11 @@ from __future__ import annotations
 import importlib
 from typing import NamedTuple
 
-from cli.flags import (
+from cli.terminal.flags import (
     Command,
     Commands,
 )
-from cli.output import called_as_consul
+from cli.terminal.output import called_as_consul
 
 
 class TopLevel(NamedTuple):

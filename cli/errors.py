@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from node.api_client.errors import AgentDown, NoAgent, NoLeader, OutcomeUnknown, Rejected
+from node.api.client.errors import AgentDown, NoAgent, NoLeader, OutcomeUnknown, Rejected
 from raftstate.user_errors import UsageError, UserFacingError
 
 __all__ = [

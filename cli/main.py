@@ -13,6 +13,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from cli.api.local_nodes import DEFAULT_DIR
 from cli.command_table import GROUPS, TOP_LEVEL_COMMANDS, load
 from cli.compiled import stale_warning
 from cli.errors import (
@@ -26,7 +27,7 @@ from cli.errors import (
     UserFacingError,
     exit_code_of,
 )
-from cli.flags import (
+from cli.terminal.flags import (
     HELP,
     Args,
     Command,
@@ -37,12 +38,11 @@ from cli.flags import (
     suggest,
     usage,
 )
-from cli.local_nodes import DEFAULT_DIR
-from cli.output import called_as_consul, echo, note, warning_printer
-from cli.standard_streams import StdoutError, discard_stdout, prepare_streams
-from cli.unsupported import command_reason
-from raftstate.model.input_warnings import WarningsTo
+from cli.terminal.output import called_as_consul, echo, note, warning_printer
+from cli.terminal.standard_streams import StdoutError, discard_stdout, prepare_streams
+from cli.terminal.unsupported import command_reason
 from raftstate.model.reason_codes import TOKEN_NOT_FOUND, UNKNOWN_KIND
+from raftstate.model.values.input_warnings import WarningsTo
 
 HELP_WORDS = (*HELP, "help")
 """Arguments that request help when given instead of a command."""
@@ -152,7 +152,7 @@ def run(argv: Sequence[str]) -> int:
             f"lictor: unknown command {argv[0]!r}.{suggest(word, list(TOP_LEVEL_COMMANDS))} See: lictor -help"
         )
     if word in PROXIES:
-        from node.sidecar.reload import prepare_handover
+        from node.processes.sidecar.reload import prepare_handover
 
         prepare_handover()
     commands = load(word)
@@ -191,7 +191,7 @@ def _run_command(command: Command, args: Args) -> int:
             raise Rejected(text, error.status, error.reason) from None
         if error.reason != TOKEN_NOT_FOUND:
             raise
-        from cli.connection import token_source
+        from cli.api.connection import token_source
 
         source = token_source(args)
         token = f"the token from {source}" if source else "the agent's default token"
@@ -236,7 +236,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     except UserFacingError as error:
         note(f"Error: {error}")
         if isinstance(error, NoAgent) and os.path.isdir(DEFAULT_DIR):
-            from cli.cluster.supervisor import running_node_hint
+            from cli.local.cluster.supervisor import running_node_hint
 
             if text := running_node_hint(str(error)):
                 note(text)

@@ -10,7 +10,7 @@ from typing import ClassVar
 
 from proxy.net.os_errors import reason_of as reason_of
 from raftstate.model import reason_codes as reasons
-from raftstate.model.clusters import peer_of
+from raftstate.model.values.clusters import peer_of
 
 
 class NodeError(Exception):
@@ -98,7 +98,7 @@ class Unsupported(BadRequest):
 
 
 class UnknownMethod(Unsupported):
-    """It does not even know the method of `node.protocol.wire`."""
+    """It does not even know the method of `node.backend.protocol.wire`."""
 
     reason = reasons.UNKNOWN_METHOD
 

@@ -14,7 +14,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from cli.command_table import TOP_LEVEL_COMMANDS, load
 from cli.commands.completion.command import bash, choices, fish, zsh
 from cli.errors import EXIT_CODES
-from cli.flags import Command
+from cli.terminal.flags import Command
 from node.version import LICTOR_VERSION
 
 

@@ -38,7 +38,7 @@ def distance(changed: Path, test: Path, source: str) -> Distance:
         return Distance.ITSELF
     if changed.suffix == ".md":
         return Distance.OWN_TEST if test in DOCS_TESTS else Distance.UNRELATED
-    package = Path(*test.parent.parts[2:])  # tests/unit/node/dns is about node/dns
+    package = Path(*test.parent.parts[2:])  # tests/unit/node/api/dns is about node/api/dns
     is_nearby = bool(package.parts) and package in changed.parents[:2]
     if is_nearby and test.stem.startswith((f"test_{changed.stem}", f"test_{changed.parent.name}")):
         return Distance.OWN_TEST

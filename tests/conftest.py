@@ -16,8 +16,8 @@ from hypothesis import HealthCheck, settings
 from xdist.remote import Producer
 from xdist.scheduler import LoadFileScheduling
 
-from cli.cluster.processes import reap
 from cli.compiled import stale_warning
+from cli.local.cluster.processes import reap
 from tests.support.isolation import isolate
 from tests.support.late_accepts import close_late_accepts
 from tests.tiers.rules import Tier, layer_of

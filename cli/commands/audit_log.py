@@ -11,13 +11,13 @@ from typing import Any
 
 import msgspec
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
 from cli.errors import CliError, Rejected
-from cli.flags import Args, Commands, Flag, duration, whole_number
-from cli.output import Styled, echo, note, one_line, print_table
-from cli.rows import print_if_json
-from node.protocol import audit_log_rpcs as rpcs
-from node.protocol.audit_log_rpcs import Change, Listing, Record, ServerStatus, Verification
+from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
+from cli.terminal.output import Styled, echo, note, one_line, print_table
+from cli.terminal.rows import print_if_json
+from node.backend.protocol import audit_log_rpcs as rpcs
+from node.backend.protocol.audit_log_rpcs import Change, Listing, Record, ServerStatus, Verification
 from raftstate.clock import utc_now
 from raftstate.model.reason_codes import NOT_FOUND, UNSUPPORTED
 

@@ -6,8 +6,8 @@ from typing import Any
 
 from cli.compiled import is_compiled
 from cli.errors import UsageError
-from cli.flags import Args, Commands, Flag
-from cli.output import called_as_consul, echo, print_json
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import called_as_consul, echo, print_json
 from node.host.bundle import bundled_versions
 from node.host.installation import commit
 from node.version import CONSUL_BUILD_DATE, CONSUL_VERSION, LICTOR_VERSION

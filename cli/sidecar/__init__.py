@@ -1,1 +1,1 @@
-"""Only entry points whose paths must not change. The code is in `node.sidecar`."""
+"""Only entry points whose paths must not change. The code is in `node.processes.sidecar`."""

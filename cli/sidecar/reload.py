@@ -2,7 +2,7 @@
 
 import sys
 
-from node.sidecar.reload import main
+from node.processes.sidecar.reload import main
 
 if __name__ == "__main__":
     sys.exit(main())

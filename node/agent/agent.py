@@ -9,41 +9,42 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import partial
 
-from node.access.tokens import AccessControl, lookup_key
 from node.agent.checks.manager import CheckManager
 from node.agent.checks.ttl_states import TtlStates
-from node.agent.definitions import CheckDefinition, ServiceDefinition
 from node.agent.external import ExternalChecker, external_check_capabilities
 from node.agent.local import NODE_ITEM, LocalState, SidecarOrigin
 from node.agent.mesh_reports import MeshReports
+from node.agent.proxy_config.builder import ProxyState
+from node.agent.proxy_config.cache.dns import DnsCache
+from node.agent.proxy_config.cache.files import CacheFiles
+from node.agent.proxy_config.cache.sidecars import SidecarCache
+from node.agent.proxy_config.cache.tokens import SidecarTokens
+from node.agent.proxy_config.feed import SidecarFeed
+from node.agent.proxy_config.key_sets import KeySets
+from node.agent.proxy_config.leaf import LeafManager
 from node.agent.registrations import NotRegistered, Registrations
 from node.agent.renaming import NodeRenamer
 from node.agent.store import AgentStore
 from node.agent.streams.manager import SidecarStreams
 from node.agent.sync import AntiEntropy
-from node.audit_log.key_reads import KeyReadReports
-from node.backend import Backend
+from node.backend.acl.tokens import AccessControl, lookup_key
+from node.backend.interface import Backend
+from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.operator_rpcs import GetAutopilotHealth, RemovePeer, TransferLeader
+from node.backend.protocol.reports import TokenUser
+from node.backend.selection.external_checks import CAPABILITIES_META
+from node.backend.state_reads.live_views import Views
 from node.config.agent_options import AgentOptions
+from node.config.definitions.services_and_checks import CheckDefinition, ServiceDefinition
 from node.config.settings import NodeConfig
 from node.errors import NodeError
 from node.host.data_dir import node_id
 from node.jobs import AgentJob
-from node.protocol.declarations import call_operator
-from node.protocol.operator_rpcs import GetAutopilotHealth, RemovePeer, TransferLeader
-from node.protocol.reports import TokenUser
-from node.proxycfg.builder import ProxyState
-from node.proxycfg.cache.dns import DnsCache
-from node.proxycfg.cache.files import CacheFiles
-from node.proxycfg.cache.sidecars import SidecarCache
-from node.proxycfg.cache.tokens import SidecarTokens
-from node.proxycfg.feed import SidecarFeed
-from node.proxycfg.key_sets import KeySets
-from node.proxycfg.leaf import LeafManager
-from node.queries.external_checks import CAPABILITIES_META
-from node.reads.live_views import Views
+from node.observability.audit_log.key_reads import KeyReadReports
 from node.tasks import Tasks
 from node.version import LICTOR_VERSION
-from raftstate.model.catalog import (
+from raftstate.model.proxy.sidecar_headers import Capabilities
+from raftstate.model.rows.catalog import (
     ALL_GATEWAYS,
     ENVOY_DRAIN_REASON,
     NODE_WARNING,
@@ -52,7 +53,6 @@ from raftstate.model.catalog import (
     Node,
     ServiceInstance,
 )
-from raftstate.model.sidecar_headers import Capabilities
 
 log = logging.getLogger("lictor.agent")
 
@@ -277,7 +277,7 @@ async def leave_raft(server: str, backend: Backend, deregister: Callable[[], Awa
     """Remove ``server`` from Raft, after calling ``deregister`` to remove its services from the catalog.
 
     As with Consul's graceful leave, this reduces the quorum size. A restarted server asks to be added again
-    (:mod:`node.server.joining`).
+    (:mod:`node.server.membership.joining`).
 
     Return why the server is still a peer; empty if it was removed or is the only voter. Raises NodeError.
     """

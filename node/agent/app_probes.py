@@ -16,8 +16,8 @@ from pathlib import Path
 import msgspec
 
 from node.agent.upstream_probes import proc_address
-from raftstate.model.address import LOOPBACK, host_port
-from raftstate.model.sidecar import ProbeResult
+from raftstate.model.proxy.sidecar import ProbeResult
+from raftstate.model.values.address import LOOPBACK, host_port
 
 HUNG = "hung"
 """The cause in a probe's result."""

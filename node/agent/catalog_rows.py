@@ -7,9 +7,9 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from node.access.queries import SINGLE_ROW_KEY
-from node.reads.live_views import View
-from raftstate.model.catalog import SERF_HEALTH, Check, Node, ServiceInstance
+from node.backend.acl.queries import SINGLE_ROW_KEY
+from node.backend.state_reads.live_views import View
+from raftstate.model.rows.catalog import SERF_HEALTH, Check, Node, ServiceInstance
 from raftstate.state.commands import CatalogRegister
 
 

@@ -11,19 +11,19 @@ from collections.abc import Sequence
 
 from msgspec import UNSET
 
+from node.agent.proxy_config.leaf import LeafManager
 from node.agent.streams.probes import SidecarProbes
-from node.backend import Backend, backend_of
-from node.protocol.reports import AgentProbeRequest
-from node.proxycfg.leaf import LeafManager
-from node.proxycfg.listed_instances import instances_query, remote_endpoints
-from node.proxycfg.traffic import endpoints_of
-from raftstate.model.address import host_port
-from raftstate.model.catalog import InstanceHealth
-from raftstate.model.clusters import split_service_key
-from raftstate.model.linked_trust import LinkedTrust
-from raftstate.model.plan import Target
-from raftstate.model.ports import split_port_reference
-from raftstate.model.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult, SidecarUpstream
+from node.backend.interface import Backend, backend_of
+from node.backend.protocol.reports import AgentProbeRequest
+from node.backend.selection.listed_instances import instances_query, remote_endpoints
+from node.backend.selection.proxy_settings import endpoints_of
+from raftstate.model.proxy.plan import Target
+from raftstate.model.proxy.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult, SidecarUpstream
+from raftstate.model.rows.catalog import InstanceHealth
+from raftstate.model.rows.linked_trust import LinkedTrust
+from raftstate.model.rows.ports import split_port_reference
+from raftstate.model.values.address import host_port
+from raftstate.model.values.clusters import split_service_key
 
 CONNECT_TIMEOUT_S = 4.0
 GONE = ProbeResult("gone", "the caller's agent cannot find its sidecar in the catalog")

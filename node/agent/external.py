@@ -18,17 +18,23 @@ from node.agent.checks.ping import may_ping, ping_probe
 from node.agent.checks.probes import probe_for
 from node.agent.checks.resolving import InternalAddressError, all_addresses, external_addresses
 from node.agent.checks.runner import CheckResult, Probe, run_check
-from node.agent.definitions import CheckDefinition
-from node.backend import Backend
+from node.backend.interface import Backend
+from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.external_rpcs import (
+    AssignedCheck,
+    AssignedChecks,
+    GetAssignedChecks,
+    RemoveInstance,
+    ReportResult,
+)
+from node.backend.selection.external_checks import CHECKS, INTERNAL_ADDRESSES, NODE_HEALTH, PING
 from node.config.agent_options import AgentOptions
+from node.config.definitions.services_and_checks import CheckDefinition
+from node.config.input.consul_json import BadJson, convert
 from node.errors import NodeError
-from node.input.consul_json import BadJson, convert
 from node.jobs import AgentJob
-from node.protocol.declarations import call_operator
-from node.protocol.external_rpcs import AssignedCheck, AssignedChecks, GetAssignedChecks, RemoveInstance, ReportResult
-from node.queries.external_checks import CHECKS, INTERNAL_ADDRESSES, NODE_HEALTH, PING
 from node.tasks import Tasks
-from raftstate.model.catalog import CRITICAL, Check
+from raftstate.model.rows.catalog import CRITICAL, Check
 
 log = logging.getLogger("lictor.agent.external")
 

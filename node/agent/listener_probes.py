@@ -16,11 +16,11 @@ from datetime import UTC, datetime
 
 from proxy.matching.hostnames import Hostnames
 from proxy.net.trusted_proxies import TrustedProxies
-from raftstate.chain.certificate_status import certificate_covers
-from raftstate.model.address import LOOPBACK, host_port, is_ip
-from raftstate.model.plan import HTTP_PROTOCOLS
-from raftstate.model.sidecar import GatewayListener, ListenerTls, ProbeResult, SidecarUpstream
-from raftstate.model.wording import join_names
+from raftstate.entries.certificate_status import certificate_covers
+from raftstate.model.proxy.plan import HTTP_PROTOCOLS
+from raftstate.model.proxy.sidecar import GatewayListener, ListenerTls, ProbeResult, SidecarUpstream
+from raftstate.model.values.address import LOOPBACK, host_port, is_ip
+from raftstate.model.values.wording import join_names
 
 TIMEOUT_S = 2.0
 _RESET_ON_CLOSE = struct.pack("ii", 1, 0)

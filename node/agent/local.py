@@ -13,10 +13,11 @@ from typing import Literal
 
 import msgspec
 
-from node.agent.definitions import CheckDefinition, ServiceDefinition
 from node.agent.port_claims import PortClaims, Ranks
-from node.traffic import older
-from raftstate.model.catalog import (
+from node.config.definitions.services_and_checks import CheckDefinition, ServiceDefinition
+from node.observability.traffic import older
+from raftstate.model.proxy.sidecar_facts import NO_FACTS, DownReason, SidecarFacts, facts_in
+from raftstate.model.rows.catalog import (
     CRITICAL,
     NODE_WARNING,
     PASSING,
@@ -27,8 +28,7 @@ from raftstate.model.catalog import (
     ServiceInstance,
     serves_gateway,
 )
-from raftstate.model.ports import Ports, default_port, default_port_name, inherited_ports
-from raftstate.model.sidecar_facts import NO_FACTS, DownReason, SidecarFacts, facts_in
+from raftstate.model.rows.ports import Ports, default_port, default_port_name, inherited_ports
 
 Item = tuple[Literal["node", "service", "check"], str]
 """Identifies one of this node's catalog rows: the node itself, or a service or check by id."""

@@ -20,14 +20,13 @@ import msgspec
 from node.agent.app_probes import probe_apps
 from node.agent.connectivity_probes import run_probes
 from node.agent.local import LocalState, worst
+from node.agent.proxy_config.leaf import LeafManager
 from node.agent.streams.probes import SidecarProbes
 from node.agent.streams.traffic import REPORT_INTERVAL_S, TrafficReports
-from node.backend import Backend
-from node.config.trusted_network import trusts_network
-from node.errors import BadRequest, NodeError, Refused
-from node.protocol.access_settings import AccessDefaults
-from node.protocol.declarations import call_operator
-from node.protocol.reports import (
+from node.backend.interface import Backend
+from node.backend.protocol.access_settings import AccessDefaults
+from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.reports import (
     CALLS_MAX,
     MESSAGE_CHARS_MAX,
     AgentProbeReply,
@@ -40,13 +39,14 @@ from node.protocol.reports import (
     SidecarState,
     TokenUser,
 )
-from node.proxycfg.leaf import LeafManager
+from node.config.trusted_network import trusts_network
+from node.errors import BadRequest, NodeError, Refused
 from node.tasks import Tasks
 from proxy.net.jobs import rounds
 from proxy.telemetry.failing_targets import FailingTargets
-from raftstate.model.catalog import CRITICAL, KIND_CONNECT_PROXY, PASSING
-from raftstate.model.sidecar import ProbeResult, Watch
-from raftstate.model.traffic import TappedCall
+from raftstate.model.proxy.sidecar import ProbeResult, Watch
+from raftstate.model.proxy.traffic import TappedCall
+from raftstate.model.rows.catalog import CRITICAL, KIND_CONNECT_PROXY, PASSING
 from raftstate.model.wire import to_msgpack
 
 log = logging.getLogger("lictor.agent")

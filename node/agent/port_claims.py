@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from raftstate.model.catalog import ServiceInstance
-from raftstate.model.local_sidecars import PortClaim
-from raftstate.model.sidecar import settings_of
+from raftstate.model.proxy.local_sidecars import PortClaim
+from raftstate.model.proxy.sidecar import settings_of
+from raftstate.model.rows.catalog import ServiceInstance
 
 Ranks = dict[str, int]
 """By ``PortClaim.key``: the order of registration. The lowest rank owns the port."""

@@ -11,10 +11,16 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from node.access.tokens import caller_token, using_token
 from node.agent.checks.manager import CheckManager
 from node.agent.checks.ttl_states import TtlStates
-from node.agent.definitions import (
+from node.agent.local import NO_ORIGIN, LocalCheck, LocalState, SidecarOrigin
+from node.agent.store import AgentStore, SavedCheck, SavedService
+from node.agent.streams.manager import SidecarStreams
+from node.agent.sync import AntiEntropy
+from node.backend.acl.tokens import caller_token, using_token
+from node.backend.selection.server_names import SERVER_SERVICE
+from node.config.agent_options import AgentOptions
+from node.config.definitions.services_and_checks import (
     TYPE_SIDECAR,
     BadDefinition,
     CheckDefinition,
@@ -22,18 +28,12 @@ from node.agent.definitions import (
     registration_problems,
     sidecar_of,
 )
-from node.agent.local import NO_ORIGIN, LocalCheck, LocalState, SidecarOrigin
-from node.agent.store import AgentStore, SavedCheck, SavedService
-from node.agent.streams.manager import SidecarStreams
-from node.agent.sync import AntiEntropy
-from node.config.agent_options import AgentOptions
 from node.errors import NodeError, Refused
 from node.host.free_ports import is_free
-from node.queries.server_names import SERVER_SERVICE
-from raftstate.model.catalog import CRITICAL, SIDECAR_SUFFIX, STATUSES, Weights
-from raftstate.model.local_sidecars import SHARED_NOTE
-from raftstate.model.peering import PEERING_PORT_KEY
-from raftstate.model.ports import default_port
+from raftstate.model.proxy.local_sidecars import SHARED_NOTE
+from raftstate.model.rows.catalog import CRITICAL, SIDECAR_SUFFIX, STATUSES, Weights
+from raftstate.model.rows.peering import PEERING_PORT_KEY
+from raftstate.model.rows.ports import default_port
 
 log = logging.getLogger("lictor.agent")
 

@@ -11,8 +11,8 @@ import random
 from collections.abc import Callable
 from typing import Protocol
 
-from node.access.tokens import using_token
-from node.backend import Backend
+from node.backend.acl.tokens import using_token
+from node.backend.interface import Backend
 from node.errors import NodeError
 from node.tasks import Tasks
 from raftstate.state.commands import RenameNode

@@ -9,8 +9,8 @@ from typing import ClassVar, TypeVar
 
 import msgspec
 
-from node.agent.definitions import CheckDefinition, ServiceDefinition
 from node.agent.local import NO_ORIGIN, SidecarOrigin
+from node.config.definitions.services_and_checks import CheckDefinition, ServiceDefinition
 from node.host.files import Unreadable, file_name, read_json_file, remove, write_private
 
 T = TypeVar("T", "SavedService", "SavedCheck")

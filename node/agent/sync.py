@@ -19,19 +19,21 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from node.access.tokens import using_token
 from node.agent.catalog_rows import node_and_services, same_node, with_node_name, without_indexes, without_output
 from node.agent.local import NODE_ITEM, Item, LocalState
 from node.agent.renaming import NodeRenamer
-from node.backend import Applied, Backend
+from node.backend.acl.tokens import using_token
+from node.backend.interface import Applied, Backend
+from node.backend.protocol.callers import AGENT, ActingFor, Caller, current_caller
+from node.backend.protocol.levels import wait_for_level
+from node.backend.state_reads.live_views import View, Views, ViewSet
 from node.errors import BadRequest, NodeError, Refused
 from node.jobs import AgentJob
-from node.protocol.callers import AGENT, ActingFor, Caller, current_caller
-from node.protocol.levels import wait_for_level
-from node.reads.live_views import View, Views, ViewSet
 from node.tasks import Tasks
 from proxy.net.jobs import rounds
-from raftstate.model.catalog import (
+from raftstate.model.levels import RequiredLevel
+from raftstate.model.reason_codes import TOKEN_UNVERIFIED
+from raftstate.model.rows.catalog import (
     CRITICAL,
     HIDDEN_VERSION_LEVEL,
     PASSING,
@@ -40,9 +42,7 @@ from raftstate.model.catalog import (
     Node,
     same_except_version,
 )
-from raftstate.model.equality import is_identical
-from raftstate.model.levels import RequiredLevel
-from raftstate.model.reason_codes import TOKEN_UNVERIFIED
+from raftstate.model.values.equality import is_identical
 from raftstate.state import commands
 from raftstate.state.refusal import CONFLICT
 

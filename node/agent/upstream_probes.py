@@ -22,8 +22,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from raftstate.model.address import LOOPBACK, host_port, is_ip
-from raftstate.model.sidecar import ProbeResult, SidecarUpstream
+from raftstate.model.proxy.sidecar import ProbeResult, SidecarUpstream
+from raftstate.model.values.address import LOOPBACK, host_port, is_ip
 
 TIMEOUT_S = 1.5
 """Long enough for one retransmission of the SYN."""

@@ -7,7 +7,7 @@ from pathlib import Path
 import msgspec
 
 from node.host.ipv6 import HAS_IPV6
-from raftstate.model.address import listen_address
+from raftstate.model.values.address import listen_address
 
 
 class AgentOptions(msgspec.Struct):

@@ -10,8 +10,8 @@ import msgspec
 from node.config.reader import Setting, TableReader, settings_of
 from node.config.settings import ClusterConfig, NodeConfig
 from node.errors import BadRequest
-from raftstate.model.durations import format_duration
-from raftstate.model.suggestions import most_similar
+from raftstate.model.values.durations import format_duration
+from raftstate.model.values.suggestions import most_similar
 
 _NOT_KEYS = ("path", "name", "nodes", "renamed", "workloads")
 """The fields of `ClusterConfig` and `NodeConfig` that are not settings."""

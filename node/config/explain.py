@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from node.config.declarations import SETTINGS
 from node.config.resolve import Configuration
 from node.config.shared import known
-from raftstate.model.cluster_settings import ClusterSettings
+from raftstate.model.rows.cluster_settings import ClusterSettings
 from raftstate.model.wire import Wire
 
 HIDDEN = "hidden"

@@ -33,7 +33,7 @@ from node.config.workloads import Workloads, read_workloads
 from node.errors import ConfigErrors
 from node.host.pipes import base_directory
 from node.host.text_files import NotText, read_text
-from raftstate.model.address import host_port
+from raftstate.model.values.address import host_port
 
 EMPTY: Mapping[str, str] = MappingProxyType({})
 _IP_AND_PORT = re.compile(r"[0-9.]+(:[0-9]{1,5})?|[0-9a-fA-F:]+|\[[0-9a-fA-F:]+\](:[0-9]{1,5})?")
@@ -321,8 +321,8 @@ def _check_cluster(config: ClusterConfig, problems: list[str], *, needs_servers:
 
 
 def _auto_join_problems(table: str, entries: Iterable[str]) -> Iterator[str]:
-    from node.auto_join.errors import AutoJoinError  # imported late: most clusters have no links
-    from node.auto_join.sources import is_source, parse_source
+    from node.config.auto_join.errors import AutoJoinError  # imported late: most clusters have no links
+    from node.config.auto_join.sources import is_source, parse_source
 
     for entry in filter(is_source, entries):
         try:

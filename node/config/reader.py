@@ -18,9 +18,9 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from raftstate.model.address import without_password
-from raftstate.model.durations import parse_duration_s
-from raftstate.model.suggestions import most_similar
+from raftstate.model.values.address import without_password
+from raftstate.model.values.durations import parse_duration_s
+from raftstate.model.values.suggestions import most_similar
 
 S = TypeVar("S", bound=msgspec.Struct)
 _HOST = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?")

@@ -28,8 +28,8 @@ from node.config.reader import (
 from node.config.trusted_network import trusts_network
 from node.config.workloads import Workloads, files
 from node.errors import ConfigErrors
-from raftstate.model.address import host_port, is_ip
-from raftstate.model.address import is_loopback as is_loopback_ip
+from raftstate.model.values.address import host_port, is_ip
+from raftstate.model.values.address import is_loopback as is_loopback_ip
 
 SERVER: Final = "server"
 CLIENT: Final = "client"
@@ -112,7 +112,7 @@ class Limits(msgspec.Struct, frozen=True):
 
 
 class RequestLimits(msgspec.Struct, frozen=True):
-    """``[request_limits]``: request rates per second; see `node.load.limits`."""
+    """``[request_limits]``: request rates per second; see `node.backend.overload.limits`."""
 
     mode: Annotated[Literal["disabled", "permissive", "enforcing"], RELOADS] = "disabled"
     """Whether a server ignores `read_rate` and `write_rate`, only reports the excess, or rejects it."""

@@ -15,7 +15,7 @@ from node.config.settings import ClusterConfig, NodeConfig
 from node.config.sources import parse_value
 from node.config.toml_text import toml_value
 from node.errors import BadRequest, ConfigErrors
-from raftstate.model.cluster_settings import ClusterSetting, ClusterSettings
+from raftstate.model.rows.cluster_settings import ClusterSetting, ClusterSettings
 
 
 def known(settings: ClusterSettings) -> dict[str, ClusterSetting]:

@@ -13,7 +13,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from node.config.reader import Address, File, Setting, TableReader, texts
-from raftstate.model.ports import ports_from_pairs, ports_problem
+from raftstate.model.rows.ports import ports_from_pairs, ports_problem
 
 REPLICAS_MAX = 50
 _NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9_-]{0,61}[A-Za-z0-9])?")

@@ -10,7 +10,7 @@ from typing import Any
 
 from node.host.host_socket import socket_address
 from node.host.service_manager import inherited_sockets, remove_stored_socket, store_socket
-from raftstate.model.address import host_port, is_ip
+from raftstate.model.values.address import host_port, is_ip
 
 BACKLOG = 1024
 RELEASE_TIMEOUT_S = 2.0

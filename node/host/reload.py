@@ -1,6 +1,7 @@
 """Lets ``systemctl reload`` wait for the result of a reload, which a signal alone cannot report.
 
-``python -m node.host.reload PID`` is the ``ExecReload`` of the agent's unit. Proxies use `node.sidecar.reload`.
+``python -m node.host.reload PID`` is the ``ExecReload`` of the agent's unit. Proxies use
+`node.processes.sidecar.reload`.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from raftstate.model.hosts import SERIAL_RANDOM_BYTES, serial_for
+from raftstate.model.rows.hosts import SERIAL_RANDOM_BYTES, serial_for
 
 SKEW = datetime.timedelta(minutes=5)
 """Certificates are backdated by this much, since the clocks of hosts differ."""

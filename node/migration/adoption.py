@@ -13,12 +13,12 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from node.access.tokens import AgentTokens
 from node.agent.checks.ttl_states import TtlState
-from node.agent.definitions import CheckDefinition, ServiceDefinition
 from node.agent.store import SavedCheck, SavedService
-from node.consul_config.agent import ConsulAgent
-from node.consul_config.persisted_tokens import read_persisted_tokens
+from node.backend.acl.tokens import AgentTokens
+from node.config.consul.agent import ConsulAgent
+from node.config.consul.persisted_tokens import read_persisted_tokens
+from node.config.definitions.services_and_checks import CheckDefinition, ServiceDefinition
 from node.host.files import file_name, read_json_file, write_private
 from node.migration.consul_files import SavedRegistrations, read_consul_registrations
 

@@ -6,12 +6,12 @@ from typing import Any
 
 import msgspec
 
-from node.http.endpoints.session import SessionBody
-from node.http.errors import BadRequest
-from node.input.consul_json import BadJson, loads
-from raftstate.model.catalog import SERF_HEALTH
-from raftstate.model.intention import MODE_KEY
-from raftstate.model.migration import LICTOR_HEALTH
+from node.api.http.endpoints.session import SessionBody
+from node.api.http.requests.errors import BadRequest
+from node.config.input.consul_json import BadJson, loads
+from raftstate.model.rows.catalog import SERF_HEALTH
+from raftstate.model.rows.intention import MODE_KEY
+from raftstate.model.rows.migration import LICTOR_HEALTH
 
 
 def session_request(body: bytes, own_node: str) -> tuple[SessionBody, str]:

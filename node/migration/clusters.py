@@ -10,12 +10,10 @@ from pathlib import Path
 
 import msgspec
 
-from node.api_client.client import PROBE_TIMEOUT_S, ApiClient
-from node.api_client.errors import CONNECTION_LIMIT_ADVICE
-from node.api_client.idle_connections import IdleConnections
-from node.host.addresses import connection_error
-from node.migration.errors import MigrationError
-from node.protocol.migration_rpcs import (
+from node.api.client.client import PROBE_TIMEOUT_S, ApiClient
+from node.api.client.errors import CONNECTION_LIMIT_ADVICE
+from node.api.client.idle_connections import IdleConnections
+from node.backend.protocol.migration_rpcs import (
     ROUNDS_TO_COPY,
     MigrationStatus,
     MirrorReport,
@@ -23,8 +21,10 @@ from node.protocol.migration_rpcs import (
     ReportMirror,
     WriteMigration,
 )
-from raftstate.model import pem
-from raftstate.model.migration import MIRROR_HEADER, ConsulServers, Migration, WholeNode
+from node.host.addresses import connection_error
+from node.migration.errors import MigrationError
+from raftstate.model.rows.migration import MIRROR_HEADER, ConsulServers, Migration, WholeNode
+from raftstate.model.values import pem
 from raftstate.model.wire import to_msgpack
 from raftstate.state.commands import MigrationCommand
 from raftstate.user_errors import UserFacingError

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import Enum, auto
 
-from raftstate.model.migration import Handover, Stage
+from raftstate.model.rows.migration import Handover, Stage
 
 REFUSING_S = 10.0
 """Without the command's confirmation, Consul counts as stopped once it has had no quorum for this long."""

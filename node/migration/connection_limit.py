@@ -9,8 +9,8 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from node.api_client.client import ApiClient
-from node.api_client.errors import CONNECTION_LIMIT_ADVICE
+from node.api.client.client import ApiClient
+from node.api.client.errors import CONNECTION_LIMIT_ADVICE
 from raftstate.user_errors import UserFacingError
 
 RESERVED_CONNECTIONS = 20

@@ -10,15 +10,15 @@ from contextlib import contextmanager
 
 from yarl import URL
 
-from node.api_client.errors import CONNECTION_LIMIT_ADVICE, CONNECTION_LIMIT_RESPONSE
-from node.consul_fallback import FORWARDED_HEADER
-from node.consul_fallback.client import CONNECT_TIMEOUT_S, RESPONSE_BYTES_MAX
+from node.api.client.errors import CONNECTION_LIMIT_ADVICE, CONNECTION_LIMIT_RESPONSE
 from node.errors import NoPath, PkiError, UnknownOutcome
+from node.multicluster.consul_fallback import FORWARDED_HEADER
+from node.multicluster.consul_fallback.client import CONNECT_TIMEOUT_S, RESPONSE_BYTES_MAX
 from proxy.http_client.client import HttpClient, HttpResponse
 from proxy.http_client.errors import NotSent, RequestFailed, TimedOut, TooLarge, UntrustedCertificate
 from proxy.http_client.policy import Policy
 from proxy.net.tls_client import context_without_cas, tls_client_context, trust_pem
-from raftstate.model.migration import ConsulServers
+from raftstate.model.rows.migration import ConsulServers
 
 SETTLE_S = 0.1
 """The time in which all connections of a server that has stopped are seen to be closed."""

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any
 
 from node.agent.checks.ttl_states import TtlState
-from node.agent.definitions import CheckDefinition, ServiceDefinition
 from node.agent.store import SavedService
-from node.input.consul_json import convert
+from node.config.definitions.services_and_checks import CheckDefinition, ServiceDefinition
+from node.config.input.consul_json import convert
 
 DURATIONS = ("TTL", "Interval", "Timeout", "DeregisterCriticalServiceAfter")
 _VERBATIM = ("Meta", "Config", "Header", "Weights", "TaggedAddresses")

@@ -12,24 +12,24 @@ from contextlib import suppress
 
 from aiohttp import web
 
-from node.access.tokens import ANONYMOUS_NAME
-from node.consul_fallback import FORWARDED_HEADER
+from node.api.http.requests.context import Context
+from node.api.http.requests.errors import BadRequest, HttpError
+from node.api.http.requests.options import read_options
+from node.api.http.server.consul_fallback import caller_secret, relayed_response, unconfirmed_write
+from node.api.http.writes.writing import read_body
+from node.backend.acl.tokens import ANONYMOUS_NAME
+from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.migration_rpcs import ROUNDS_TO_COPY, GetSettingsRound
+from node.backend.state_reads.live_views import View
 from node.errors import NodeError, NoPath, UnknownOutcome
-from node.http.consul_fallback import caller_secret, relayed_response, unconfirmed_write
-from node.http.context import Context
-from node.http.errors import BadRequest, HttpError
-from node.http.options import read_options
-from node.http.writing import read_body
 from node.migration import bodies
 from node.migration.consul_client import ConsulClient
 from node.migration.ownership import Handling
-from node.protocol.declarations import call_operator
-from node.protocol.migration_rpcs import ROUNDS_TO_COPY, GetSettingsRound
-from node.reads.live_views import View
+from node.multicluster.consul_fallback import FORWARDED_HEADER
 from node.tasks import Tasks
-from raftstate.model.catalog import SERF_HEALTH, Check
-from raftstate.model.input_warnings import warn
-from raftstate.model.migration import LICTOR_HEALTH, Migration, Phase, copy_name
+from raftstate.model.rows.catalog import SERF_HEALTH, Check
+from raftstate.model.rows.migration import LICTOR_HEALTH, Migration, Phase, copy_name
+from raftstate.model.values.input_warnings import warn
 
 TIMEOUT_S = 15.0
 """For Consul's response, in addition to a blocking query's wait time."""

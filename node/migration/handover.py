@@ -9,8 +9,10 @@ from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
 from typing import Any, NamedTuple, TypeVar
 
-from node.api_client.client import ApiClient
-from node.api_client.errors import Rejected
+from node.api.client.client import ApiClient
+from node.api.client.errors import Rejected
+from node.backend.protocol.migration_rpcs import Part
+from node.backend.selection.server_names import SERVER_SERVICE
 from node.migration.clusters import Consul, Lictor
 from node.migration.errors import MigrationError
 from node.migration.late_writes import LateWrites
@@ -18,10 +20,8 @@ from node.migration.mirror.catalog import ConsulCatalog, remove_copy
 from node.migration.mirror.nodes import Origin, shared_servers
 from node.migration.mirror.settings import settings_paths
 from node.migration.snapshot import ConsulSnapshot, take_snapshot
-from node.protocol.migration_rpcs import Part
-from node.queries.server_names import SERVER_SERVICE
-from raftstate.model.catalog import PASSING, SERF_HEALTH
-from raftstate.model.migration import Phase
+from raftstate.model.rows.catalog import PASSING, SERF_HEALTH
+from raftstate.model.rows.migration import Phase
 from raftstate.model.wire import to_msgpack
 from raftstate.state.commands import EndMigration, SetMigrationPhase, StageHandover
 from raftstate.user_errors import UserFacingError

@@ -6,7 +6,7 @@ import threading
 from collections.abc import Sequence
 from contextlib import suppress
 
-from node.api_client.client import ApiClient
+from node.api.client.client import ApiClient
 from node.migration.errors import MigrationError
 from raftstate.user_errors import UserFacingError
 

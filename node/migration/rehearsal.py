@@ -6,19 +6,19 @@ from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
-from node.api_client.client import ApiClient, key_path
-from node.api_client.errors import Rejected
-from node.backend import Backend
+from node.api.client.client import ApiClient, key_path
+from node.api.client.errors import Rejected
+from node.backend.interface import Backend
+from node.backend.protocol.migration_rpcs import MigrationStatus
 from node.errors import NodeError
 from node.migration.clusters import Lictor
 from node.migration.mirror.catalog import CatalogMirror, ConsulCatalog
 from node.migration.mirror.settings import SettingsMirror
 from node.migration.scratch_api import scratch_api
 from node.migration.snapshot import ConsulSnapshot, read_keys_and_sessions
-from node.protocol.migration_rpcs import MigrationStatus
-from node.server.scratch import ScratchCluster
-from raftstate.model.input_warnings import WarningsTo
-from raftstate.model.migration import ConsulServers, Migration, Phase
+from node.server.migration.scratch import ScratchCluster
+from raftstate.model.rows.migration import ConsulServers, Migration, Phase
+from raftstate.model.values.input_warnings import WarningsTo
 from raftstate.state import commands as c
 
 _ATTEMPT = "rehearsal"

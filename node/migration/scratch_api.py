@@ -12,13 +12,13 @@ from contextlib import AsyncExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
-from node.access.tokens import AccessControl, AgentTokens
 from node.agent.agent import LocalAgent
-from node.api_client.client import ApiClient
-from node.api_client.idle_connections import IdleConnections
+from node.api.client.client import ApiClient
+from node.api.client.idle_connections import IdleConnections
+from node.api.http.app import create_app, create_runner
+from node.backend.acl.tokens import AccessControl, AgentTokens
 from node.config.agent_options import AgentOptions
-from node.http.app import create_app, create_runner
-from node.server.scratch import NODE, ScratchBackend, ScratchCluster
+from node.server.migration.scratch import NODE, ScratchBackend, ScratchCluster
 
 T = TypeVar("T")
 WAIT_S = 60.0

@@ -14,14 +14,14 @@ from typing import Any
 import msgpack
 import msgspec
 
-from node.api_client.client import ApiClient
-from node.api_client.errors import Rejected
-from node.importing import archive
+from node.api.client.client import ApiClient
+from node.api.client.errors import Rejected
 from node.migration.errors import MigrationError
+from node.migration.importing import archive
 from raftstate.backoff import Backoff
-from raftstate.model.catalog import SERF_HEALTH
-from raftstate.model.kv import BEHAVIOR_RELEASE, KVEntry, ServiceCheck, Session
-from raftstate.model.migration import LICTOR_HEALTH
+from raftstate.model.rows.catalog import SERF_HEALTH
+from raftstate.model.rows.kv import BEHAVIOR_RELEASE, KVEntry, ServiceCheck, Session
+from raftstate.model.rows.migration import LICTOR_HEALTH
 from raftstate.state.sessions import LOCK_DELAY_NS_MAX
 
 TOMBSTONE = 5

@@ -8,17 +8,18 @@ from typing import TYPE_CHECKING
 from aiohttp import web
 
 from node.agent.agent import LocalAgent
-from node.http.context import Context
+from node.api.http.requests.context import Context
 from node.migration.ownership import Handling, handling_of
-from raftstate.model.certificates import CARoots
-from raftstate.model.migration import MIRROR_HEADER
+from raftstate.model.rows.certificates import CARoots
+from raftstate.model.rows.migration import MIRROR_HEADER
 
 if TYPE_CHECKING:
     from node.migration.forwarder import Forwarder
 
 
 class MigrationSwitch:
-    """Implements `node.http.context.Interceptor`. The files are the client certificate to present to Consul."""
+    """Implements `node.api.http.requests.context.Interceptor`. The files are the client certificate to present to
+    Consul."""
 
     def __init__(self, agent: LocalAgent, cert_file: str, key_file: str) -> None:
         self._agent = agent

@@ -1,4 +1,4 @@
-"""The leader's child process, which runs the mirror and the handover. See `node.server.migration_worker`.
+"""The leader's child process, which runs the mirror and the handover. See `node.server.migration.worker_job`.
 
 It reads a `MigrationAccess` from its standard input, and exits when that is closed. Its argument is the descriptor of
 a socket, through which it passes one end of each connection to the server. So no port of the server needs to be open.
@@ -17,12 +17,12 @@ from functools import partial
 
 import msgspec
 
-from node.api_client.client import ApiClient
-from node.api_client.tls_settings import TlsSettings
+from node.api.client.client import ApiClient
+from node.api.client.tls_settings import TlsSettings
+from node.backend.protocol.migration_rpcs import LEADERS_MIRROR, MigrationAccess
 from node.migration.clusters import Consul, Lictor
 from node.migration.leader_handover import run_handovers
 from node.migration.mirror.rounds import describe, run_mirror
-from node.protocol.migration_rpcs import LEADERS_MIRROR, MigrationAccess
 from proxy.logs.console import note
 from proxy.net.memory_file import memory_file
 

@@ -8,26 +8,13 @@ from typing import Any
 
 import msgspec
 
-from node.access.agent_calls import RpcAuthorizer
-from node.access.tokens import TokenResolver
-from node.acme.orders import CertificateOrders
-from node.audit_log.cluster import ClusterAuditLog
-from node.audit_log.events import Events
-from node.audit_log.service import AuditLog
-from node.backend import Applied
-from node.ca.key_ring import KeyRing, key_id
-from node.canary.leader import CanaryLeader
-from node.config.settings import ClusterConfig, NodeConfig
-from node.federation.server import Federation
-from node.join_port.admission import JoinPolicy
-from node.join_port.secret import PUBLIC_JOIN_KEY
-from node.links.local_cluster import LocalCluster
-from node.login.outbound_proxy import proxy_variables
-from node.peering.server import PeeringService
-from node.protocol import audit_log_rpcs, ca_rpcs, canary_rpcs, key_rpcs, migration_rpcs
-from node.protocol.access_settings import AccessDefaults
-from node.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
-from node.protocol.host_rpcs import (
+from node.backend.acl.agent_calls import RpcAuthorizer
+from node.backend.acl.tokens import TokenResolver
+from node.backend.interface import Applied
+from node.backend.protocol import audit_log_rpcs, ca_rpcs, canary_rpcs, key_rpcs, migration_rpcs
+from node.backend.protocol.access_settings import AccessDefaults
+from node.backend.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
+from node.backend.protocol.host_rpcs import (
     GetServiceToken,
     ListHostTokens,
     ListJoinTokens,
@@ -35,8 +22,8 @@ from node.protocol.host_rpcs import (
     RevokeJoinToken,
     StoreJoinToken,
 )
-from node.protocol.load_rpcs import GetLoad
-from node.protocol.operator_rpcs import (
+from node.backend.protocol.load_rpcs import GetLoad
+from node.backend.protocol.operator_rpcs import (
     CreateJoinToken,
     GetFederation,
     GetReviewerExpiries,
@@ -55,9 +42,14 @@ from node.protocol.operator_rpcs import (
     SignHttps,
     WriteAcl,
 )
-from node.protocol.peering_rpcs import Establish, GenerateToken, GetPeerLinks, RemovePeering
-from node.protocol.replication_rpcs import GetLeaderReplicationStatus, GetReplicationStatus, Promote, StartReplication
-from node.protocol.reports import (
+from node.backend.protocol.peering_rpcs import Establish, GenerateToken, GetPeerLinks, RemovePeering
+from node.backend.protocol.replication_rpcs import (
+    GetLeaderReplicationStatus,
+    GetReplicationStatus,
+    Promote,
+    StartReplication,
+)
+from node.backend.protocol.reports import (
     GetBreakdown,
     GetHistory,
     GetObservedCalls,
@@ -70,38 +62,51 @@ from node.protocol.reports import (
     ReportCalls,
     ReportProbe,
 )
-from node.protocol.wire import OPERATOR
-from node.replication.links import Links
-from node.replication.local import LocalDatacenter
-from node.replication.sealing import Sealing
-from node.replication.service import Replication
-from node.rpc.server import ServerConnection
-from node.server.acl_writes import AclWrites
-from node.server.admission import require_within_limits
-from node.server.agent_reports import AgentReports, TokenRequirement
-from node.server.backend import ServerBackend
-from node.server.backups import Backups
-from node.server.cluster_keys import ClusterKeys
-from node.server.directory import ServerDirectory
-from node.server.external_ca import ExternalCa
-from node.server.external_checks import ExternalChecks
-from node.server.gateway_keys import GatewayKeys
-from node.server.host_admission import HostAdmission
-from node.server.https_certificates import HttpsCertificates
-from node.server.join_tokens import JoinTokens
-from node.server.known_nodes import KnownNodes
-from node.server.leader_duties import LeaderDuties
-from node.server.load_monitor import LoadMonitor
-from node.server.lockout import apply_unless_lockout
-from node.server.mesh_traffic import MeshTraffic
-from node.server.migration import MigrationHandlers
-from node.server.node_certificates import NodeCertificates
-from node.server.operator_handlers import OperatorHandlers
-from node.server.peers import PeerConnections
-from node.server.pod_tokens import release_pods
-from node.server.securing import Securing
-from node.server.service_tokens import find_service_token
-from node.server.token_secrets import TokenSecrets
+from node.backend.protocol.wire import OPERATOR
+from node.backend.rpc.server import ServerConnection
+from node.config.settings import ClusterConfig, NodeConfig
+from node.multicluster.federation.server import Federation
+from node.multicluster.links.local_cluster import LocalCluster
+from node.multicluster.peering.server import PeeringService
+from node.multicluster.replication.links import Links
+from node.multicluster.replication.local import LocalDatacenter
+from node.multicluster.replication.sealing import Sealing
+from node.multicluster.replication.service import Replication
+from node.observability.audit_log.cluster import ClusterAuditLog
+from node.observability.audit_log.events import Events
+from node.observability.audit_log.service import AuditLog
+from node.security.ca.key_ring import KeyRing, key_id
+from node.security.join_port.admission import JoinPolicy
+from node.security.join_port.secret import PUBLIC_JOIN_KEY
+from node.security.login.outbound_proxy import proxy_variables
+from node.server.acl.acl_writes import AclWrites
+from node.server.acl.lockout import apply_unless_lockout
+from node.server.acl.pod_tokens import release_pods
+from node.server.backend.admission import require_within_limits
+from node.server.backend.backend import ServerBackend
+from node.server.backend.gateway_keys import GatewayKeys
+from node.server.backend.operator_handlers import OperatorHandlers
+from node.server.backend.peers import PeerConnections
+from node.server.backend.token_secrets import TokenSecrets
+from node.server.duties.external_checks import ExternalChecks
+from node.server.duties.leader_duties import LeaderDuties
+from node.server.duties.load_monitor import LoadMonitor
+from node.server.hosts.agent_reports import AgentReports, TokenRequirement
+from node.server.hosts.host_admission import HostAdmission
+from node.server.hosts.https_certificates import HttpsCertificates
+from node.server.hosts.join_tokens import JoinTokens
+from node.server.hosts.node_certificates import NodeCertificates
+from node.server.hosts.service_tokens import find_service_token
+from node.server.keys.acme.orders import CertificateOrders
+from node.server.keys.backups import Backups
+from node.server.keys.cluster_keys import ClusterKeys
+from node.server.keys.external_ca import ExternalCa
+from node.server.keys.securing import Securing
+from node.server.membership.directory import ServerDirectory
+from node.server.membership.known_nodes import KnownNodes
+from node.server.migration.operations import MigrationHandlers
+from node.server.traffic.canary.leader import CanaryLeader
+from node.server.traffic.mesh_traffic import MeshTraffic
 from raftstate.replica.replica import Replica
 from raftstate.state import new_defaults
 from raftstate.state.commands import Command
@@ -130,7 +135,7 @@ class ServerCore(msgspec.Struct, frozen=True):
         return proxy_variables(new_defaults.in_effect(self.nodes.store).value, domains)
 
     async def apply_acl_write(self, command: Command, *, request_id: str | None = None) -> Applied:
-        """Apply a write that may change ACLs; see `node.server.lockout`."""
+        """Apply a write that may change ACLs; see `node.server.acl.lockout`."""
         return await apply_unless_lockout(self.backend, self.config.datacenter, command, request_id=request_id)
 
     async def query_locally(self, query: str, params: dict[str, Any]) -> Any:
@@ -230,7 +235,7 @@ def make_access(
     core: ServerCore, secrets: TokenSecrets, tokens: TokenResolver, events: Events
 ) -> tuple[RpcAuthorizer, TokenRequirement]:
     """Add the RPCs for ACL writes and logins. Return the authorizer for agents' calls, and its token requirement."""
-    from node.server.logins import Logins  # imported late: JWT verification takes 1 MiB
+    from node.server.acl.logins import Logins  # imported late: JWT verification takes 1 MiB
 
     config, apply = core.config, core.backend.apply
     logins = Logins(

@@ -15,21 +15,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from node.access.tokens import AgentTokens, TokenResolver, create_token_resolver, initial_management_token
-from node.audit_log.service import AuditLog
-from node.ca.authority import MeshCa
-from node.ca.key_ring import KeyRing
-from node.ca.linked_trust import TrustFollower
-from node.config.settings import SERVER, ClusterConfig, NodeConfig
-from node.errors import OlderRelease, PkiError
-from node.host.data_dir import node_id
-from node.jobs import AgentJob, ServerJob
-from node.links.local_cluster import LocalCluster
-from node.load.limits import ConfiguredLimits
-from node.protocol.access_settings import AccessDefaults, access_defaults
-from node.protocol.consensus_rpcs import GetConsensus, GetUnreachable
-from node.protocol.host_rpcs import AwaitHeartbeat, Expel
-from node.protocol.operator_rpcs import (
+from node.backend.acl.tokens import AgentTokens, TokenResolver, create_token_resolver, initial_management_token
+from node.backend.overload.limits import ConfiguredLimits
+from node.backend.protocol.access_settings import AccessDefaults, access_defaults
+from node.backend.protocol.consensus_rpcs import GetConsensus, GetUnreachable
+from node.backend.protocol.host_rpcs import AwaitHeartbeat, Expel
+from node.backend.protocol.operator_rpcs import (
     AddPeer,
     ExecuteQuery,
     FinalizeUpgrade,
@@ -45,54 +36,21 @@ from node.protocol.operator_rpcs import (
     WasRemovedAsDead,
     WriteBatch,
 )
-from node.protocol.wire import CERTIFICATE, Heartbeat, Versions
-from node.reads.store_reads import StoreReads
-from node.replication.local import LocalDatacenter
-from node.replication.sealing import Sealing
-from node.rpc.listener import JoinEndpoint, LinkEndpoint, Listener
-from node.rpc.simulated_partitions import FaultFilter
-from node.server import components, periodic
-from node.server.admission import Admission
-from node.server.agent_reports import REPORT_INTERVAL_S, AgentReports, TokenRequirement
-from node.server.backend import ServerBackend
-from node.server.batch_writes import BatchWrites
-from node.server.bootstrap import GetBootstrapStatus
-from node.server.clock_check import require_agreed_clock
-from node.server.cluster_keys import ClusterKeys
-from node.server.consensus_monitor import ConsensusMonitor
-from node.server.directory import ServerDirectory
-from node.server.discovery import Discovery
-from node.server.expulsion import Expulsion
-from node.server.feature_level import FeatureLevel
-from node.server.forced_recovery import read_recovery
-from node.server.gateway_keys import GatewayKeys
-from node.server.handover_deadlines import enforce_deadlines
-from node.server.host_admission import HostAdmission
-from node.server.joining import Joining
-from node.server.key_admission import KeyAdmission
-from node.server.key_repair import KeyRepair
-from node.server.known_nodes import KnownNodes
-from node.server.leader_duties import LeaderDuties
-from node.server.leader_route import LeaderRoute
-from node.server.leaf_ttl import apply_leaf_ttl
-from node.server.limit_shares import SharedLimits
-from node.server.migration_worker import MigrationWorker
-from node.server.operator_handlers import OperatorHandlers
-from node.server.own_name import record_own_name
-from node.server.peer_admission import PeerAdmission
-from node.server.peers import PeerConnections
-from node.server.query_failover import QueryExecutor
-from node.server.raft_names import local_raft_id, stored_members, with_raft_ids
-from node.server.rejoin import RejoinMarker
-from node.server.remembered_members import RememberedMembers
-from node.server.rpc_methods import ServerRpc
-from node.server.startup import RaftStartup, lone_restart_wait_s
-from node.server.token_secrets import TokenSecrets
-from node.server.wan_port import WanPort
-from node.server.writes import ServerWrites
-from node.tasks import Tasks
-from node.tls.certificates import host_id_of_file
-from node.tls.contexts import (
+from node.backend.protocol.wire import CERTIFICATE, Heartbeat, Versions
+from node.backend.rpc.listener import JoinEndpoint, LinkEndpoint, Listener
+from node.backend.rpc.simulated_partitions import FaultFilter
+from node.backend.state_reads.store_reads import StoreReads
+from node.config.settings import SERVER, ClusterConfig, NodeConfig
+from node.errors import OlderRelease, PkiError
+from node.host.data_dir import node_id
+from node.jobs import AgentJob, ServerJob
+from node.multicluster.links.local_cluster import LocalCluster
+from node.multicluster.replication.local import LocalDatacenter
+from node.multicluster.replication.sealing import Sealing
+from node.observability.audit_log.service import AuditLog
+from node.security.ca.key_ring import KeyRing
+from node.security.tls.certificates import host_id_of_file
+from node.security.tls.contexts import (
     ALPN_PEER,
     ALPN_RPC,
     PEERING_ORIGIN,
@@ -105,9 +63,52 @@ from node.tls.contexts import (
     peer_of,
     server_context,
 )
-from node.tls.expiry import read_certificates
-from node.tls.node_warnings import HostClock, NodeWarnings
-from node.tls.renewal import CertificateRenewal, CertificateReply
+from node.security.tls.expiry import read_certificates
+from node.security.tls.node_warnings import HostClock, NodeWarnings
+from node.security.tls.renewal import CertificateRenewal, CertificateReply
+from node.server import components
+from node.server.acl.batch_writes import BatchWrites
+from node.server.backend.admission import Admission
+from node.server.backend.backend import ServerBackend
+from node.server.backend.feature_level import FeatureLevel
+from node.server.backend.gateway_keys import GatewayKeys
+from node.server.backend.key_admission import KeyAdmission
+from node.server.backend.leader_route import LeaderRoute
+from node.server.backend.operator_handlers import OperatorHandlers
+from node.server.backend.peers import PeerConnections
+from node.server.backend.token_secrets import TokenSecrets
+from node.server.backend.writes import ServerWrites
+from node.server.duties import periodic
+from node.server.duties.leader_duties import LeaderDuties
+from node.server.hosts.agent_reports import REPORT_INTERVAL_S, AgentReports, TokenRequirement
+from node.server.hosts.expulsion import Expulsion
+from node.server.hosts.host_admission import HostAdmission
+from node.server.keys.cluster_keys import ClusterKeys
+from node.server.keys.key_repair import KeyRepair
+from node.server.keys.leaf_ttl import apply_leaf_ttl
+from node.server.membership.bootstrap import GetBootstrapStatus
+from node.server.membership.clock_check import require_agreed_clock
+from node.server.membership.consensus_monitor import ConsensusMonitor
+from node.server.membership.directory import ServerDirectory
+from node.server.membership.discovery import Discovery
+from node.server.membership.forced_recovery import read_recovery
+from node.server.membership.joining import Joining
+from node.server.membership.known_nodes import KnownNodes
+from node.server.membership.own_name import record_own_name
+from node.server.membership.peer_admission import PeerAdmission
+from node.server.membership.raft_names import local_raft_id, stored_members, with_raft_ids
+from node.server.membership.rejoin import RejoinMarker
+from node.server.membership.remembered_members import RememberedMembers
+from node.server.membership.startup import RaftStartup, lone_restart_wait_s
+from node.server.membership.wan_port import WanPort
+from node.server.mesh_ca.authority import MeshCa
+from node.server.mesh_ca.linked_trust import TrustFollower
+from node.server.migration.handover_deadlines import enforce_deadlines
+from node.server.migration.worker_job import MigrationWorker
+from node.server.rpc.methods import ServerRpc
+from node.server.rpc.query_failover import QueryExecutor
+from node.server.traffic.limit_shares import SharedLimits
+from node.tasks import Tasks
 from proxy.net.jobs import Job, Work
 from raftstate.errors import RaftError, RolledBack
 from raftstate.model.levels import RAFT_PROTOCOLS, negotiated_level

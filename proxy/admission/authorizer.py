@@ -12,9 +12,9 @@ from proxy.authz.intentions import denied_on_tcp_port
 from proxy.config.configuration import Configuration
 from proxy.logs.limited_log import LimitedLog
 from proxy.telemetry.metrics import Metrics
-from raftstate.model.identity import Identity
-from raftstate.model.intention import AUDIT, ENFORCE
-from raftstate.model.plan import HTTP_PROTOCOLS
+from raftstate.model.proxy.plan import HTTP_PROTOCOLS
+from raftstate.model.rows.intention import AUDIT, ENFORCE
+from raftstate.model.values.identity import Identity
 
 log = logging.getLogger("lictor.proxy.inbound")
 

@@ -20,7 +20,7 @@ from proxy.mux.core import MuxStream
 from proxy.net.channel import Channel, EarlyBuffer, join
 from proxy.router.app_client import AppClient
 from proxy.telemetry.metrics import PairStats
-from raftstate.model.identity import Identity
+from raftstate.model.values.identity import Identity
 
 
 class LiveCalls:

@@ -18,10 +18,8 @@ from proxy.authz.reasons import cause_of
 from proxy.http.counters import HttpCounters
 from proxy.message.local_reply import FAULT, RATE_LIMITED, LocalReply
 from proxy.telemetry.metrics import PairStats
-from raftstate.model.grpc import FAILED_GRPC
-from raftstate.model.latency import NO_LATENCY
-from raftstate.model.observations import ABANDONED
-from raftstate.model.traffic import (
+from raftstate.model.proxy.observations import ABANDONED
+from raftstate.model.proxy.traffic import (
     CALLERS_MAX,
     CONNECT_FAILED,
     GRPC_ERROR,
@@ -34,6 +32,8 @@ from raftstate.model.traffic import (
     RefusalCause,
     merge_requests,
 )
+from raftstate.model.values.grpc import FAILED_GRPC
+from raftstate.model.values.latency import NO_LATENCY
 
 REQUEST_TEXT_MAX = 200
 REJECTION_ORIGINS = frozenset(("denied", RATE_LIMITED))

@@ -28,8 +28,8 @@ from proxy.mux.core import MuxStream
 from proxy.mux.probes import APP_ACCEPT_S, probed_service
 from proxy.mux.session import MuxSession
 from proxy.telemetry.metrics import Metrics
-from raftstate.model.identity import Identity
-from raftstate.model.ports import port_reference, split_port_reference
+from raftstate.model.rows.ports import port_reference, split_port_reference
+from raftstate.model.values.identity import Identity
 
 log = logging.getLogger("lictor.proxy.inbound")
 

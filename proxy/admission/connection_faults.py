@@ -8,7 +8,7 @@ import time
 from proxy.admission.call import Call, LiveCalls
 from proxy.config.configuration import Configuration
 from proxy.mux import frames
-from raftstate.model.request_tests import BLACKHOLE, RESET, RESET_MARKER, ConnectionFault
+from raftstate.model.proxy.request_tests import BLACKHOLE, RESET, RESET_MARKER, ConnectionFault
 
 
 class ConnectionFaults:

@@ -12,7 +12,7 @@ from proxy.errors import ConnectFailed
 from proxy.mux.core import MuxStream
 from proxy.net.channel import EarlyBuffer
 from proxy.router.external import EgressClient
-from raftstate.model.identity import Identity
+from raftstate.model.values.identity import Identity
 
 
 class ExternalHttpCall(Call):

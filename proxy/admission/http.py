@@ -13,7 +13,7 @@ from proxy.net.channel import Channel, EarlyBuffer
 from proxy.router.app_client import AppClient
 from proxy.router.h1_app import AppHttp1Connection
 from proxy.router.h2_app import AppHttp2Connection
-from raftstate.model.sidecar import SidecarSelf
+from raftstate.model.proxy.sidecar import SidecarSelf
 
 
 class AppHttp:

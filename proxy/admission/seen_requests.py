@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from proxy.authz import Request
-from raftstate.model.traffic import CALLERS_MAX, REQUESTS_MAX, UNRECORDED, ObservedRequest
+from raftstate.model.proxy.traffic import CALLERS_MAX, REQUESTS_MAX, UNRECORDED, ObservedRequest
 
 PATH_MAX: Final = 512
 

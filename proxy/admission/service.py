@@ -34,9 +34,9 @@ from proxy.router.router import Router
 from proxy.telemetry.access_log import Observer
 from proxy.telemetry.metrics import Metrics, PairStats
 from proxy.telemetry.tracing import Tracer
-from raftstate.model.plan import HTTP_PROTOCOLS
-from raftstate.model.request_tests import MirrorCounts
-from raftstate.model.traffic import CallerCounts
+from raftstate.model.proxy.plan import HTTP_PROTOCOLS
+from raftstate.model.proxy.request_tests import MirrorCounts
+from raftstate.model.proxy.traffic import CallerCounts
 
 APP_CONNECT_TIMEOUT_S: Final = 5.0
 ABANDONED_S: Final = 1.0

@@ -15,10 +15,10 @@ from proxy.logs.limited_log import LimitedLog
 from proxy.message.local_reply import LocalReply
 from proxy.telemetry.access_log import INBOUND, Entry, Observer
 from proxy.telemetry.metrics import Labels, Metrics, PairStats
-from raftstate.model.identity import Identity
-from raftstate.model.observations import FailureStreak
-from raftstate.model.plan import HTTP_PROTOCOLS
-from raftstate.model.traffic import CallerCounts
+from raftstate.model.proxy.observations import FailureStreak
+from raftstate.model.proxy.plan import HTTP_PROTOCOLS
+from raftstate.model.proxy.traffic import CallerCounts
+from raftstate.model.values.identity import Identity
 
 log = logging.getLogger("lictor.proxy.inbound")
 

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftstate.model.jwt import ProviderRef, VerifyClaim
+from raftstate.model.rows.jwt import ProviderRef, VerifyClaim
 
 SPACE_SEPARATED_CLAIMS: Final = ("scope", "scp")
 """Claims whose value is a space-separated list (RFC 8693, section 4.2)."""

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from proxy.message.headers import Headers
-from raftstate.model.identity import Identity
-from raftstate.model.sidecar import CallerTrust
+from raftstate.model.proxy.sidecar import CallerTrust
+from raftstate.model.values.identity import Identity
 
 
 class TrustedGateways:

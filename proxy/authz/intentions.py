@@ -20,10 +20,19 @@ from proxy.authz.permission import CompiledPermission, compile_permission
 from proxy.authz.request import Request
 from proxy.matching.method_override import OVERRIDES_MAX, overriding_methods
 from proxy.message.local_reply import LocalReply
-from raftstate.model.identity import Identity
-from raftstate.model.intention import ALLOW, ALLOW_JWT, DENY, WILDCARD, Intention, Permission, for_port, precedence
-from raftstate.model.jwt import JwtRequirement
-from raftstate.model.wording import describe_ports
+from raftstate.model.rows.intention import (
+    ALLOW,
+    ALLOW_JWT,
+    DENY,
+    WILDCARD,
+    Intention,
+    Permission,
+    for_port,
+    precedence,
+)
+from raftstate.model.rows.jwt import JwtRequirement
+from raftstate.model.values.identity import Identity
+from raftstate.model.values.wording import describe_ports
 
 SideKey = str | tuple[str, str]
 """``*``, a service's name, or (service, instance id)."""

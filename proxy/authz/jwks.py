@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from raftstate.model.private_keys import JWK_PRIVATE_MEMBERS
+from raftstate.model.values.private_keys import JWK_PRIVATE_MEMBERS
 
 TOKEN_BYTES_MAX = 16 * 1024
 RSA_ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")

@@ -20,9 +20,9 @@ from proxy.authz.key_refresh import KeyRefreshes, KeyWait, UnknownKey
 from proxy.authz.request import Request
 from proxy.message.headers import Field, HeaderNames, Headers, folded, headers_of
 from proxy.message.local_reply import JWT_MISSING, JWT_REJECTED, LocalReply
-from raftstate.model.jwt import JwtRequirement, ProviderRef, SidecarJwtProvider
-from raftstate.model.observations import REGRESSION_S
-from raftstate.model.traffic import RefusalKind
+from raftstate.model.proxy.observations import REGRESSION_S
+from raftstate.model.proxy.traffic import RefusalKind
+from raftstate.model.rows.jwt import JwtRequirement, ProviderRef, SidecarJwtProvider
 
 UNAUTHORIZED: Final = 401
 FORBIDDEN: Final = 403

@@ -9,7 +9,7 @@ from urllib.parse import unquote_to_bytes
 
 from proxy.authz.request import Request
 from proxy.message.headers import Field, HeaderNames, Headers
-from raftstate.model.jwt import JwtLocation
+from raftstate.model.rows.jwt import JwtLocation
 
 
 class HeadEdit:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from raftstate.model.jwt import SidecarJwtProvider
+from raftstate.model.rows.jwt import SidecarJwtProvider
 
 WAITING_MAX = 256
 NEGATIVE_TTL_S, NEGATIVE_CACHE_MAX = 10.0, 1024

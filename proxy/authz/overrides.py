@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from proxy.authz.intentions import Decision, Policy
-from raftstate.model.identity import Identity
-from raftstate.model.intention import Intention
+from raftstate.model.rows.intention import Intention
+from raftstate.model.values.identity import Identity
 
 
 def instance_overrides(

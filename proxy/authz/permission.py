@@ -19,8 +19,8 @@ from dataclasses import dataclass
 from proxy.authz.request import AmbiguousPath, Request, normalize_path
 from proxy.matching.patterns import full_match, value_test
 from proxy.message.headers import folded
-from raftstate.model.intention import ALLOW, ALLOW_JWT, DENY, HeaderMatch, HTTPMatch, Permission
-from raftstate.model.jwt import JwtRequirement
+from raftstate.model.rows.intention import ALLOW, ALLOW_JWT, DENY, HeaderMatch, HTTPMatch, Permission
+from raftstate.model.rows.jwt import JwtRequirement
 
 Condition = Callable[[Request], bool]
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from msgspec import UNSET
 
 from proxy.authz.intentions import Decision
-from raftstate.model.identity import Identity
-from raftstate.model.intention import DENY, WILDCARD, Intention
-from raftstate.model.traffic import NO_CAUSE, Refusal, RefusalCause, RefusalKind
-from raftstate.model.wording import describe_ports
+from raftstate.model.proxy.traffic import NO_CAUSE, Refusal, RefusalCause, RefusalKind
+from raftstate.model.rows.intention import DENY, WILDCARD, Intention
+from raftstate.model.values.identity import Identity
+from raftstate.model.values.wording import describe_ports
 
 
 def refusal_of(decision: Decision | None, request: str, source: str, destination: str) -> Refusal:

@@ -31,7 +31,7 @@ from mypy_extensions import i64
 from proxy.matching.path_interpretations import TooManyInterpretations, decoded_path_interpretations, escapes_prefix
 from proxy.message.headers import NO_HEADERS, Headers, headers_of
 from proxy.message.octets import ALPHANUMERIC, octet_set
-from raftstate.model.normalization import KEEP_UNCHANGED, RequestNormalization, setting
+from raftstate.model.proxy.normalization import KEEP_UNCHANGED, RequestNormalization, setting
 
 AMBIGUITY_ADVICE: Final = (
     "and each interpretation may match different rules: to match and forward the path unchanged, set "

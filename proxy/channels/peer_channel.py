@@ -19,7 +19,7 @@ from proxy.net.tls import TlsTransport
 if TYPE_CHECKING:
     from proxy.identity.contexts import HandshakeResult
     from proxy.identity.resumption import CacheKey, SessionCache
-    from raftstate.model.sidecar import Key
+    from raftstate.model.proxy.sidecar import Key
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)

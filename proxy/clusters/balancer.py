@@ -18,11 +18,11 @@ from typing import NamedTuple
 from proxy.clusters.call_stats import CallStats
 from proxy.clusters.hashing import Maglev, Ring
 from proxy.clusters.shares import REDUCED_SHARE, Shares
-from raftstate.model.breakdown import instance_name
-from raftstate.model.plan import CONNECT_TIMEOUT_S
-from raftstate.model.sidecar import Endpoint, key_of
-from raftstate.model.sidecar import Key as Key
-from raftstate.model.sidecar_changes import difference
+from raftstate.model.proxy.breakdown import instance_name
+from raftstate.model.proxy.plan import CONNECT_TIMEOUT_S
+from raftstate.model.proxy.sidecar import Endpoint, key_of
+from raftstate.model.proxy.sidecar import Key as Key
+from raftstate.model.proxy.sidecar_changes import difference
 
 LEAST_REQUEST, ROUND_ROBIN, RANDOM = "least_request", "round_robin", "random"
 RING_HASH, MAGLEV = "ring_hash", "maglev"

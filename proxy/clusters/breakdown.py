@@ -1,4 +1,4 @@
-"""Counts a cluster's attempts by subset, instance and route; see `raftstate.model.breakdown`.
+"""Counts a cluster's attempts by subset, instance and route; see `raftstate.model.proxy.breakdown`.
 
 Each report takes the counts, so nothing remains of the instances and routes that are gone.
 """
@@ -9,7 +9,7 @@ from typing import Final
 
 from proxy.clusters.balancer import Balancer
 from proxy.http.counters import RouteCounters
-from raftstate.model.breakdown import BY_INSTANCE, BY_ROUTE, BY_SUBSET, NAMES_MAX, OTHERS, BreakdownRow
+from raftstate.model.proxy.breakdown import BY_INSTANCE, BY_ROUTE, BY_SUBSET, NAMES_MAX, OTHERS, BreakdownRow
 
 SUBSETS_MAX: Final = 1024
 """More than a resolver can define."""

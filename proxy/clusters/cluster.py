@@ -25,9 +25,9 @@ from proxy.net.channel import Channel
 from proxy.net.mypyc_hints import mypyc_attr
 from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
-from raftstate.model.clusters import peer_of, qualified_name, service_key
-from raftstate.model.ports import port_reference
-from raftstate.model.traffic import DEPRIORITIZED, UNREACHABLE, UNRESPONSIVE, EjectedInstance
+from raftstate.model.proxy.traffic import DEPRIORITIZED, UNREACHABLE, UNRESPONSIVE, EjectedInstance
+from raftstate.model.rows.ports import port_reference
+from raftstate.model.values.clusters import peer_of, qualified_name, service_key
 
 log = logging.getLogger("lictor.proxy.outbound")
 

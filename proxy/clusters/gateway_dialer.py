@@ -13,12 +13,12 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import NamedTuple, TypeVar
 
 from proxy.errors import ConnectFailed
-from raftstate.model.address import host_port
-from raftstate.model.caller_name import caller_name
-from raftstate.model.clusters import describe_cluster
-from raftstate.model.identity import Identity
-from raftstate.model.mesh_gateway import LOCAL, GatewayPath, HostPort, RoutedName, cluster_label, instance_route
-from raftstate.model.sidecar import Endpoint, SidecarUpstream
+from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
+from raftstate.model.rows.mesh_gateway import LOCAL, GatewayPath, HostPort, RoutedName, cluster_label, instance_route
+from raftstate.model.values.address import host_port
+from raftstate.model.values.caller_name import caller_name
+from raftstate.model.values.clusters import describe_cluster
+from raftstate.model.values.identity import Identity
 
 ATTEMPTS_MAX = 3
 SUSPECT_S = 10.0

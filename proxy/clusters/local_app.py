@@ -15,8 +15,8 @@ from proxy.net.poller import Poller
 from proxy.net.reachable import probe_port
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import SocketSource, TcpTransport, numeric_address, resolve
-from raftstate.model.address import LOOPBACK
-from raftstate.model.sidecar import SidecarSelf
+from raftstate.model.proxy.sidecar import SidecarSelf
+from raftstate.model.values.address import LOOPBACK
 
 
 class ServiceCluster(Protocol):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from time import monotonic
 
 from proxy.net.listening import bound_addresses
-from raftstate.model.address import is_loopback
+from raftstate.model.values.address import is_loopback
 
 CACHE_S = 1.0
 

@@ -17,14 +17,14 @@ from proxy.errors import ConnectFailed
 from proxy.mux.session import MuxSession
 from proxy.net.tasks import Tasks
 from proxy.telemetry.metrics import Metrics
-from raftstate.model.address import LOOPBACK, host_port
-from raftstate.model.clusters import qualified_name
-from raftstate.model.keyed_changes import changed_items
-from raftstate.model.listener_name import is_listener
-from raftstate.model.mesh_gateway import GatewayPath
-from raftstate.model.plan import HTTP_PROTOCOLS, Plan, ResolverNode, target_id
-from raftstate.model.ports import ONLY_DEFAULT_PORT
-from raftstate.model.sidecar import Endpoint, SidecarSelf, SidecarUpstream, drains_after_deregistration, key_of
+from raftstate.model.proxy.plan import HTTP_PROTOCOLS, Plan, ResolverNode, target_id
+from raftstate.model.proxy.sidecar import Endpoint, SidecarSelf, SidecarUpstream, drains_after_deregistration, key_of
+from raftstate.model.rows.mesh_gateway import GatewayPath
+from raftstate.model.rows.ports import ONLY_DEFAULT_PORT
+from raftstate.model.values.address import LOOPBACK, host_port
+from raftstate.model.values.clusters import qualified_name
+from raftstate.model.values.keyed_changes import changed_items
+from raftstate.model.values.listener_name import is_listener
 
 LOCAL_APP_OPTIONS = BalancerOptions(enforced_share=0.0, server_errors_to_eject=0)
 """Disables ejection for an upstream that is the local app, because there is no other instance to use."""

@@ -11,7 +11,7 @@ from proxy.clusters.h1_pool import Http1Pool, Http1Source
 from proxy.clusters.h1_to_h2 import Http1OverHttp2
 from proxy.clusters.h2_pool import Http2Pool, Http2Source
 from proxy.clusters.h2_to_h1 import Http2OverHttp1
-from raftstate.model.plan import PEER_HTTP2
+from raftstate.model.proxy.plan import PEER_HTTP2
 
 HTTP2_PROTOCOLS: Final = frozenset(("http2", "grpc", PEER_HTTP2))
 

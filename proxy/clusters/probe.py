@@ -26,12 +26,7 @@ from proxy.net.adoption import adopt_streams
 from proxy.net.descriptors import RESOURCE_ERRORS
 from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, dial, interleave, race
 from proxy.net.tcp import numeric_address, resolve
-from raftstate.model.address import host_port
-from raftstate.model.certificates import Leaf
-from raftstate.model.linked_trust import LinkedTrust
-from raftstate.model.mesh_gateway import GatewayPath, HostPort
-from raftstate.model.ports import ONLY_DEFAULT_PORT, port_reference
-from raftstate.model.sidecar import (
+from raftstate.model.proxy.sidecar import (
     CONNECTION_CAUSES,
     NOT_RELAYED,
     PROBE_TARGETS_MAX,
@@ -40,6 +35,11 @@ from raftstate.model.sidecar import (
     Endpoint,
     ProbeResult,
 )
+from raftstate.model.rows.certificates import Leaf
+from raftstate.model.rows.linked_trust import LinkedTrust
+from raftstate.model.rows.mesh_gateway import GatewayPath, HostPort
+from raftstate.model.rows.ports import ONLY_DEFAULT_PORT, port_reference
+from raftstate.model.values.address import host_port
 
 TIMEOUT_S: Final = 4.0
 READ_BYTES: Final = 64 * 1024

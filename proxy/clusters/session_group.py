@@ -17,7 +17,7 @@ from proxy.mux import frames
 from proxy.mux.congestion import parse_tcp_info
 from proxy.mux.path import DISTANT_S, PathMonitor
 from proxy.mux.session import INITIAL_PINGS, MuxSession
-from raftstate.model.plan import CONNECT_TIMEOUT_S
+from raftstate.model.proxy.plan import CONNECT_TIMEOUT_S
 
 SESSIONS_MAX = 32
 """Calls are spread over at most this many sessions."""

@@ -45,10 +45,10 @@ from proxy.net.tasks import Tasks
 from proxy.net.tcp import numeric_address, resolve
 from proxy.net.tls import TlsTransport
 from proxy.telemetry.metrics import Metrics
-from raftstate.model.address import host_port
-from raftstate.model.mesh_gateway import HostPort
-from raftstate.model.plan import CONNECT_TIMEOUT_S
-from raftstate.model.sidecar import NextHop
+from raftstate.model.proxy.plan import CONNECT_TIMEOUT_S
+from raftstate.model.proxy.sidecar import NextHop
+from raftstate.model.rows.mesh_gateway import HostPort
+from raftstate.model.values.address import host_port
 
 log = logging.getLogger("lictor.proxy.outbound")
 

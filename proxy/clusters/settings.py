@@ -18,9 +18,9 @@ from proxy.http.options import (
     HttpOptions,
     OutboundOptions,
 )
-from raftstate.model.durations import input_duration_s
-from raftstate.model.plan import CONNECT_TIMEOUT_S, Plan, ResolverNode
-from raftstate.model.sidecar import SidecarSelf
+from raftstate.model.proxy.plan import CONNECT_TIMEOUT_S, Plan, ResolverNode
+from raftstate.model.proxy.sidecar import SidecarSelf
+from raftstate.model.values.durations import input_duration_s
 
 CONSECUTIVE_5XX = 5
 BASE_EJECTION_S = 30.0

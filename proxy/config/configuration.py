@@ -18,15 +18,15 @@ from proxy.identity.contexts import TlsMaterial, build_material
 from proxy.identity.peer import Revoked
 from proxy.limits.rate_limiter import RequestLimiter
 from proxy.message.headers import folded
-from raftstate.model.certificates import Leaf, Revocation
-from raftstate.model.ecdh_curves import DEFAULT_CURVES, EcdhCurves
-from raftstate.model.external import ExternalService
-from raftstate.model.intention import ENFORCE, Intention
-from raftstate.model.linked_trust import LinkedTrust
-from raftstate.model.request_limits import LimitShare, RequestLimits
-from raftstate.model.request_tests import RequestTests
-from raftstate.model.sidecar import CallerTrust, SidecarSelf, SidecarUpdate, SidecarUpstream
-from raftstate.model.transparent import TransparentConfig
+from raftstate.model.proxy.external import ExternalService
+from raftstate.model.proxy.request_limits import LimitShare, RequestLimits
+from raftstate.model.proxy.request_tests import RequestTests
+from raftstate.model.proxy.sidecar import CallerTrust, SidecarSelf, SidecarUpdate, SidecarUpstream
+from raftstate.model.proxy.transparent import TransparentConfig
+from raftstate.model.rows.certificates import Leaf, Revocation
+from raftstate.model.rows.intention import ENFORCE, Intention
+from raftstate.model.rows.linked_trust import LinkedTrust
+from raftstate.model.values.ecdh_curves import DEFAULT_CURVES, EcdhCurves
 
 log = logging.getLogger("lictor.proxy")
 
@@ -101,7 +101,7 @@ class Configuration:
         self.intentions: tuple[Intention, ...] | None = None
         self.default_allow: bool | None = None
         self.mode = ENFORCE
-        """The enforcement mode, one of ``raftstate.model.intention.MODES``."""
+        """The enforcement mode, one of ``raftstate.model.rows.intention.MODES``."""
 
     @property
     def ready(self) -> bool:

@@ -6,8 +6,7 @@ import socket
 from contextlib import suppress
 from ipaddress import ip_address
 
-from raftstate.model.address import host_port, is_ip
-from raftstate.model.transparent import (
+from raftstate.model.proxy.transparent import (
     AMBIGUOUS,
     CLUSTER_IP,
     VIRTUAL_V6,
@@ -18,6 +17,7 @@ from raftstate.model.transparent import (
     restriction,
     upstream_name,
 )
+from raftstate.model.values.address import host_port, is_ip
 
 _V6_PREFIX = VIRTUAL_V6.network_address.packed[:12]
 RESTRICTED = "(restricted)"

@@ -5,9 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from proxy.config.configuration import JWT, SELF, Configuration
-from raftstate.model.external import ExternalService
-from raftstate.model.plan import HTTP_PROTOCOLS
-from raftstate.model.sidecar import CallerTrust
+from raftstate.model.proxy.external import ExternalService
+from raftstate.model.proxy.plan import HTTP_PROTOCOLS
+from raftstate.model.proxy.sidecar import CallerTrust
 
 
 class ExternalServiceConfiguration(Configuration):

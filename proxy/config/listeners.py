@@ -11,10 +11,10 @@ from collections.abc import Iterable
 
 import msgspec
 
-from raftstate.model.acme import AcmeChallenge
-from raftstate.model.address import LOOPBACK, is_ip
-from raftstate.model.plan import HTTP_PROTOCOLS
-from raftstate.model.sidecar import ListenerTls, SidecarUpstream
+from raftstate.model.proxy.plan import HTTP_PROTOCOLS
+from raftstate.model.proxy.sidecar import ListenerTls, SidecarUpstream
+from raftstate.model.rows.acme import AcmeChallenge
+from raftstate.model.values.address import LOOPBACK, is_ip
 
 
 class LocalListenerSpec(msgspec.Struct, frozen=True):

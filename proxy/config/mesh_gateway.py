@@ -6,8 +6,8 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from raftstate.model.mesh_gateway import GatewayCluster, Route, cluster_label
-from raftstate.model.sidecar import SidecarUpdate
+from raftstate.model.proxy.sidecar import SidecarUpdate
+from raftstate.model.rows.mesh_gateway import GatewayCluster, Route, cluster_label
 
 
 class GatewayRouting:

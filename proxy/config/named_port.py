@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from proxy.config.configuration import SELF, Configuration
-from raftstate.model.sidecar import AppPort, SidecarUpdate
+from raftstate.model.proxy.sidecar import AppPort, SidecarUpdate
 
 
 class NamedPortConfiguration(Configuration):

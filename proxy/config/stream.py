@@ -7,7 +7,7 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 
 from proxy.net.tasks import Tasks
-from raftstate.model.sidecar import SidecarUpdate
+from raftstate.model.proxy.sidecar import SidecarUpdate
 
 
 async def apply_updates_until(

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import chain
 
-from raftstate.model.keyed_changes import changed_items
-from raftstate.model.sidecar import FORMER_ENDPOINTS_MAX, Endpoint, Instances, SidecarUpstream, by_key, key_of
-from raftstate.model.sidecar_changes import difference
+from raftstate.model.proxy.sidecar import FORMER_ENDPOINTS_MAX, Endpoint, Instances, SidecarUpstream, by_key, key_of
+from raftstate.model.proxy.sidecar_changes import difference
+from raftstate.model.values.keyed_changes import changed_items
 
 
 class FormerInstances:

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from proxy.net.tasks import Tasks
-from raftstate.model.sidecar import SidecarUpdate, SidecarUpstream
-from raftstate.model.transparent import ON_DEMAND_MAX
+from raftstate.model.proxy.sidecar import SidecarUpdate, SidecarUpstream
+from raftstate.model.proxy.transparent import ON_DEMAND_MAX
 
 IDLE_S = 900.0
 """An upstream without connections is dropped after this long."""

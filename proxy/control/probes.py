@@ -8,8 +8,8 @@ from proxy.clusters.gateway_dialer import paths_to
 from proxy.clusters.probe import probe_instances
 from proxy.config.configuration import Configuration
 from proxy.net.tasks import Tasks
-from raftstate.model.address import LOOPBACK
-from raftstate.model.sidecar import ProbeReport, ProbeRequest, ProbeResult
+from raftstate.model.proxy.sidecar import ProbeReport, ProbeRequest, ProbeResult
+from raftstate.model.values.address import LOOPBACK
 
 
 class Prober:

@@ -21,10 +21,9 @@ from proxy.control.traffic_reports import TrafficReports
 from proxy.errors import ProxyError
 from proxy.net.light_aiohttp import aiohttp
 from raftstate.backoff import Backoff
-from raftstate.model.reason_codes import LEADERLESS, REASON_HEADER, STREAM_IN_USE, TOKEN_UNVERIFIED, reason_code
-from raftstate.model.sidecar import SidecarAck, SidecarUpdate
-from raftstate.model.sidecar_changes import DeltaDecoder
-from raftstate.model.sidecar_headers import (
+from raftstate.model.proxy.sidecar import SidecarAck, SidecarUpdate
+from raftstate.model.proxy.sidecar_changes import DeltaDecoder
+from raftstate.model.proxy.sidecar_headers import (
     CAPABILITY_HEADERS,
     NAMESPACED_HEADER,
     PID_HEADER,
@@ -34,7 +33,8 @@ from raftstate.model.sidecar_headers import (
     STARTING_HEADER,
     WRAPS_APP_HEADER,
 )
-from raftstate.model.transparent import DnsMessage
+from raftstate.model.proxy.transparent import DnsMessage
+from raftstate.model.reason_codes import LEADERLESS, REASON_HEADER, STREAM_IN_USE, TOKEN_UNVERIFIED, reason_code
 from raftstate.model.wire import to_json
 
 RESERVED_WAIT_S = 10.0

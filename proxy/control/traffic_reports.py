@@ -12,15 +12,13 @@ import msgspec
 from msgspec import UNSET
 
 from proxy.logs.backlog import LogBacklog
-from raftstate.model.breakdown import BY_SUBSET, BreakdownRow
-from raftstate.model.draining import OpenCalls
-from raftstate.model.external import STATES_MAX, ExternalState
-from raftstate.model.latency import NO_LATENCY
-from raftstate.model.observations import SOMETIMES_NORMAL, STALLED, FailureStreak, ProxyObservations
-from raftstate.model.pod_identity import may_be_mesh_name
-from raftstate.model.route_traffic import RouteCounts
-from raftstate.model.sidecar import SidecarAck, Watch
-from raftstate.model.traffic import (
+from raftstate.model.proxy.breakdown import BY_SUBSET, BreakdownRow
+from raftstate.model.proxy.draining import OpenCalls
+from raftstate.model.proxy.external import STATES_MAX, ExternalState
+from raftstate.model.proxy.observations import SOMETIMES_NORMAL, STALLED, FailureStreak, ProxyObservations
+from raftstate.model.proxy.route_traffic import RouteCounts
+from raftstate.model.proxy.sidecar import SidecarAck, Watch
+from raftstate.model.proxy.traffic import (
     GRPC_ERROR,
     NO_CAUSE,
     CallerCounts,
@@ -30,7 +28,9 @@ from raftstate.model.traffic import (
     Tap,
     TappedCall,
 )
-from raftstate.model.transparent import EgressCounts
+from raftstate.model.proxy.transparent import EgressCounts
+from raftstate.model.values.latency import NO_LATENCY
+from raftstate.model.values.pod_identity import may_be_mesh_name
 from raftstate.model.wire import to_json
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from raftstate.model.address import is_ip
+from raftstate.model.values.address import is_ip
 
 RESOLV_CONF = Path("/etc/resolv.conf")
 NAMESERVERS_MAX = 3

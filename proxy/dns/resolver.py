@@ -24,11 +24,9 @@ from proxy.dns.nameservers import Server, host_nameservers
 from proxy.logs.limited_log import BurstLog
 from proxy.net.dns_exchange import HEADER_BYTES, exchange_tcp, exchange_udp
 from proxy.telemetry.failing_targets import FailingTargets
-from raftstate.model.dns_name import CONNECT, QUERY, SERVICE, VIRTUAL, DnsName, parse_name, split_domain
-from raftstate.model.observations import LOOKUP_FAILED, UNKNOWN_MESH_NAME, UNKNOWN_NAME
-from raftstate.model.ports import port_name_problem
-from raftstate.model.redirection import RELAY_PRIORITY
-from raftstate.model.transparent import (
+from raftstate.model.proxy.observations import LOOKUP_FAILED, UNKNOWN_MESH_NAME, UNKNOWN_NAME
+from raftstate.model.proxy.redirection import RELAY_PRIORITY
+from raftstate.model.proxy.transparent import (
     DnsMessage,
     alias_address,
     ipv6_of,
@@ -36,6 +34,8 @@ from raftstate.model.transparent import (
     named_virtual_address,
     upstream_name,
 )
+from raftstate.model.rows.dns_name import CONNECT, QUERY, SERVICE, VIRTUAL, DnsName, parse_name, split_domain
+from raftstate.model.rows.ports import port_name_problem
 
 log = logging.getLogger("lictor.proxy")
 

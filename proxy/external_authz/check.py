@@ -10,7 +10,7 @@ from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 from proxy.http.exchange import Exchange
 from proxy.message.headers import Field, HeaderNames, Headers, headers_of
-from raftstate.model.sidecar import SidecarSelf
+from raftstate.model.proxy.sidecar import SidecarSelf
 
 _PROTECTED = HeaderNames(
     (

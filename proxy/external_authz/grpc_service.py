@@ -17,8 +17,8 @@ from proxy.external_authz.protobuf import Message, encode
 from proxy.message.head import RequestView
 from proxy.message.headers import Field, headers_of
 from proxy.router.subrequest import Subrequest, SubrequestFailed
-from raftstate.model.external_authz import ExternalAuthz
-from raftstate.model.grpc import status_name
+from raftstate.model.proxy.external_authz import ExternalAuthz
+from raftstate.model.values.grpc import status_name
 
 _METHOD = b"/envoy.service.auth.v3.Authorization/Check"
 _PREFIX_BYTES = 5

@@ -8,8 +8,8 @@ from proxy.external_authz.check import Action, Allowed, Check, Denied, joined, u
 from proxy.message.head import CLIENT_CERT, RequestView
 from proxy.message.headers import Field, headers_of
 from proxy.router.subrequest import Subrequest, SubrequestFailed
-from raftstate.model.external_authz import CALLER_HEADER, ExternalAuthz
-from raftstate.model.regex import compile_regex
+from raftstate.model.proxy.external_authz import CALLER_HEADER, ExternalAuthz
+from raftstate.model.values.regex import compile_regex
 
 _REMOVALS = b"x-envoy-auth-headers-to-remove"
 

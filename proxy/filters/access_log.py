@@ -7,7 +7,7 @@ from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
 from proxy.telemetry.access_log import INBOUND, OUTBOUND, Entry, IngressInfo, Observer, path_of
 from proxy.telemetry.tracing import trace_id_of
-from raftstate.model.clusters import qualified_name
+from raftstate.model.values.clusters import qualified_name
 
 
 class AccessLogFilter(Filter):

@@ -10,7 +10,7 @@ from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
 from proxy.message.local_reply import ADDRESS_DENIED, LocalReply
 from proxy.net.address_lists import AddressLists
-from raftstate.model.gateway_filters import ClientAddresses
+from raftstate.model.proxy.gateway_filters import ClientAddresses
 
 _DENIED: Final = LocalReply(403, ADDRESS_DENIED, "requests from this client address are not allowed")
 

@@ -11,7 +11,7 @@ from proxy.http.pipeline import Filter
 from proxy.message.head import CLIENT_CERT
 from proxy.message.headers import NO_HEADERS, headers_of
 from proxy.router.app_client import AppClient
-from raftstate.model.identity import Identity, SpiffeId
+from raftstate.model.values.identity import Identity, SpiffeId
 
 
 def spiffe_uri(peer: Identity) -> str:

@@ -16,7 +16,7 @@ from proxy.http.pipeline import Filter
 from proxy.message.head import ResponseHead
 from proxy.message.headers import Field, HeaderNames, Headers, headers_of
 from proxy.router.ingress_client import IngressClient
-from raftstate.model.gateway_filters import Compression
+from raftstate.model.proxy.gateway_filters import Compression
 
 LEVEL: Final = 4
 COMPRESSORS_MAX: Final = 512

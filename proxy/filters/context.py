@@ -19,11 +19,11 @@ from proxy.router.route_history import RouteHistory
 from proxy.router.router import Router
 from proxy.telemetry.access_log import Observer
 from proxy.telemetry.tracing import Tracer
-from raftstate.model.gateway_filters import ClientAddresses
-from raftstate.model.identity import Identity
-from raftstate.model.normalization import RequestNormalization
-from raftstate.model.request_tests import RequestTests
-from raftstate.model.sidecar import CallerTrust, SidecarSelf
+from raftstate.model.proxy.gateway_filters import ClientAddresses
+from raftstate.model.proxy.normalization import RequestNormalization
+from raftstate.model.proxy.request_tests import RequestTests
+from raftstate.model.proxy.sidecar import CallerTrust, SidecarSelf
+from raftstate.model.values.identity import Identity
 
 
 class RequestAuthorizer(Protocol):

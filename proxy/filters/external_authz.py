@@ -22,9 +22,9 @@ from proxy.message.local_reply import AUTHZ_DENIED, AUTHZ_UNAVAILABLE, BAD_REQUE
 from proxy.router.app_client import AppClient
 from proxy.router.router import Router
 from proxy.router.subrequest import KeepClientCert, SubrequestFailed, Subrequests
-from raftstate.model.external_authz import ExternalAuthz
-from raftstate.model.identity import SpiffeId
-from raftstate.model.sidecar import SidecarSelf
+from raftstate.model.proxy.external_authz import ExternalAuthz
+from raftstate.model.proxy.sidecar import SidecarSelf
+from raftstate.model.values.identity import SpiffeId
 
 RouterLookup = Callable[[str], Router | None]
 _FORWARDED_PROTO = b"x-forwarded-proto"

@@ -14,7 +14,7 @@ from proxy.http.pipeline import Filter, Pause
 from proxy.limits.rate_limiter import matches_any_path
 from proxy.matching.conditions import Conditions
 from proxy.message.local_reply import INJECTED_FAULT, LocalReply
-from raftstate.model.request_tests import Fault, RequestTests
+from raftstate.model.proxy.request_tests import Fault, RequestTests
 
 
 class InjectedFault:

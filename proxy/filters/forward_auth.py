@@ -20,7 +20,7 @@ from proxy.message.head import ResponseHead
 from proxy.message.headers import Field, HeaderNames, Headers, folded, headers_of
 from proxy.message.local_reply import AUTH_DENIED, AUTH_UNAVAILABLE, BAD_REQUEST, LocalReply
 from proxy.router.subrequest import RouteToService, Subrequest, SubrequestFailed, Subrequests
-from raftstate.model.gateway_filters import ForwardAuth
+from raftstate.model.proxy.gateway_filters import ForwardAuth
 
 _CREDENTIALS: Final = (b"authorization", b"cookie")
 """Never stripped as identity headers: the authentication service needs the client's values, even to replace them."""

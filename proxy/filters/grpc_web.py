@@ -19,7 +19,7 @@ from proxy.http.h2.fields import is_grpc
 from proxy.http.pipeline import Filter
 from proxy.message.head import ResponseHead
 from proxy.message.headers import Field, HeaderNames, headers_of
-from raftstate.model.gateway_filters import GRPC_WEB
+from raftstate.model.proxy.gateway_filters import GRPC_WEB
 
 _BINARY: Final = b"application/grpc-web"
 _TEXT: Final = b"application/grpc-web-text"

@@ -15,7 +15,7 @@ from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter, Pause
 from proxy.matching.method_override import OVERRIDE_NAMES
 from proxy.message.local_reply import BAD_REQUEST, INTENTION_DENIED, LocalReply
-from raftstate.model.normalization import RequestNormalization
+from raftstate.model.proxy.normalization import RequestNormalization
 
 
 class IntentionsFilter(Filter):

@@ -19,7 +19,7 @@ from proxy.message.head import RequestView
 from proxy.message.headers import HeaderNames, headers_of
 from proxy.message.local_reply import APP
 from proxy.router.mirror import MirroredRequest, Mirrors
-from raftstate.model.request_tests import RequestTests
+from raftstate.model.proxy.request_tests import RequestTests
 
 BODY_BYTES_MAX: Final = 64 * 1024
 """Requests with a longer body are not mirrored."""

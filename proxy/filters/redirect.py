@@ -10,7 +10,7 @@ from proxy.http.pipeline import Filter
 from proxy.http.rewrite import rewrite_target
 from proxy.message.headers import headers_of
 from proxy.message.local_reply import REDIRECT, LocalReply
-from raftstate.model.plan import Redirect
+from raftstate.model.proxy.plan import Redirect
 
 
 def location(to: Redirect, scheme: bytes, host: bytes, target: bytes) -> str:

@@ -13,7 +13,7 @@ from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
 from proxy.message.headers import headers_of
 from proxy.message.local_reply import BAD_REQUEST, REDIRECT, LocalReply
-from raftstate.model.normalization import (
+from raftstate.model.proxy.normalization import (
     DROP_HEADER,
     KEEP_UNCHANGED,
     UNESCAPE_AND_FORWARD,

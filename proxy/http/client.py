@@ -10,7 +10,7 @@ from proxy.http.counters import HttpCounters
 from proxy.net.channel import NO_PEER, Channel
 from proxy.net.mypyc_hints import mypyc_attr
 from proxy.net.trusted_proxies import normalize_address
-from raftstate.model.identity import Identity
+from raftstate.model.values.identity import Identity
 
 ANONYMOUS: Final = Identity(service="")
 

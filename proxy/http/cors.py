@@ -9,7 +9,7 @@ import re
 from typing import Final
 
 from proxy.message.headers import Field, HeaderNames, Headers, headers_of
-from raftstate.model.route_filters import Cors
+from raftstate.model.proxy.route_filters import Cors
 
 _CORS_HEADERS: Final = HeaderNames((), prefixes=(b"access-control-",))
 _VARY: Final = headers_of([(b"vary", b"Origin")])

@@ -10,10 +10,10 @@ from proxy.message.head import RequestHead
 from proxy.message.local_reply import MALFORMED, LocalReply
 from proxy.telemetry.completed_requests import CompletedRequests
 from proxy.telemetry.failures import FailureLog
-from raftstate.model.grpc import FAILED_GRPC
-from raftstate.model.latency import LATENCY_BOUNDS_S
-from raftstate.model.outcomes import Outcomes
-from raftstate.model.route_traffic import RouteCounts
+from raftstate.model.proxy.route_traffic import RouteCounts
+from raftstate.model.values.grpc import FAILED_GRPC
+from raftstate.model.values.latency import LATENCY_BOUNDS_S
+from raftstate.model.values.outcomes import Outcomes
 
 SUCCESS: Final = 0
 CLIENT_ERROR: Final = 1

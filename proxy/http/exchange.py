@@ -13,8 +13,8 @@ from proxy.message.head import NO_REQUEST, RequestHead, RequestView
 from proxy.message.headers import NO_HEADERS
 from proxy.message.local_reply import APP, LocalReply
 from proxy.telemetry.tracing import RequestTrace
-from raftstate.model.clusters import qualified_name
-from raftstate.model.sidecar import Key
+from raftstate.model.proxy.sidecar import Key
+from raftstate.model.values.clusters import qualified_name
 
 
 class BodyCopy:

@@ -1,10 +1,10 @@
-"""Counts latencies in the buckets of `raftstate.model.latency`."""
+"""Counts latencies in the buckets of `raftstate.model.values.latency`."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from raftstate.model.latency import COARSE_BUCKETS, FINE_BOUNDS_S, NO_LATENCY, Histogram
+from raftstate.model.values.latency import COARSE_BUCKETS, FINE_BOUNDS_S, NO_LATENCY, Histogram
 
 _BOUNDS_S: Final[list[float]] = list(FINE_BOUNDS_S)
 _COARSE: Final[list[int]] = list(COARSE_BUCKETS)

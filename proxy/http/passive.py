@@ -25,9 +25,9 @@ from proxy.http.h2.frames import (
 )
 from proxy.http.h2.hpack import Decoder
 from proxy.net.channel import Data
-from raftstate.model.grpc import FAILED_GRPC, status_name
-from raftstate.model.observations import ABANDONED_MIN_S, INTERRUPTED, RELAYED_CLIENT_ERROR, UNFINISHED
-from raftstate.model.traffic import GRPC_ERROR, SERVER_ERROR
+from raftstate.model.proxy.observations import ABANDONED_MIN_S, INTERRUPTED, RELAYED_CLIENT_ERROR, UNFINISHED
+from raftstate.model.proxy.traffic import GRPC_ERROR, SERVER_ERROR
+from raftstate.model.values.grpc import FAILED_GRPC, status_name
 
 FIRST_LINE_BYTES: Final = 8192
 METHOD_BYTES: Final = 16

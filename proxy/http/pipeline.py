@@ -26,10 +26,10 @@ from proxy.message.local_reply import (
     LocalReply,
 )
 from proxy.net.mypyc_hints import mypyc_attr
-from raftstate.model.clusters import qualified_name
-from raftstate.model.grpc import FAILED_GRPC, REJECTION_STATUSES, status_name
-from raftstate.model.observations import ABANDONED, ABANDONED_MIN_S, APP_REGRESSION, INTERRUPTED, UNFINISHED
-from raftstate.model.traffic import GRPC_ERROR, SERVER_ERROR
+from raftstate.model.proxy.observations import ABANDONED, ABANDONED_MIN_S, APP_REGRESSION, INTERRUPTED, UNFINISHED
+from raftstate.model.proxy.traffic import GRPC_ERROR, SERVER_ERROR
+from raftstate.model.values.clusters import qualified_name
+from raftstate.model.values.grpc import FAILED_GRPC, REJECTION_STATUSES, status_name
 
 log = logging.getLogger("lictor.proxy.http")
 

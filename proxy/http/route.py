@@ -6,14 +6,14 @@ from proxy.http.cors import CorsPolicy
 from proxy.http.counters import RouteCounters
 from proxy.message.headers import HeaderNames, Headers, headers_of
 from proxy.net.mypyc_hints import mypyc_attr
-from raftstate.model.gateway_filters import ClientAddresses, Compression, ForwardAuth
-from raftstate.model.jwt import JwtRequirement
-from raftstate.model.plan import HeaderChange, Redirect
-from raftstate.model.route_filters import RouteMirror
+from raftstate.model.proxy.gateway_filters import ClientAddresses, Compression, ForwardAuth
+from raftstate.model.proxy.plan import HeaderChange, Redirect
+from raftstate.model.proxy.route_filters import RouteMirror
+from raftstate.model.rows.jwt import JwtRequirement
 
 
 class HeaderEdit:
-    """A compiled :class:`~raftstate.model.plan.HeaderChange`."""
+    """A compiled :class:`~raftstate.model.proxy.plan.HeaderChange`."""
 
     def __init__(self, change: HeaderChange, repeated: tuple[tuple[str, str], ...] = ()) -> None:
         """``repeated`` holds the extra name-value pairs of headers that are added with more than one value."""

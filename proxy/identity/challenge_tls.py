@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from proxy.net.hello import HELLO_BYTES_MAX, alpn_offered
 from proxy.net.memory_file import memory_file
-from raftstate.model.acme import AcmeChallenge
+from raftstate.model.rows.acme import AcmeChallenge
 
 PROTOCOL: Final = "acme-tls/1"
 ACME_IDENTIFIER_OID: Final = x509.ObjectIdentifier("1.3.6.1.5.5.7.1.31")

@@ -29,11 +29,11 @@ from proxy.identity.resumption import ServerContext
 from proxy.identity.trust_domains import TrustDomains
 from proxy.mux import ALPN_RENEWAL, ALPN_VERSIONS
 from proxy.net.memory_file import memory_file
-from raftstate.model.certificates import Leaf
-from raftstate.model.clusters import describe_cluster
-from raftstate.model.ecdh_curves import DEFAULT_CURVES, EcdhCurves
-from raftstate.model.identity import Identity
-from raftstate.model.linked_trust import LinkedTrust
+from raftstate.model.rows.certificates import Leaf
+from raftstate.model.rows.linked_trust import LinkedTrust
+from raftstate.model.values.clusters import describe_cluster
+from raftstate.model.values.ecdh_curves import DEFAULT_CURVES, EcdhCurves
+from raftstate.model.values.identity import Identity
 
 _CLIENT_ALPN: Final = {
     (True, False): ALPN_VERSIONS,

@@ -25,10 +25,10 @@ from proxy.identity.challenge_tls import ClientHello
 from proxy.identity.ticket_keys import share_tickets
 from proxy.net.memory_file import memory_file
 from proxy.net.tls_client import trust_pem
-from raftstate.model import pem
-from raftstate.model.observations import CertificateFile
-from raftstate.model.sidecar import ClientValidation, ListenerCertificate, ListenerTls
-from raftstate.model.tls_suites import openssl_names
+from raftstate.model.proxy.observations import CertificateFile
+from raftstate.model.proxy.sidecar import ClientValidation, ListenerCertificate, ListenerTls
+from raftstate.model.values import pem
+from raftstate.model.values.tls_suites import openssl_names
 
 log = logging.getLogger("lictor.proxy.public")
 

@@ -18,11 +18,11 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.x509.oid import NameOID
 
 from proxy.errors import BadCertificate
-from raftstate.model.certificates import Revocation
-from raftstate.model.clusters import describe_cluster, describe_service
-from raftstate.model.hosts import serial_pattern
-from raftstate.model.identity import Identity, InvalidSpiffeId, SpiffeId
-from raftstate.model.linked_trust import LinkedTrust
+from raftstate.model.rows.certificates import Revocation
+from raftstate.model.rows.hosts import serial_pattern
+from raftstate.model.rows.linked_trust import LinkedTrust
+from raftstate.model.values.clusters import describe_cluster, describe_service
+from raftstate.model.values.identity import Identity, InvalidSpiffeId, SpiffeId
 
 CHAINS_MAX: Final = 1024
 """Maximum number of cached chains per trust bundle, at 1 to 2 KiB each."""

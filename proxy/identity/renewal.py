@@ -20,8 +20,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 
 from proxy.errors import BadCertificate
 from proxy.identity.peer import UNTRUSTED_ROOT, TrustBundle, identity_of
-from raftstate.model.certificates import Leaf
-from raftstate.model.identity import Identity
+from raftstate.model.rows.certificates import Leaf
+from raftstate.model.values.identity import Identity
 
 CHAIN_LENGTH_MAX = 10
 _CONTEXT = b"lictor-mux certificate renewal\0"

@@ -16,7 +16,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Protocol
 
-from raftstate.model.sidecar import Key
+from raftstate.model.proxy.sidecar import Key
 
 SESSIONS_PER_PEER: Final = 32
 """Maximum cached sessions per instance, and maximum open connections that may still provide one.

@@ -17,9 +17,9 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from proxy.identity.peer import TrustBundle
-from raftstate.model.clusters import describe_cluster, peer_of
-from raftstate.model.identity import Identity
-from raftstate.model.linked_trust import LinkedTrust
+from raftstate.model.rows.linked_trust import LinkedTrust
+from raftstate.model.values.clusters import describe_cluster, peer_of
+from raftstate.model.values.identity import Identity
 
 log = logging.getLogger("lictor.proxy")
 

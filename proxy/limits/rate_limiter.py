@@ -1,7 +1,8 @@
 """Rate limiting for sidecars and gateways.
 
 Each limit has a leaky bucket per client, caller or header value. A request is admitted while its bucket has room. If
-several proxies share a limit, each bucket drains at this proxy's share of the rate (`node.traffic.limit_shares`).
+several proxies share a limit, each bucket drains at this proxy's share of the rate
+(`node.observability.traffic.limit_shares`).
 
 To have its share computed, each proxy reports its *demand*: the request rate that it sees, as a multiple of the
 limit.
@@ -26,7 +27,7 @@ from proxy.matching.path_interpretations import TooManyInterpretations
 from proxy.message.head import RequestView
 from proxy.message.headers import headers_of
 from proxy.message.local_reply import RATE_LIMIT, LocalReply
-from raftstate.model.request_limits import (
+from raftstate.model.proxy.request_limits import (
     CALLER,
     CLAIM,
     CLIENT,

@@ -24,10 +24,9 @@ from proxy.net.resolved_names import ResolvedNames, requested_host
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import LINGER_RESET, with_socket
 from proxy.telemetry.egress import EgressTelemetry
-from raftstate.model.address import host_port
-from raftstate.model.observations import FailureStreak
-from raftstate.model.redirection import is_probe
-from raftstate.model.transparent import (
+from raftstate.model.proxy.observations import FailureStreak
+from raftstate.model.proxy.redirection import is_probe
+from raftstate.model.proxy.transparent import (
     LOCAL_HOST,
     MESH_ONLY,
     UNKNOWN_ADDRESS,
@@ -36,6 +35,7 @@ from raftstate.model.transparent import (
     VIRTUAL_V6,
     EgressCounts,
 )
+from raftstate.model.values.address import host_port
 
 FIRST_BYTES_WAIT_S = 0.25
 """How long a client has to name its host. In some protocols the server speaks first."""

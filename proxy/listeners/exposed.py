@@ -25,9 +25,9 @@ from proxy.net.tcp import TcpTransport
 from proxy.router.app_client import AppClient
 from proxy.router.h1_app import AppHttp1Connection
 from proxy.router.h2_app import AppHttp2Connection
-from raftstate.model.address import host_port
-from raftstate.model.expose import CONNECTIONS_MAX, IDLE_S, ExposedPath
-from raftstate.model.sidecar import SidecarSelf
+from raftstate.model.proxy.expose import CONNECTIONS_MAX, IDLE_S, ExposedPath
+from raftstate.model.proxy.sidecar import SidecarSelf
+from raftstate.model.values.address import host_port
 
 log = logging.getLogger("lictor.proxy.exposed")
 

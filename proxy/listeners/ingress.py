@@ -29,8 +29,8 @@ from proxy.net.tcp import TcpTransport
 from proxy.net.tls import TlsTransport
 from proxy.router.tcp import AppConnection, TcpCall
 from proxy.telemetry.metrics import Metrics
-from raftstate.model.acme import AcmeChallenge
-from raftstate.model.sidecar import ListenerTls
+from raftstate.model.proxy.sidecar import ListenerTls
+from raftstate.model.rows.acme import AcmeChallenge
 
 log = logging.getLogger("lictor.proxy.public")
 

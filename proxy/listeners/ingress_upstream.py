@@ -39,10 +39,10 @@ from proxy.telemetry.calls import CallTelemetry
 from proxy.telemetry.listener_changes import ListenerChanges
 from proxy.telemetry.metrics import Metrics
 from proxy.telemetry.request_history import RequestHistory
-from raftstate.model.acme import challenge_path
-from raftstate.model.gateway_filters import ClientAddresses
-from raftstate.model.observations import APP_CLIENT_ERROR
-from raftstate.model.sidecar import GatewayListener, SidecarUpstream
+from raftstate.model.proxy.gateway_filters import ClientAddresses
+from raftstate.model.proxy.observations import APP_CLIENT_ERROR
+from raftstate.model.proxy.sidecar import GatewayListener, SidecarUpstream
+from raftstate.model.rows.acme import challenge_path
 
 REQUESTS_MAX = 10_000
 """Maximum requests in flight at one listener."""

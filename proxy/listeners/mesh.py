@@ -33,7 +33,7 @@ from proxy.mux.session import MuxSession
 from proxy.net.tasks import Tasks
 from proxy.net.tls import TlsTransport
 from proxy.telemetry.metrics import Metrics
-from raftstate.model.sidecar import HANDSHAKE_TIMEOUT_S
+from raftstate.model.proxy.sidecar import HANDSHAKE_TIMEOUT_S
 
 log = logging.getLogger("lictor.proxy.public")
 

@@ -12,8 +12,8 @@ from proxy.listeners.socket_store import SocketStore
 from proxy.listeners.sockets import bind
 from proxy.net.acceptor import Acceptor, OnAccept
 from proxy.net.poller import Poller
-from raftstate.model.address import host_port, is_ip
-from raftstate.model.sidecar import SidecarSelf, settings_of
+from raftstate.model.proxy.sidecar import SidecarSelf, settings_of
+from raftstate.model.values.address import host_port, is_ip
 
 log = logging.getLogger("lictor.proxy")
 

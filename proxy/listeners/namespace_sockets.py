@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from proxy.errors import PortUnavailable
 from proxy.listeners.socket_store import SocketStore
 from proxy.net.namespace import NamespaceLink
-from raftstate.model.address import host_port
+from raftstate.model.values.address import host_port
 
 
 class NamespaceSockets(SocketStore):

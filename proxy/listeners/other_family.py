@@ -11,7 +11,7 @@ from proxy.listeners.socket_store import SocketStore
 from proxy.listeners.sockets import bind, bind_ipv6_only
 from proxy.net.acceptor import Acceptor
 from proxy.net.poller import Poller
-from raftstate.model.address import host_port
+from raftstate.model.values.address import host_port
 
 _KIND = "plaintext-redirected"
 

@@ -13,7 +13,7 @@ from proxy.net.protocol import TransportProtocol
 from proxy.net.resolved_names import requested_host
 from proxy.net.tcp import Address, TcpTransport
 from proxy.telemetry.egress import Counters, EgressTelemetry
-from raftstate.model.redirection import RELAY_PRIORITY
+from raftstate.model.proxy.redirection import RELAY_PRIORITY
 
 
 def relay_socket(family: int) -> socket.SocketType:

@@ -38,10 +38,10 @@ from proxy.net.tcp import TcpTransport
 from proxy.net.trusted_proxies import normalize_address
 from proxy.router.app_client import AppClient
 from proxy.telemetry.metrics import Metrics
-from raftstate.model.address import host_port
-from raftstate.model.permissive import PlaintextCallers, PlaintextReport
-from raftstate.model.rejected_callers import RejectedCaller, RejectedCallers
-from raftstate.model.sidecar import SidecarSelf
+from raftstate.model.proxy.permissive import PlaintextCallers, PlaintextReport
+from raftstate.model.proxy.rejected_callers import RejectedCaller, RejectedCallers
+from raftstate.model.proxy.sidecar import SidecarSelf
+from raftstate.model.values.address import host_port
 
 log = logging.getLogger("lictor.proxy.inbound")
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from raftstate.model.observations import CLOSED_PORTS_MAX, REGRESSION_S, ClosedPort
+from raftstate.model.proxy.observations import CLOSED_PORTS_MAX, REGRESSION_S, ClosedPort
 
 STEADY_TICKS, STEADY_S = 3, 60.0
 """Traffic is steady if at least ``STEADY_TICKS`` of the last ``STEADY_S`` seconds had any, and it has not stopped."""

@@ -12,7 +12,7 @@ from proxy.listeners.port import Port
 from proxy.listeners.socket_store import SocketStore
 from proxy.listeners.sockets import FIRST_UPSTREAM_PORT, bind_ipv6_only
 from proxy.net.poller import Poller
-from raftstate.model.address import LOOPBACK, is_loopback
+from raftstate.model.values.address import LOOPBACK, is_loopback
 
 log = logging.getLogger("lictor.proxy")
 

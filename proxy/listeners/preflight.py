@@ -21,10 +21,10 @@ from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, race
 from proxy.net.poller import Poller
 from proxy.net.tcp import TcpTransport
 from proxy.router.tcp import MAX_ATTEMPTS, AppConnection
-from raftstate.model.address import LOOPBACK
-from raftstate.model.plan import HTTP_PROTOCOLS
-from raftstate.model.ports import port_reference
-from raftstate.model.transparent import CLUSTER_IP
+from raftstate.model.proxy.plan import HTTP_PROTOCOLS
+from raftstate.model.proxy.transparent import CLUSTER_IP
+from raftstate.model.rows.ports import port_reference
+from raftstate.model.values.address import LOOPBACK
 
 _REFUSALS = frozenset(
     {frames.DENIED, frames.APP_DOWN, frames.DRAINING, frames.NOT_READY, frames.TOO_MANY, frames.LOST}

@@ -1,4 +1,4 @@
-"""Verifies the rules that redirect traffic to this sidecar. See `raftstate.model.redirection`."""
+"""Verifies the rules that redirect traffic to this sidecar. See `raftstate.model.proxy.redirection`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import socket
 from collections.abc import Iterable
 
 from proxy.net.tcp import LINGER_RESET
-from raftstate.model.redirection import (
+from raftstate.model.proxy.redirection import (
     LOOP,
     LOOP_PROBE,
     MISSING,

@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from proxy.errors import PortUnavailable
 from proxy.listeners.sockets import bind, share
-from raftstate.model.address import is_ip
+from raftstate.model.values.address import is_ip
 
 NAME_MAX = 200
 """Longest socket name; service managers accept up to 255 characters."""

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from proxy.listeners.http_connection import HttpAppConnection
 from proxy.router.tcp import ClientConnection, TcpCall
-from raftstate.model.clusters import qualified_name
+from raftstate.model.values.clusters import qualified_name
 
 STALLED_S_MIN = 10.0
 STALLED_S_MAX = 300.0

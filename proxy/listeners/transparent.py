@@ -20,8 +20,8 @@ from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import TcpTransport
 from proxy.telemetry.dialed_ports import DialedPorts, InstanceAddressPorts
-from raftstate.model.observations import DialedPort
-from raftstate.model.transparent import (
+from raftstate.model.proxy.observations import DialedPort
+from raftstate.model.proxy.transparent import (
     CLUSTER_IP,
     NO_UPSTREAM,
     UNDECLARED_PORT,

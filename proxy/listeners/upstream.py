@@ -39,11 +39,11 @@ from proxy.telemetry.calls import CallTelemetry
 from proxy.telemetry.metrics import Metrics
 from proxy.telemetry.request_history import RequestHistory
 from proxy.telemetry.upstream import UpstreamTelemetry
-from raftstate.model.observations import APP_CLIENT_ERROR, APP_REGRESSION
-from raftstate.model.plan import HTTP_PROTOCOLS
-from raftstate.model.sidecar import SidecarUpstream
-from raftstate.model.traffic import RefusalKind
-from raftstate.model.transparent import CLUSTER_IP, DIALED_WITHOUT_SIDECAR, parse_upstream_name
+from raftstate.model.proxy.observations import APP_CLIENT_ERROR, APP_REGRESSION
+from raftstate.model.proxy.plan import HTTP_PROTOCOLS
+from raftstate.model.proxy.sidecar import SidecarUpstream
+from raftstate.model.proxy.traffic import RefusalKind
+from raftstate.model.proxy.transparent import CLUSTER_IP, DIALED_WITHOUT_SIDECAR, parse_upstream_name
 
 log = logging.getLogger("lictor.proxy.outbound")
 

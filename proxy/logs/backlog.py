@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from raftstate.model.sidecar import LOG_CHARS_MAX, LOG_LINES_MAX, LogLine
+from raftstate.model.proxy.sidecar import LOG_CHARS_MAX, LOG_LINES_MAX, LogLine
 
 printed = logging.getLogger("lictor.proxy.printed")
 """For lines that have already been printed, such as a worker's: they go only to the backlog."""

@@ -14,8 +14,8 @@ from urllib.parse import parse_qsl
 from proxy.matching.patterns import full_match, value_test
 from proxy.message.head import RequestView
 from proxy.message.headers import folded
-from raftstate.model.intention import HeaderMatch
-from raftstate.model.plan import Match, QueryCondition
+from raftstate.model.proxy.plan import Match, QueryCondition
+from raftstate.model.rows.intention import HeaderMatch
 
 log = logging.getLogger("lictor.proxy.outbound")
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftstate.model.intention import HeaderMatch
-from raftstate.model.regex import compile_regex
+from raftstate.model.rows.intention import HeaderMatch
+from raftstate.model.values.regex import compile_regex
 
 
 def full_match(pattern: str, *, fold: bool = False) -> Callable[[str | bytes], bool]:

@@ -19,8 +19,8 @@ from proxy.mesh_gateway.greeting import TICKET_BYTES
 from proxy.net.poller import Poller
 from proxy.net.protocol import Transport, TransportProtocol
 from proxy.net.tls import TlsTransport
-from raftstate.model.clusters import describe_service
-from raftstate.model.mesh_gateway import RoutedName
+from raftstate.model.rows.mesh_gateway import RoutedName
+from raftstate.model.values.clusters import describe_service
 
 HEARTBEAT = bytes(TICKET_BYTES)
 HEARTBEAT_S = 1.0

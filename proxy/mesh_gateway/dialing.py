@@ -10,7 +10,7 @@ from typing import Any
 
 from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, dial, interleave, race
 from proxy.net.tcp import Address, numeric_address, resolve
-from raftstate.model.mesh_gateway import HostPort
+from raftstate.model.rows.mesh_gateway import HostPort
 
 CONNECT_TIMEOUT_S = 4.0
 """Less than a sidecar's default connect timeout, so that it learns why its connection failed."""

@@ -31,9 +31,7 @@ from proxy.net.poller import Poller
 from proxy.net.small_segments import dial_with_small_segments, has_small_segments
 from proxy.net.tasks import Tasks
 from proxy.telemetry.metrics import Labels, Metrics
-from raftstate.model.address import host_port
-from raftstate.model.clusters import describe_cluster, peer_of
-from raftstate.model.mesh_gateway import (
+from raftstate.model.rows.mesh_gateway import (
     CONTROL_ROUTE,
     IDENTIFY_ROUTE,
     SERVERS_ROUTE,
@@ -42,6 +40,8 @@ from raftstate.model.mesh_gateway import (
     servers_route,
     usable,
 )
+from raftstate.model.values.address import host_port
+from raftstate.model.values.clusters import describe_cluster, peer_of
 
 log = logging.getLogger("lictor.proxy.mesh_gateway")
 

@@ -19,7 +19,7 @@ from proxy.mesh_gateway.dialing import Dial
 from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import Address
-from raftstate.model.mesh_gateway import IDENTIFY_ROUTE, GatewayCluster, RoutedName
+from raftstate.model.rows.mesh_gateway import IDENTIFY_ROUTE, GatewayCluster, RoutedName
 
 VERIFIED_S = 3600.0
 TIMEOUT_S = 5.0

@@ -33,9 +33,9 @@ from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
 from proxy.net.tls import TlsTransport
 from raftstate.backoff import Backoff
-from raftstate.model.address import host_port
-from raftstate.model.clusters import describe_cluster
-from raftstate.model.mesh_gateway import CONTROL_ROUTE, GATEWAYS_MAX, HostPort, RoutedName
+from raftstate.model.rows.mesh_gateway import CONTROL_ROUTE, GATEWAYS_MAX, HostPort, RoutedName
+from raftstate.model.values.address import host_port
+from raftstate.model.values.clusters import describe_cluster
 
 log = logging.getLogger("lictor.proxy.mesh_gateway")
 

@@ -97,7 +97,7 @@ class LocalReply:
         self.entry: tuple[str, ...] = ()
         """The kind and name of the configuration entry that caused the reply, if known."""
         self.refusal_kind = ""
-        """The value of a `raftstate.model.traffic.RefusalKind`, if one applies."""
+        """The value of a `raftstate.model.proxy.traffic.RefusalKind`, if one applies."""
 
     def __repr__(self) -> str:
         return f"LocalReply({self.status}, {self.reason.code}, {self.message!r})"

@@ -20,7 +20,7 @@ from proxy.mux.flow import NEAR_WINDOW_BYTES, MemoryBudget, window_for
 from proxy.net.poller import PEER_TIMEOUT_S, Poller
 from proxy.net.protocol import Transport, TransportProtocol
 from proxy.net.tls import TlsTransport
-from raftstate.model.identity import Identity
+from raftstate.model.values.identity import Identity
 
 log = logging.getLogger("lictor.proxy.mux")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterable
 
-from raftstate.model.gateway_filters import ClientAddresses
+from raftstate.model.proxy.gateway_filters import ClientAddresses
 
 
 class _Networks:

@@ -14,7 +14,7 @@ from contextvars import ContextVar
 from enum import Enum
 
 from raftstate.backoff import Backoff
-from raftstate.model.jobs import JobStatus
+from raftstate.model.proxy.jobs import JobStatus
 
 FAILING_AFTER = 3
 """A job is reported as failing after this many failures without a recovery."""

@@ -21,7 +21,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import Any
 
-from raftstate.model.address import LOOPBACK, is_loopback
+from raftstate.model.values.address import LOOPBACK, is_loopback
 
 ATTACHED, FAILED = "attached", "failed"
 """From the keeper: its greeting; and ``[FAILED, errno]`` in response to a request."""

@@ -6,7 +6,7 @@ import ipaddress
 from functools import cache
 from typing import NamedTuple
 
-from raftstate.model.address import is_ip
+from raftstate.model.values.address import is_ip
 
 LOOPBACK = "localhost,127.0.0.0/8,::1"
 """These hosts always bypass the forward proxy, which would otherwise connect to its own loopback interface."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from contextlib import suppress
 
-from raftstate.model.address import is_loopback
+from raftstate.model.values.address import is_loopback
 
 _DISTANT = ("203.0.113.1", "2001:db8::1")
 """Documentation addresses, which select the default route."""

@@ -12,7 +12,7 @@ import socket
 from collections.abc import Iterable
 
 from proxy.net.hello import BadClientHello, server_name
-from raftstate.model.transparent import alias_address, is_virtual
+from raftstate.model.proxy.transparent import alias_address, is_virtual
 
 ADDRESSES_MAX, NAMES_PER_ADDRESS_MAX = 10_000, 4
 _HOSTNAME = re.compile(r"(?=.{1,253}$)(?:[a-z0-9_-]{1,63}\.)*[a-z0-9_-]*[a-z_][a-z0-9_-]*")

@@ -6,7 +6,7 @@ import ssl
 
 from proxy.net.memory_file import memory_file
 from proxy.net.system_cas import trust_system_cas
-from raftstate.model import pem
+from raftstate.model.values import pem
 
 
 def tls_client_context() -> ssl.SSLContext:

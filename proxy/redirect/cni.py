@@ -18,7 +18,7 @@ import msgspec
 from proxy.redirect import installed, nft, values
 from proxy.redirect.nft import RedirectError
 from proxy.redirect.rules import Inbound, Redirection, table_name
-from raftstate.model.transparent import DEFAULT_OUTBOUND_PORT
+from raftstate.model.proxy.transparent import DEFAULT_OUTBOUND_PORT
 
 ABOUT = "Lictor's CNI plugin, compatible with consul-cni v1.4.2"
 """Nomad takes the last word as the plugin's version, and requires at least 1.4.2."""

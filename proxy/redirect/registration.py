@@ -6,8 +6,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from raftstate.model.sidecar import settings_of
-from raftstate.model.transparent import DEFAULT_OUTBOUND_PORT, DNS_PORT_KEY, TRANSPARENT
+from raftstate.model.proxy.sidecar import settings_of
+from raftstate.model.proxy.transparent import DEFAULT_OUTBOUND_PORT, DNS_PORT_KEY, TRANSPARENT
 
 _METRICS_SETTINGS = ("envoy_prometheus_bind_addr", "envoy_stats_bind_addr")
 

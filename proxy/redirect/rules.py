@@ -12,8 +12,15 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
 from proxy.redirect import holding
-from raftstate.model.redirection import LOOP_PROBE, PORT_PROBES, RELAY_PRIORITY, RULES_PROBES, port_probe, rules_probe
-from raftstate.model.transparent import PLACEHOLDER_V4, VIRTUAL_V4, VIRTUAL_V6
+from raftstate.model.proxy.redirection import (
+    LOOP_PROBE,
+    PORT_PROBES,
+    RELAY_PRIORITY,
+    RULES_PROBES,
+    port_probe,
+    rules_probe,
+)
+from raftstate.model.proxy.transparent import PLACEHOLDER_V4, VIRTUAL_V4, VIRTUAL_V6
 
 TABLE_PREFIX = "lictor_"
 VIRTUAL_NETWORKS = (VIRTUAL_V4, VIRTUAL_V6)
@@ -210,7 +217,8 @@ def _dns_zone(rules: Redirection) -> Iterator[str]:
 
 
 def _probe(rules: Redirection, addresses: str) -> Iterator[str]:
-    """Redirect the sidecar's probes; see `raftstate.model.redirection`. An isolated app's sidecar sends none."""
+    """Redirect the sidecar's probes; see `raftstate.model.proxy.redirection`. An isolated app's sidecar sends
+    none."""
     if not rules.isolated:
         yield f"ip daddr {addresses} tcp dport {rules.outbound_port} redirect to :{rules.outbound_port}"
 

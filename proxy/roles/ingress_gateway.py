@@ -17,9 +17,9 @@ from proxy.roles.context import ProxyContext
 from proxy.roles.report import ProxyReport
 from proxy.roles.role import Role
 from proxy.telemetry.metrics import Labels
-from raftstate.model.observations import ProxyObservations
-from raftstate.model.request_tests import MirrorCounts
-from raftstate.model.route_traffic import NO_ROUTE, RouteCounts
+from raftstate.model.proxy.observations import ProxyObservations
+from raftstate.model.proxy.request_tests import MirrorCounts
+from raftstate.model.proxy.route_traffic import NO_ROUTE, RouteCounts
 
 
 class IngressGatewayRole(Role):

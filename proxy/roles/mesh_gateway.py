@@ -15,10 +15,10 @@ from proxy.mesh_gateway.reverse import ControlClients, ControlServer, close_untr
 from proxy.roles.context import ProxyContext
 from proxy.roles.report import ProxyReport
 from proxy.roles.role import Role
-from raftstate.model.address import host_port
-from raftstate.model.mesh_gateway import GatewayCluster
-from raftstate.model.observations import ClusterRelay, ProxyObservations, RelayState
-from raftstate.model.request_tests import MirrorCounts
+from raftstate.model.proxy.observations import ClusterRelay, ProxyObservations, RelayState
+from raftstate.model.proxy.request_tests import MirrorCounts
+from raftstate.model.rows.mesh_gateway import GatewayCluster
+from raftstate.model.values.address import host_port
 
 SOCKET_KIND = "mesh-gateway"
 _TRUST_SECTIONS = {sections.MESH_GATEWAY, sections.TLS, sections.REVOCATIONS}

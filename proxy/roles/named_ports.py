@@ -8,8 +8,8 @@ from proxy.clusters.local_app import LocalAppCluster
 from proxy.config import configuration as sections
 from proxy.config.named_port import NamedPortConfiguration
 from proxy.roles.context import ProxyContext
-from raftstate.model.ports import number_of_port, numbered_port, port_reference, split_port_reference
-from raftstate.model.sidecar import AppPort, SidecarSelf
+from raftstate.model.proxy.sidecar import AppPort, SidecarSelf
+from raftstate.model.rows.ports import number_of_port, numbered_port, port_reference, split_port_reference
 
 UNLISTED_PORTS_MAX = 64
 _SHARED_SECTIONS = {sections.JWT, sections.LIMITS}

@@ -17,7 +17,7 @@ from proxy.listeners.socket_store import SocketStore
 from proxy.listeners.sockets import FIRST_ADMIN_PORT
 from proxy.mux.flow import BUFFER_BYTES
 from proxy.telemetry.otlp_headers import Headers
-from raftstate.model.address import LOOPBACK
+from raftstate.model.values.address import LOOPBACK
 
 if TYPE_CHECKING:
     from proxy.telemetry.admin import AdminServer, AdminTarget

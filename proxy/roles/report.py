@@ -7,13 +7,13 @@ from collections.abc import Sequence
 import msgspec
 
 from proxy.admission import callers
-from raftstate.model.external import ExternalState
-from raftstate.model.observations import ProxyObservations, merged_observations
-from raftstate.model.permissive import PlaintextReport, merged_plaintext
-from raftstate.model.request_tests import MirrorCounts, merged_mirror_counts
-from raftstate.model.route_traffic import RouteCounts, merged_route_counts
-from raftstate.model.traffic import CallerCounts, EjectedInstance
-from raftstate.model.transparent import EgressCounts, merged_egress
+from raftstate.model.proxy.external import ExternalState
+from raftstate.model.proxy.observations import ProxyObservations, merged_observations
+from raftstate.model.proxy.permissive import PlaintextReport, merged_plaintext
+from raftstate.model.proxy.request_tests import MirrorCounts, merged_mirror_counts
+from raftstate.model.proxy.route_traffic import RouteCounts, merged_route_counts
+from raftstate.model.proxy.traffic import CallerCounts, EjectedInstance
+from raftstate.model.proxy.transparent import EgressCounts, merged_egress
 
 
 class ProxyReport(msgspec.Struct, frozen=True, kw_only=True):

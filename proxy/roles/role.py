@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from proxy.admission.calls import InboundCalls
 from proxy.roles.report import ProxyReport
-from raftstate.model.request_tests import MirrorCounts
+from raftstate.model.proxy.request_tests import MirrorCounts
 
 
 class Role(ABC):

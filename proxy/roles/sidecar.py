@@ -20,8 +20,8 @@ from proxy.roles.context import ProxyContext
 from proxy.roles.named_ports import NamedPorts
 from proxy.roles.report import ProxyReport
 from proxy.roles.role import Role
-from raftstate.model.observations import ProxyObservations
-from raftstate.model.request_tests import MirrorCounts
+from raftstate.model.proxy.observations import ProxyObservations
+from raftstate.model.proxy.request_tests import MirrorCounts
 
 
 class SidecarRole(Role):

@@ -25,12 +25,12 @@ from proxy.limits.rate_limiter import RequestLimiter
 from proxy.roles.context import ProxyContext
 from proxy.roles.report import ProxyReport
 from proxy.roles.role import Role
-from raftstate.model.address import is_ip
-from raftstate.model.external import ExternalService, ExternalState, by_name
-from raftstate.model.internal_address import Ip
-from raftstate.model.keyed_changes import changed_items
-from raftstate.model.ports import port_reference
-from raftstate.model.request_tests import MirrorCounts, merged_mirror_counts
+from raftstate.model.proxy.external import ExternalService, ExternalState, by_name
+from raftstate.model.proxy.request_tests import MirrorCounts, merged_mirror_counts
+from raftstate.model.rows.ports import port_reference
+from raftstate.model.values.address import is_ip
+from raftstate.model.values.internal_address import Ip
+from raftstate.model.values.keyed_changes import changed_items
 
 _GATEWAY_SECTIONS = {
     sections.SELF,

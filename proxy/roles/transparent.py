@@ -23,9 +23,9 @@ from proxy.roles.context import ProxyContext
 from proxy.roles.report import ProxyReport
 from proxy.roles.role import Role
 from proxy.telemetry.datagrams import DroppedDatagrams
-from raftstate.model.observations import ProxyObservations
-from raftstate.model.redirection import PROBE_INTERVAL_S
-from raftstate.model.request_tests import MirrorCounts
+from raftstate.model.proxy.observations import ProxyObservations
+from raftstate.model.proxy.redirection import PROBE_INTERVAL_S
+from raftstate.model.proxy.request_tests import MirrorCounts
 
 
 class TransparentRole(Role):

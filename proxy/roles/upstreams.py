@@ -18,10 +18,10 @@ from proxy.router.mirror import Mirrors
 from proxy.router.router import Router
 from proxy.telemetry.calls import CallTelemetry
 from proxy.telemetry.metrics import Labels, Metrics
-from raftstate.model.breakdown import BreakdownRow, merged_rows
-from raftstate.model.observations import FailureStreak, ProxyObservations
-from raftstate.model.route_traffic import BY_DESTINATION, RouteCounts
-from raftstate.model.sidecar import SidecarSelf
+from raftstate.model.proxy.breakdown import BreakdownRow, merged_rows
+from raftstate.model.proxy.observations import FailureStreak, ProxyObservations
+from raftstate.model.proxy.route_traffic import BY_DESTINATION, RouteCounts
+from raftstate.model.proxy.sidecar import SidecarSelf
 
 
 class Upstreams:

@@ -10,7 +10,7 @@ from proxy.http.options import HttpOptions
 from proxy.http.timeouts import Timeouts
 from proxy.message.headers import NO_HEADERS, Headers
 from proxy.net.channel import Channel
-from raftstate.model.identity import Identity
+from raftstate.model.values.identity import Identity
 
 Dial = Callable[[Channel], Awaitable[Channel]]
 """Opens a connection to the app. Everything that the app sends goes to the given channel.

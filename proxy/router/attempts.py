@@ -35,7 +35,7 @@ from proxy.message.local_reply import (
 from proxy.mux import frames
 from proxy.router.route import InstancePicker, PlanRoute, unavailable_kind
 from proxy.router.router import Router
-from raftstate.model.traffic import RefusalKind
+from raftstate.model.proxy.traffic import RefusalKind
 
 REPLAY_BYTES: Final = 64 * 1024
 """Bytes of a request that are buffered for a retry; a longer request is sent once."""

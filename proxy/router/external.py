@@ -33,7 +33,7 @@ from proxy.router.h2 import RoutedExchange, RoutedHttp2Connection
 from proxy.router.route import InstancePicker
 from proxy.router.router import Router
 from proxy.telemetry.metrics import PairStats
-from raftstate.model.identity import Identity
+from raftstate.model.values.identity import Identity
 
 
 class _NoHost:

@@ -22,7 +22,7 @@ from proxy.mux.core import MuxStream
 from proxy.router.attempts import REPLAY_BYTES, Attempts
 from proxy.router.route import InstancePicker
 from proxy.router.router import Router
-from raftstate.model.plan import PEER_HTTP2
+from raftstate.model.proxy.plan import PEER_HTTP2
 
 _GRPC_NEEDS_HTTP2: Final = LocalReply(505, BAD_REQUEST, "this is a gRPC service, which requires HTTP/2")
 _NO_TUNNELS: Final = LocalReply(405, BAD_REQUEST, "CONNECT is not supported for a service that speaks HTTP/2")

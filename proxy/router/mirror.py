@@ -19,7 +19,7 @@ from proxy.http.options import HEAD_BYTES_ALLOWANCE, HEAD_BYTES_MAX
 from proxy.message.head import RequestView
 from proxy.message.headers import headers_of
 from proxy.net.channel import NO_PEER, Channel, Data
-from raftstate.model.request_tests import MirrorCounts, RequestTests
+from raftstate.model.proxy.request_tests import MirrorCounts, RequestTests
 
 IN_FLIGHT_MAX: Final = 100
 """Maximum number of mirrored requests in flight; further requests are not mirrored."""

@@ -14,7 +14,7 @@ from proxy.matching.conditions import Conditions, DecodedRequest
 from proxy.message.head import RequestView
 from proxy.router.request_hash import sticky_position
 from proxy.router.route import Destination
-from raftstate.model.plan import Plan, ResolverNode, Route, RouterNode, Split, SplitterNode, Sticky
+from raftstate.model.proxy.plan import Plan, ResolverNode, Route, RouterNode, Split, SplitterNode, Sticky
 
 
 class Weights:

@@ -10,7 +10,7 @@ from proxy.clusters.hashing import hash_of
 from proxy.matching.conditions import parameters
 from proxy.message.head import RequestView
 from proxy.message.headers import Headers
-from raftstate.model.plan import HashPolicy, Sticky
+from raftstate.model.proxy.plan import HashPolicy, Sticky
 
 _COOKIE = re.compile(rb"\s*([^=;\s]+)\s*=\s*\"?([^;\"]*)")
 

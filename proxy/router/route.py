@@ -13,10 +13,10 @@ from proxy.clusters.balancer import Balancer, Instance, Key
 from proxy.http.cors import CorsPolicy
 from proxy.http.route import HeaderEdit, PrefixRewrite, RouteSettings
 from proxy.message.head import CALLER_RETRIES
-from raftstate.model.listener_name import is_listener
-from raftstate.model.plan import Backend, HeaderChange, ResolverNode, Route
-from raftstate.model.route_filters import PathModifier, RouteFilters
-from raftstate.model.traffic import RefusalKind
+from raftstate.model.proxy.plan import Backend, HeaderChange, ResolverNode, Route
+from raftstate.model.proxy.route_filters import PathModifier, RouteFilters
+from raftstate.model.proxy.traffic import RefusalKind
+from raftstate.model.values.listener_name import is_listener
 
 LABEL_CHARS_MAX: Final = 120
 _RESETS: Final = frozenset(("5xx", "reset", "reset-before-request"))

@@ -19,9 +19,9 @@ from itertools import islice
 from proxy.matching.conditions import DecodedRequest
 from proxy.message.head import RequestView
 from proxy.router.route_index import IndexedMatch, RouteIndex
-from raftstate.model.keyed_changes import changed_items
-from raftstate.model.observations import REGRESSION_S
-from raftstate.model.plan import GatewayRoute, Plan, precedence
+from raftstate.model.proxy.observations import REGRESSION_S
+from raftstate.model.proxy.plan import GatewayRoute, Plan, precedence
+from raftstate.model.values.keyed_changes import changed_items
 
 PATHS_MAX, VERSIONS_MAX = 2048, 256
 ROUTE_VERSIONS_MAX = 8

@@ -13,8 +13,8 @@ from typing import Final
 
 from proxy.matching.conditions import Conditions, DecodedRequest
 from proxy.router.plan_nodes import Weights
-from raftstate.model.keyed_changes import changed_items
-from raftstate.model.plan import Backend, GatewayRoute, GatewayRule, Match, precedence
+from raftstate.model.proxy.plan import Backend, GatewayRoute, GatewayRule, Match, precedence
+from raftstate.model.values.keyed_changes import changed_items
 
 ANY_HOST: Final = "*"
 INLINE_MAX: Final = 4
@@ -154,7 +154,7 @@ class RouteIndex:
         self._with_guards: set[str] = set()
         self.optional_filters: dict[str, list[object]] = {}
         """The optional filters of each route that has any; see
-        :attr:`~raftstate.model.plan.Route.optional_filters`."""
+        :attr:`~raftstate.model.proxy.plan.Route.optional_filters`."""
         self._by_headers_or_query: set[str] = set()
         self._by_method: set[str] = set()
 

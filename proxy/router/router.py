@@ -14,7 +14,7 @@ from proxy.message.local_reply import CIRCUIT_BREAKER, ENVOY_OVERLOADED, UPSTREA
 from proxy.router.route import PlanRoute
 from proxy.router.routes import Routing
 from proxy.telemetry.upstream import UpstreamTelemetry
-from raftstate.model.traffic import RefusalKind
+from raftstate.model.proxy.traffic import RefusalKind
 
 
 class Router:

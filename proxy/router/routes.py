@@ -29,10 +29,10 @@ from proxy.router.rewrite_aliases import aliases_by_method, only_adds_slash
 from proxy.router.route import HeaderEdits, PlanRoute
 from proxy.router.route_index import IndexedMatch, RouteIndex
 from proxy.router.rule_ambiguity import selects_one_gateway_rule, selects_one_router_rule, stays_in_prefix
-from raftstate.model.jwt import JwtRequirement
-from raftstate.model.listener_name import is_listener
-from raftstate.model.plan import Backend, Plan, Route, RouterNode
-from raftstate.model.route_traffic import NO_ROUTE
+from raftstate.model.proxy.plan import Backend, Plan, Route, RouterNode
+from raftstate.model.proxy.route_traffic import NO_ROUTE
+from raftstate.model.rows.jwt import JwtRequirement
+from raftstate.model.values.listener_name import is_listener
 
 ROUTE_CACHE_SIZE: Final = 16_384
 """Combinations of match, backend, router rule and split are compiled on first use. Their number can far exceed the

@@ -8,7 +8,7 @@ from proxy.matching.path_interpretations import escapes_prefix
 from proxy.message.head import RequestView
 from proxy.router.plan_nodes import CompiledRouter
 from proxy.router.route_index import IndexedMatch, RouteIndex
-from raftstate.model.plan import Match
+from raftstate.model.proxy.plan import Match
 
 
 def stays_in_prefix(match: Match | None, path: str) -> bool:

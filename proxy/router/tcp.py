@@ -33,8 +33,8 @@ from proxy.telemetry.access_log import IngressInfo
 from proxy.telemetry.failures import SUCCESSES_MIN
 from proxy.telemetry.tcp_outcomes import EndedBy, Ending, silence_s
 from proxy.telemetry.upstream import POOLED_S
-from raftstate.model.observations import ABANDONED_MIN_S
-from raftstate.model.traffic import RefusalKind
+from raftstate.model.proxy.observations import ABANDONED_MIN_S
+from raftstate.model.proxy.traffic import RefusalKind
 
 REPLAY_BYTES = 64 * 1024
 """Size of the replay buffer. Once it is full, the app is paused until an instance has accepted."""

@@ -13,7 +13,7 @@ from proxy.roles.context import ProxyContext
 from proxy.runtime.roles import Roles
 from proxy.telemetry.job_metrics import JOB_METRICS, job_series
 from proxy.telemetry.metrics import Labels
-from raftstate.model.intention import AUDIT
+from raftstate.model.rows.intention import AUDIT
 
 
 def register_gauges(context: ProxyContext, roles: Roles, mesh: MeshListener, ready: Callable[[], bool]) -> None:

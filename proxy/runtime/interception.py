@@ -19,9 +19,9 @@ from proxy.net.resolved_names import ResolvedNames
 from proxy.net.tasks import Tasks
 from proxy.roles.report import ProxyReport
 from proxy.telemetry.failing_targets import FailingTargets
-from raftstate.model.address import LOOPBACK
-from raftstate.model.observations import ProxyObservations, merged_observations
-from raftstate.model.transparent import DNS_PORT_KEY, DnsMessage
+from raftstate.model.proxy.observations import ProxyObservations, merged_observations
+from raftstate.model.proxy.transparent import DNS_PORT_KEY, DnsMessage
+from raftstate.model.values.address import LOOPBACK
 
 if TYPE_CHECKING:
     from proxy.dns.server import DnsServer

@@ -9,7 +9,7 @@ from proxy.listeners.http_connection import HttpAppConnection
 from proxy.listeners.ingress_upstream import IngressUpstream
 from proxy.roles.context import ProxyContext
 from proxy.runtime.roles import Roles
-from raftstate.model.draining import UNKNOWN_CALLER, OpenCalls, merged_open_calls
+from raftstate.model.proxy.draining import UNKNOWN_CALLER, OpenCalls, merged_open_calls
 
 
 def count_open_calls(context: ProxyContext, roles: Roles) -> OpenCalls:

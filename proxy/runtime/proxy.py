@@ -32,12 +32,12 @@ from proxy.runtime.interception import Interception, QueryAgent
 from proxy.runtime.open_calls import count_open_calls
 from proxy.runtime.roles import Roles
 from proxy.telemetry.tap import OnCall
-from raftstate.model.breakdown import BreakdownRow
-from raftstate.model.draining import OpenCalls
-from raftstate.model.observations import ProxyObservations
-from raftstate.model.request_limits import Demand
-from raftstate.model.sidecar import SidecarUpdate
-from raftstate.model.traffic import Tap
+from raftstate.model.proxy.breakdown import BreakdownRow
+from raftstate.model.proxy.draining import OpenCalls
+from raftstate.model.proxy.observations import ProxyObservations
+from raftstate.model.proxy.request_limits import Demand
+from raftstate.model.proxy.sidecar import SidecarUpdate
+from raftstate.model.proxy.traffic import Tap
 
 if TYPE_CHECKING:
     from proxy.telemetry.admin import AdminServer

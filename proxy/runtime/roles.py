@@ -20,9 +20,9 @@ from proxy.roles.role import Role
 from proxy.roles.sidecar import SidecarRole
 from proxy.roles.terminating_gateway import TerminatingGatewayRole
 from proxy.roles.transparent import TransparentRole
-from raftstate.model.observations import ProxyObservations
-from raftstate.model.request_limits import Demand
-from raftstate.model.request_tests import MirrorCounts, merged_mirror_counts
+from raftstate.model.proxy.observations import ProxyObservations
+from raftstate.model.proxy.request_limits import Demand
+from raftstate.model.proxy.request_tests import MirrorCounts, merged_mirror_counts
 
 
 class Roles:

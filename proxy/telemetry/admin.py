@@ -16,7 +16,7 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from proxy.config.configuration import Configuration
-from raftstate.model.sidecar import SidecarUpstream
+from raftstate.model.proxy.sidecar import SidecarUpstream
 from raftstate.model.wire import to_json
 
 log = logging.getLogger("lictor.proxy.admin")

@@ -15,7 +15,7 @@ from proxy.telemetry.otlp_headers import Headers
 from proxy.telemetry.span_export import REASONS, SpanExporter
 from proxy.telemetry.tap import CallTap, OnCall
 from proxy.telemetry.tracing import Tracer
-from raftstate.model.traffic import Tap
+from raftstate.model.proxy.traffic import Tap
 
 
 class TelemetryOptions(Protocol):

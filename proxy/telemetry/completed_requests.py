@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter, deque
 
 from proxy.message.head import RequestHead
-from raftstate.model.endpoints import PATH_CHARS, endpoint_of
+from raftstate.model.values.endpoints import PATH_CHARS, endpoint_of
 
 SAMPLES_MAX = 64
 COMPLETIONS_MIN = 3

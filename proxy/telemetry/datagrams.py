@@ -9,8 +9,8 @@ from ipaddress import ip_address
 from proxy.net.packets import DroppedDatagram
 from proxy.telemetry.failing_targets import FailingTargets
 from proxy.telemetry.metrics import Metrics
-from raftstate.model.address import host_port
-from raftstate.model.observations import UDP_DROPPED
+from raftstate.model.proxy.observations import UDP_DROPPED
+from raftstate.model.values.address import host_port
 
 log = logging.getLogger("lictor.proxy.outbound")
 

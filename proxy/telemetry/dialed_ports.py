@@ -6,10 +6,10 @@ from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_address
 
 from proxy.config.destinations import Destinations
-from raftstate.model.observations import DIALED_PORTS_MAX, DialedPort
-from raftstate.model.ports import WEB_PORT
-from raftstate.model.sidecar import SidecarUpstream
-from raftstate.model.transparent import EGRESS_MAX, port_of_upstream
+from raftstate.model.proxy.observations import DIALED_PORTS_MAX, DialedPort
+from raftstate.model.proxy.sidecar import SidecarUpstream
+from raftstate.model.proxy.transparent import EGRESS_MAX, port_of_upstream
+from raftstate.model.rows.ports import WEB_PORT
 
 REFUSED_S, DELIVERED_S = 60.0, 300.0
 """How long after its last connection a number is reported."""

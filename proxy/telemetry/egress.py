@@ -11,9 +11,9 @@ from msgspec.structs import asdict
 
 from proxy.logs.limited_log import BurstLog
 from proxy.telemetry.failing_targets import FailingTargets
-from raftstate.model.address import host_port
-from raftstate.model.observations import EGRESS_FAILED
-from raftstate.model.transparent import BLOCK_REASONS, EGRESS_MAX, MESH_ONLY, EgressCounts
+from raftstate.model.proxy.observations import EGRESS_FAILED
+from raftstate.model.proxy.transparent import BLOCK_REASONS, EGRESS_MAX, MESH_ONLY, EgressCounts
+from raftstate.model.values.address import host_port
 
 log = logging.getLogger("lictor.proxy.outbound")
 

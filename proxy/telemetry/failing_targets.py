@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftstate.model.observations import ERROR_CHARS, TARGET_CHARS, TARGETS_MAX, FailureStreak
+from raftstate.model.proxy.observations import ERROR_CHARS, TARGET_CHARS, TARGETS_MAX, FailureStreak
 
 CURRENT_S = 20.0
 """A streak is reported for this long after its last failure."""

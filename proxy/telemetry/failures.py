@@ -14,8 +14,7 @@ import msgspec
 from msgspec import UNSET
 
 from proxy.message.head import NO_REQUEST, RequestHead
-from raftstate.model.endpoints import endpoint_of
-from raftstate.model.observations import (
+from raftstate.model.proxy.observations import (
     APP_REGRESSION,
     INGRESS,
     REQUESTS_MAX,
@@ -24,6 +23,7 @@ from raftstate.model.observations import (
     FailureStreak,
     representative_requests,
 )
+from raftstate.model.values.endpoints import endpoint_of
 
 KINDS_MAX = 256
 """How many combinations of reason, status and destination one log tracks at a time."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from proxy.net.jobs import Supervisor
-from raftstate.model.jobs import JobStatus
+from raftstate.model.proxy.jobs import JobStatus
 
 Labels = tuple[tuple[str, str], ...]
 

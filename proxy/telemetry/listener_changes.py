@@ -10,10 +10,10 @@ from collections.abc import Mapping
 
 from proxy.message.head import RequestHead
 from proxy.telemetry.served_traffic import ServedTraffic
-from raftstate.model.keyed_changes import changed_items
-from raftstate.model.observations import REGRESSION_S
-from raftstate.model.plan import GatewayRoute, Plan
-from raftstate.model.sidecar import GatewayListener
+from raftstate.model.proxy.observations import REGRESSION_S
+from raftstate.model.proxy.plan import GatewayRoute, Plan
+from raftstate.model.proxy.sidecar import GatewayListener
+from raftstate.model.values.keyed_changes import changed_items
 
 CLIENTS_MAX, SAMPLES_MAX = 2048, 50
 FIELD_OVERHEAD = 32

@@ -9,10 +9,10 @@ from __future__ import annotations
 import msgspec
 
 from proxy.message.local_reply import RATE_LIMIT, LocalReply
-from raftstate.model.listener_name import is_listener
-from raftstate.model.plan import Plan
-from raftstate.model.sidecar import SidecarSelf, SidecarUpstream
-from raftstate.model.traffic import CALLERS_MAX, NO_CAUSE, CallerCounts, Refusal, RefusalCause
+from raftstate.model.proxy.plan import Plan
+from raftstate.model.proxy.sidecar import SidecarSelf, SidecarUpstream
+from raftstate.model.proxy.traffic import CALLERS_MAX, NO_CAUSE, CallerCounts, Refusal, RefusalCause
+from raftstate.model.values.listener_name import is_listener
 
 TEXT_MAX = 500
 

@@ -21,8 +21,8 @@ from __future__ import annotations
 import msgspec
 
 from proxy.message.head import RequestHead
-from raftstate.model.endpoints import PATH_CHARS, endpoint_of
-from raftstate.model.observations import REGRESSION_S
+from raftstate.model.proxy.observations import REGRESSION_S
+from raftstate.model.values.endpoints import PATH_CHARS, endpoint_of
 
 GROUPS_MAX, REQUESTS_MAX = 512, 2048
 PART_BYTES = 64

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 
-from raftstate.model.observations import REGRESSION_S
+from raftstate.model.proxy.observations import REGRESSION_S
 
 STEADY_TICKS, STEADY_S = 3, 15.0
 """Traffic is steady if it succeeded in this many ticks of this period."""

@@ -29,7 +29,7 @@ from proxy.telemetry.access_log import Entry
 from proxy.telemetry.otlp_headers import Headers
 from proxy.telemetry.spans import Attribute, attribute, encode_span
 from raftstate.backoff import Backoff
-from raftstate.model.address import without_password
+from raftstate.model.values.address import without_password
 
 log = logging.getLogger("lictor.proxy.spans")
 

@@ -15,7 +15,7 @@ import msgspec
 
 from proxy.telemetry.access_log import INBOUND, Entry
 from proxy.telemetry.tracing import RequestTrace
-from raftstate.model.grpc import GRPC_STATUSES
+from raftstate.model.values.grpc import GRPC_STATUSES
 
 SERVER, CLIENT = 2, 3
 ERROR = 2

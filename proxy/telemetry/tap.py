@@ -9,9 +9,9 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from proxy.telemetry.access_log import Entry, IngressInfo, LineClock
-from raftstate.model.grpc import GRPC_STATUSES
-from raftstate.model.listener_name import is_listener
-from raftstate.model.traffic import Tap, TappedCall, matches
+from raftstate.model.proxy.traffic import Tap, TappedCall, matches
+from raftstate.model.values.grpc import GRPC_STATUSES
+from raftstate.model.values.listener_name import is_listener
 
 CALLS_PER_S = 200
 """Maximum calls per second that one process reports; nobody can read more."""

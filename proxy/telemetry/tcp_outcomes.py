@@ -10,8 +10,8 @@ import struct
 from enum import Enum, auto
 from typing import NamedTuple
 
-from raftstate.model import observations
-from raftstate.model.observations import ABANDONED_MIN_S
+from raftstate.model.proxy import observations
+from raftstate.model.proxy.observations import ABANDONED_MIN_S
 
 YOUNG_S = 5.0
 """An older connection is probably pooled, so it is reset whenever its instance stops."""

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from proxy.message.headers import HeaderNames, Headers, headers_of
-from raftstate.model.sidecar import Key
+from raftstate.model.proxy.sidecar import Key
 
 SAMPLED = 0x01
 _KNOWN_FLAGS = 0x03

@@ -17,12 +17,12 @@ from proxy.telemetry.metrics import Metrics, PairStats
 from proxy.telemetry.refusals import LocalRejections
 from proxy.telemetry.served_traffic import ServedTraffic
 from proxy.telemetry.tcp_outcomes import Ending, failure_of
-from raftstate.model import observations
-from raftstate.model.clusters import qualified_name
-from raftstate.model.listener_name import is_listener
-from raftstate.model.plan import HTTP_PROTOCOLS
-from raftstate.model.sidecar import Key, SidecarSelf, SidecarUpstream
-from raftstate.model.traffic import CallerCounts
+from raftstate.model.proxy import observations
+from raftstate.model.proxy.plan import HTTP_PROTOCOLS
+from raftstate.model.proxy.sidecar import Key, SidecarSelf, SidecarUpstream
+from raftstate.model.proxy.traffic import CallerCounts
+from raftstate.model.values.clusters import qualified_name
+from raftstate.model.values.listener_name import is_listener
 
 log = logging.getLogger("lictor.proxy.outbound")
 

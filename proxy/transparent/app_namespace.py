@@ -16,8 +16,8 @@ from proxy.transparent.network import OUTBOUND_PORT
 from proxy.transparent.private import PrivateNamespaces
 from proxy.transparent.settings import NamespaceSettings
 from proxy.transparent.udp_relay import UdpRelay
-from raftstate.model.address import LOOPBACK, host_port
-from raftstate.model.transparent import NOT_ATTACHED
+from raftstate.model.proxy.transparent import NOT_ATTACHED
+from raftstate.model.values.address import LOOPBACK, host_port
 
 log = logging.getLogger("lictor.proxy")
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from proxy.redirect import nft
 from proxy.redirect.rules import VIRTUAL_NETWORKS, Dns, Redirection, render
 from proxy.transparent import inspection, linux, tproxy
-from raftstate.model.transparent import PLACEHOLDER_V4, PLACEHOLDER_V6
+from raftstate.model.proxy.transparent import PLACEHOLDER_V4, PLACEHOLDER_V6
 
 # The sidecar's ports on the namespace's loopback. A private namespace has its resolver at ``tproxy.DNS_PORT``.
 OUTBOUND_PORT = 15001

@@ -15,7 +15,7 @@ from proxy.net.listening import bound_addresses
 from proxy.net.tcp import KEEPALIVE
 from proxy.transparent import inspection
 from proxy.transparent.tproxy import INBOUND_MARK
-from raftstate.model.address import is_loopback
+from raftstate.model.values.address import is_loopback
 
 BACKLOG = 4096
 POLL_S = 0.1

@@ -12,7 +12,7 @@ from ipaddress import IPv4Address, IPv6Address
 
 from proxy.redirect.holding import LOG_GROUP, SETS
 from proxy.redirect.rules import TABLE_PREFIX
-from raftstate.model.transparent import VIRTUAL_V4, VIRTUAL_V6
+from raftstate.model.proxy.transparent import VIRTUAL_V4, VIRTUAL_V6
 
 DNS_PORT = 53
 """The resolver's port. Without NAT, a response must be sent from the port that was queried."""

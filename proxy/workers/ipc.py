@@ -19,11 +19,11 @@ from proxy.errors import ProxyError
 from proxy.roles.options import SidecarOptions
 from proxy.roles.report import ProxyReport
 from proxy.telemetry.metrics import Snapshot
-from raftstate.model.breakdown import BreakdownRow
-from raftstate.model.draining import OpenCalls
-from raftstate.model.request_limits import Demand
-from raftstate.model.sidecar import LogLine, SidecarUpdate
-from raftstate.model.traffic import Tap, TappedCall
+from raftstate.model.proxy.breakdown import BreakdownRow
+from raftstate.model.proxy.draining import OpenCalls
+from raftstate.model.proxy.request_limits import Demand
+from raftstate.model.proxy.sidecar import LogLine, SidecarUpdate
+from raftstate.model.proxy.traffic import Tap, TappedCall
 
 MAX_MESSAGE_BYTES = 256 << 20
 SOCKETS_MAX = 253

@@ -33,8 +33,8 @@ from proxy.workers.ipc import (
     UnknownKeys,
     UpstreamsUsed,
 )
-from raftstate.model.breakdown import BreakdownRow, merged_rows
-from raftstate.model.request_limits import Demand, merge_demands
+from raftstate.model.proxy.breakdown import BreakdownRow, merged_rows
+from raftstate.model.proxy.request_limits import Demand, merge_demands
 
 log = logging.getLogger("lictor.proxy")
 

@@ -16,10 +16,10 @@ from proxy.telemetry.metrics import Snapshot, merged
 from proxy.workers.ipc import ReportRequest
 from proxy.workers.pool import WorkerPool
 from proxy.workers.process import WorkerProcess
-from raftstate.model.breakdown import BreakdownRow, merged_rows
-from raftstate.model.draining import OpenCalls, merged_open_calls
-from raftstate.model.observations import ProxyObservations
-from raftstate.model.request_limits import Demand
+from raftstate.model.proxy.breakdown import BreakdownRow, merged_rows
+from raftstate.model.proxy.draining import OpenCalls, merged_open_calls
+from raftstate.model.proxy.observations import ProxyObservations
+from raftstate.model.proxy.request_limits import Demand
 
 TIMEOUT_S = 2.0
 INTERVAL_S = 1.0

@@ -13,8 +13,8 @@ from proxy.listeners.socket_store import SocketStore, shared_names
 from proxy.listeners.sockets import FIRST_PUBLIC_PORT, FIRST_UPSTREAM_PORT
 from proxy.listeners.standby import unless_standby
 from proxy.roles.options import SidecarOptions
-from raftstate.model.address import LOOPBACK
-from raftstate.model.sidecar import SidecarUpstream
+from raftstate.model.proxy.sidecar import SidecarUpstream
+from raftstate.model.values.address import LOOPBACK
 
 
 class WorkerSockets:

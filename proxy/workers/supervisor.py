@@ -32,12 +32,12 @@ from proxy.workers.pool import START_TIMEOUT_S, WorkerPool
 from proxy.workers.process import WorkerProcess
 from proxy.workers.reports import WorkerReports
 from proxy.workers.sockets import WorkerSockets
-from raftstate.model.breakdown import BreakdownRow
-from raftstate.model.draining import OpenCalls
-from raftstate.model.request_limits import Demand
-from raftstate.model.sidecar import SidecarUpdate
-from raftstate.model.sidecar_changes import DeltaEncoder
-from raftstate.model.traffic import Tap
+from raftstate.model.proxy.breakdown import BreakdownRow
+from raftstate.model.proxy.draining import OpenCalls
+from raftstate.model.proxy.request_limits import Demand
+from raftstate.model.proxy.sidecar import SidecarUpdate
+from raftstate.model.proxy.sidecar_changes import DeltaEncoder
+from raftstate.model.proxy.traffic import Tap
 
 if TYPE_CHECKING:
     from proxy.telemetry.admin import AdminServer

@@ -44,8 +44,8 @@ from proxy.workers.ipc import (
     UnknownKeys,
     UpstreamsUsed,
 )
-from raftstate.model.sidecar import SidecarUpdate
-from raftstate.model.sidecar_changes import DeltaDecoder
+from raftstate.model.proxy.sidecar import SidecarUpdate
+from raftstate.model.proxy.sidecar_changes import DeltaDecoder
 
 log = logging.getLogger("lictor.proxy")
 

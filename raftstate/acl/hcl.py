@@ -15,7 +15,7 @@ from typing import Any
 
 from raftstate.acl.hcl_tokens import BadSyntax as BadSyntax
 from raftstate.acl.hcl_tokens import Token, difference_from_consul, heredoc_of, number_of, string_of, tokens_of
-from raftstate.model.input_warnings import warn
+from raftstate.model.values.input_warnings import warn
 
 DEPTH_MAX = 100
 """Each block, list and label is a level."""

@@ -19,7 +19,7 @@ When you add something that the last release cannot apply, declare its level whe
     class ProviderEntry(Entry, frozen=True):            # an entry that omits a field which was required
         def needed_level(self) -> RequiredLevel: …
 
-    API_GATEWAY = Kind("api-gateway", …, level=1)       # a kind of configuration entry, in `raftstate.chain.kinds`
+    API_GATEWAY = Kind("api-gateway", …, level=1)       # a kind of configuration entry, in `raftstate.entries.kinds`
 
 A configuration entry is written to the Raft log with the keys that the user supplied, and an older server rejects a
 key that it does not know. A field of an entry therefore needs its level whenever its key is present, even with the

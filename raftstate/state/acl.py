@@ -11,7 +11,7 @@ import re
 import msgspec
 
 from raftstate.acl.templates import MANAGEMENT_RULES, READ_ONLY_RULES, BadTemplate, rules_of
-from raftstate.model.acl import (
+from raftstate.model.rows.acl import (
     ANONYMOUS_ID,
     MANAGEMENT_ID,
     READ_ONLY_ID,

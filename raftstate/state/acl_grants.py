@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from raftstate.model.acl import ANONYMOUS_ID, Grants, NodeIdentity, ServiceIdentity, Token
+from raftstate.model.rows.acl import ANONYMOUS_ID, Grants, NodeIdentity, ServiceIdentity, Token
 from raftstate.state.acl import ACL, ANONYMOUS, policy_of, template_rules
 from raftstate.state.changes import WatchKey
 from raftstate.state.result import ReadResult

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TypeVar
 
-from raftstate.model.acl import Bootstrap, Policy, Role, Token
-from raftstate.model.hosts import host_id_in
+from raftstate.model.rows.acl import Bootstrap, Policy, Role, Token
+from raftstate.model.rows.hosts import host_id_in
 from raftstate.state.result import ReadResult
 from raftstate.state.table import Group, Table, UndoLog
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from raftstate.model.acme import AcmeAccount, AcmeCertificate
+from raftstate.model.rows.acme import AcmeAccount, AcmeCertificate
 from raftstate.state.commands import DeleteAcmeCertificate, SetAcmeAccount, SetAcmeCertificate
 from raftstate.state.names import require_name
 from raftstate.state.result import ReadResult

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 
-from raftstate.model.auth_method import BIND_TYPES, GLOBAL, AuthMethod, BindingRule
+from raftstate.model.rows.auth_method import BIND_TYPES, GLOBAL, AuthMethod, BindingRule
 from raftstate.state import acl
 from raftstate.state.commands import (
     DeleteAuthMethod,

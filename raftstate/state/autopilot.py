@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftstate.model.autopilot import SERVERS_MAX, THRESHOLD_S_MAX, TRAILING_LOGS_MAX, AutopilotConfig
+from raftstate.model.rows.autopilot import SERVERS_MAX, THRESHOLD_S_MAX, TRAILING_LOGS_MAX, AutopilotConfig
 from raftstate.state.commands import SetAutopilot
 from raftstate.state.names import require_text
 from raftstate.state.refusal import INVALID, Refused

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from raftstate.model.acl import Policy, Role
+from raftstate.model.rows.acl import Policy, Role
 from raftstate.state import acl, config_entries, entry_jwt, intentions, kv
 from raftstate.state import commands as c
 from raftstate.state.in_use import require_unused

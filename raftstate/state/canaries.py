@@ -1,10 +1,11 @@
-"""Stores canary rollouts, each together with its entries. The leader makes all decisions: see `node.canary`."""
+"""Stores canary rollouts, each together with its entries. The leader makes all decisions: see
+`node.server.traffic.canary`."""
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
-from raftstate.model.canary import Canary
+from raftstate.model.rows.canary import Canary
 from raftstate.state.batch import batch
 from raftstate.state.commands import DeleteCanary, SetCanary
 from raftstate.state.refusal import CONFLICT, Refused

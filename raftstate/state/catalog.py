@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from raftstate.model.catalog import (
+from raftstate.model.rows.catalog import (
     CRITICAL,
     HIDDEN_VERSION_LEVEL,
     KIND_TYPICAL,
@@ -20,7 +20,7 @@ from raftstate.model.catalog import (
     ServiceInstance,
     same_except_version,
 )
-from raftstate.model.migration import CONSUL_HEALTH
+from raftstate.model.rows.migration import CONSUL_HEALTH
 from raftstate.state import sessions
 from raftstate.state.catalog_rules import require_check, require_node, validated_service
 from raftstate.state.catalog_tables import INSTANCE_LIST, destination_of

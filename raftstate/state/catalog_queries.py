@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from raftstate.model.catalog import (
+from raftstate.model.rows.catalog import (
     PASSING,
     SERF_HEALTH,
     CatalogNode,

@@ -6,7 +6,8 @@ from collections.abc import Iterable
 
 import msgspec
 
-from raftstate.model.catalog import (
+from raftstate.model.levels import LEVEL
+from raftstate.model.rows.catalog import (
     KIND_CONNECT_PROXY,
     KIND_TYPICAL,
     STATUSES,
@@ -16,8 +17,7 @@ from raftstate.model.catalog import (
     service_ports_problem,
     with_default_ports,
 )
-from raftstate.model.levels import LEVEL
-from raftstate.model.registration_limits import (
+from raftstate.model.rows.registration_limits import (
     OLDER_TAG_CHARS_MAX,
     OLDER_TAGS_MAX,
     RELAXED_LEVEL,

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from raftstate.model.catalog import ALL_GATEWAYS, KIND_CONNECT_PROXY, KIND_TYPICAL, Check, Node, ServiceInstance
 from raftstate.model.levels import without_unused_fields
-from raftstate.model.transparent import REGISTERED_ADDRESS
+from raftstate.model.proxy.transparent import REGISTERED_ADDRESS
+from raftstate.model.rows.catalog import ALL_GATEWAYS, KIND_CONNECT_PROXY, KIND_TYPICAL, Check, Node, ServiceInstance
 from raftstate.state.ordered_rows import OrderedRows
 from raftstate.state.recent import InstanceKey, RecentInstances
 from raftstate.state.table import Group, Table, UndoLog

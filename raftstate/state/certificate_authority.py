@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from raftstate.model.certificates import CAConfig, CARoot, CARoots, ExternalCaState, Revocation, SigningMaterial
+from raftstate.model.rows.certificates import CAConfig, CARoot, CARoots, ExternalCaState, Revocation, SigningMaterial
 from raftstate.state.commands import (
     AddCARoot,
     RetireCARoot,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from raftstate.model.cluster_keys import DONE, MESH_CA, NODE_CA_KEY, KeyState
+from raftstate.model.rows.cluster_keys import DONE, MESH_CA, NODE_CA_KEY, KeyState
 from raftstate.state.certificate_authority import active_root
 from raftstate.state.commands import SetKeyState
 from raftstate.state.levels import level_of

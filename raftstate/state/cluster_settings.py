@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from raftstate.model.cluster_settings import ClusterSetting, ClusterSettings
-from raftstate.model.new_defaults import CLUSTER_SETTINGS
+from raftstate.model.rows.cluster_settings import ClusterSetting, ClusterSettings
+from raftstate.model.rows.new_defaults import CLUSTER_SETTINGS
 from raftstate.state import new_defaults
 from raftstate.state.commands import SetClusterSetting
 from raftstate.state.refusal import INVALID, Refused

@@ -11,27 +11,27 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from raftstate.model.acl import Policy, Role, Token
-from raftstate.model.acme import AcmeAccount, AcmeCertificate
-from raftstate.model.auth_method import AuthMethod, BindingRule
-from raftstate.model.autopilot import AutopilotConfig
-from raftstate.model.canary import Canary
-from raftstate.model.catalog import Check, Node, ServiceInstance
-from raftstate.model.certificates import CARoot, ExternalCaState
-from raftstate.model.cluster_keys import KeyState
-from raftstate.model.cluster_settings import ClusterSetting
-from raftstate.model.hosts import StoredJoinToken
-from raftstate.model.intention import Intention
-from raftstate.model.jwt import JwtRequirement
-from raftstate.model.kubernetes import ROUTING_LEVEL, KubernetesPod, KubernetesService
-from raftstate.model.kv import KVEntry, Session
-from raftstate.model.link import Link
-from raftstate.model.linked_trust import LinkedTrust
-from raftstate.model.migration import ConsulServers, Handover, Phase, Stage, WholeNode
-from raftstate.model.peering import Peering
-from raftstate.model.prepared_query import PreparedQuery
-from raftstate.model.replication import ObjectChange, ReplicationState
-from raftstate.model.transparent import ClusterIpRoute
+from raftstate.model.proxy.transparent import ClusterIpRoute
+from raftstate.model.rows.acl import Policy, Role, Token
+from raftstate.model.rows.acme import AcmeAccount, AcmeCertificate
+from raftstate.model.rows.auth_method import AuthMethod, BindingRule
+from raftstate.model.rows.autopilot import AutopilotConfig
+from raftstate.model.rows.canary import Canary
+from raftstate.model.rows.catalog import Check, Node, ServiceInstance
+from raftstate.model.rows.certificates import CARoot, ExternalCaState
+from raftstate.model.rows.cluster_keys import KeyState
+from raftstate.model.rows.cluster_settings import ClusterSetting
+from raftstate.model.rows.hosts import StoredJoinToken
+from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.jwt import JwtRequirement
+from raftstate.model.rows.kubernetes import ROUTING_LEVEL, KubernetesPod, KubernetesService
+from raftstate.model.rows.kv import KVEntry, Session
+from raftstate.model.rows.link import Link
+from raftstate.model.rows.linked_trust import LinkedTrust
+from raftstate.model.rows.migration import ConsulServers, Handover, Phase, Stage, WholeNode
+from raftstate.model.rows.peering import Peering
+from raftstate.model.rows.prepared_query import PreparedQuery
+from raftstate.model.rows.replication import ObjectChange, ReplicationState
 
 CasIndex = int | None
 """Write, or delete, only if the stored row has this ModifyIndex; 0 requires that there is no such row."""

@@ -8,15 +8,15 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from raftstate.chain import KINDS, BadEntry, check_entry, combined_problem, compile_plan
-from raftstate.chain.affected import Changes, Entries
-from raftstate.chain.checks import body_fields
-from raftstate.chain.flat_plan import flat_plan
-from raftstate.chain.kinds import kinds_at
-from raftstate.model.catalog import KIND_TYPICAL
+from raftstate.entries import KINDS, BadEntry, check_entry, combined_problem, compile_plan
+from raftstate.entries.affected import Changes, Entries
+from raftstate.entries.checks import body_fields
+from raftstate.entries.flat_plan import flat_plan
+from raftstate.entries.kinds import kinds_at
 from raftstate.model.levels import LEVEL
-from raftstate.model.listener_name import is_listener
-from raftstate.model.plan import Plan
+from raftstate.model.proxy.plan import Plan
+from raftstate.model.rows.catalog import KIND_TYPICAL
+from raftstate.model.values.listener_name import is_listener
 from raftstate.state import service_intentions
 from raftstate.state.changes import WatchKey
 from raftstate.state.commands import DeleteConfigEntry, SetConfigEntry

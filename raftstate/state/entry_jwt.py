@@ -11,8 +11,8 @@ from collections.abc import Collection
 
 import msgspec
 
-from raftstate.model.intention import Intention
-from raftstate.model.jwt import JwtRequirement
+from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.model.wire import Wire
 from raftstate.state.commands import SetEntryJwt
 from raftstate.state.levels import level_of

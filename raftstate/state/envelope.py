@@ -10,7 +10,7 @@ from typing import Any, Generic, TypeVar, Union
 import msgspec
 
 from raftstate.errors import RaftError
-from raftstate.model.catalog import ServiceInstance
+from raftstate.model.rows.catalog import ServiceInstance
 from raftstate.state.commands import (
     Batch,
     BootstrapACL,

@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
-from raftstate.chain.compiler import RESOLVER, ROUTER, SPLITTER, Lookup, compile_plan
-from raftstate.chain.kinds.exported_services import EXPORTED_SERVICES, NAME, WILDCARD
-from raftstate.chain.schema import BadEntry
-from raftstate.model.catalog import KIND_TYPICAL
-from raftstate.model.peering import ROUTING_FIELD, ExportedSplit, ExportedTarget
-from raftstate.model.plan import ResolverNode, Split, SplitterNode
+from raftstate.entries.compiler import RESOLVER, ROUTER, SPLITTER, Lookup, compile_plan
+from raftstate.entries.kinds.exported_services import EXPORTED_SERVICES, NAME, WILDCARD
+from raftstate.entries.schema import BadEntry
+from raftstate.model.proxy.plan import ResolverNode, Split, SplitterNode
+from raftstate.model.rows.catalog import KIND_TYPICAL
+from raftstate.model.rows.peering import ROUTING_FIELD, ExportedSplit, ExportedTarget
 from raftstate.state.changes import WatchKey
 from raftstate.state.peerings import PEERINGS, Peerings
 from raftstate.state.result import ReadResult

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import msgspec
 
-from raftstate.model.exposed_key import INTENTION, ExposedKey
-from raftstate.model.kv import INTERNAL_PREFIX
+from raftstate.model.rows.exposed_key import INTENTION, ExposedKey
+from raftstate.model.rows.kv import INTERNAL_PREFIX
 from raftstate.state.commands import KVSet
 from raftstate.state.result import ReadResult
 from raftstate.state.store import Store

@@ -7,12 +7,12 @@ from operator import attrgetter
 import msgspec
 from msgspec.structs import replace
 
-from raftstate.chain.destination import stored_destination
-from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS
-from raftstate.chain.kinds.terminating_gateway import ALL, TERMINATING_GATEWAY, TerminatingEntry
-from raftstate.model.catalog import KIND_TYPICAL
-from raftstate.model.external import GatewayLink
-from raftstate.model.registration_limits import mesh_names
+from raftstate.entries.destination import stored_destination
+from raftstate.entries.kinds.service_defaults import SERVICE_DEFAULTS
+from raftstate.entries.kinds.terminating_gateway import ALL, TERMINATING_GATEWAY, TerminatingEntry
+from raftstate.model.proxy.external import GatewayLink
+from raftstate.model.rows.catalog import KIND_TYPICAL
+from raftstate.model.rows.registration_limits import mesh_names
 from raftstate.model.wire import from_fields_of
 from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.changes import WatchKey

@@ -1,7 +1,7 @@
 """The registry of the replicated state, by *family*: a group of related commands, queries and tables.
 
 To add a table, add its family to `FAMILIES`. Everything else derives from that: which commands and queries exist, who
-may write, and what a snapshot contains. `node.access.queries` declares who may read.
+may write, and what a snapshot contains. `node.backend.acl.queries` declares who may read.
 """
 
 from __future__ import annotations
@@ -83,8 +83,8 @@ class Family(msgspec.Struct, frozen=True):
     """Tables that only this family uses, accessed as ``store.of(Peers)``. Shared tables are attributes of the store.
     """
     write: str = ""
-    """The permission that its commands need, such as ``operator``. If empty, `node.access.commands` has a rule for
-    each command, and a command without a rule needs all permissions.
+    """The permission that its commands need, such as ``operator``. If empty, `node.backend.acl.commands` has a rule
+    for each command, and a command without a rule needs all permissions.
     """
 
 

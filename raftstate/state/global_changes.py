@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from itertools import takewhile
 
-from raftstate.model.replication import ObjectKey
+from raftstate.model.rows.replication import ObjectKey
 
 HISTORY_MAX = 8192
 

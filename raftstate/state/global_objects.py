@@ -12,13 +12,13 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from raftstate.chain.key_material import sanitized, without_secrets
-from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
-from raftstate.chain.kinds.exported_services import EXPORTED_SERVICES
-from raftstate.model.acl import Bootstrap, Policy, Role, Token
-from raftstate.model.equality import is_identical
-from raftstate.model.intention import Intention
-from raftstate.model.replication import ObjectKey
+from raftstate.entries.key_material import sanitized, without_secrets
+from raftstate.entries.kinds.acme_certificate import ACME_CERTIFICATE
+from raftstate.entries.kinds.exported_services import EXPORTED_SERVICES
+from raftstate.model.rows.acl import Bootstrap, Policy, Role, Token
+from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.replication import ObjectKey
+from raftstate.model.values.equality import is_identical
 from raftstate.state import intentions
 from raftstate.state.acl_tables import Bootstraps, Policies, Roles, Tokens
 from raftstate.state.changes import WatchKey

@@ -9,8 +9,15 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from raftstate.model.acl import ANONYMOUS_ID, Token, expired
-from raftstate.model.hosts import Host, StoredJoinToken, described_owner, expulsion_reason, host_id_in, host_pattern
+from raftstate.model.rows.acl import ANONYMOUS_ID, Token, expired
+from raftstate.model.rows.hosts import (
+    Host,
+    StoredJoinToken,
+    described_owner,
+    expulsion_reason,
+    host_id_in,
+    host_pattern,
+)
 from raftstate.state import acl, catalog, certificate_authority
 from raftstate.state import commands as c
 from raftstate.state.levels import level_of

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from raftstate.chain.references import (
+from raftstate.entries.references import (
     REFERENCED_KINDS,
     EntryKey,
     providers_of,

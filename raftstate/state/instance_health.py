@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from raftstate.model.catalog import NODE_WARNING, SERF_HEALTH, Check, InstanceHealth, Node, ServiceInstance
+from raftstate.model.rows.catalog import NODE_WARNING, SERF_HEALTH, Check, InstanceHealth, Node, ServiceInstance
 from raftstate.state.store import Store
 
 ChecksByKey = dict[tuple[str, str], Check] | None

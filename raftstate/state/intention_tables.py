@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from raftstate.model.intention import Intention
 from raftstate.model.levels import without_unused_fields
+from raftstate.model.rows.intention import Intention
 from raftstate.state.changes import WatchKey
 from raftstate.state.table import Group, Table, UndoLog
 

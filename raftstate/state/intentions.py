@@ -15,8 +15,7 @@ from typing import Any
 
 import msgspec
 
-from raftstate.model.clusters import cluster_name_problem
-from raftstate.model.intention import (
+from raftstate.model.rows.intention import (
     ALLOW,
     ALLOW_JWT,
     DENY,
@@ -31,9 +30,10 @@ from raftstate.model.intention import (
     split_peer_reference,
     with_jwt,
 )
-from raftstate.model.jwt import JwtRequirement
-from raftstate.model.ports import port_names_problem
-from raftstate.model.registration_limits import is_mesh_name
+from raftstate.model.rows.jwt import JwtRequirement
+from raftstate.model.rows.ports import port_names_problem
+from raftstate.model.rows.registration_limits import is_mesh_name
+from raftstate.model.values.clusters import cluster_name_problem
 from raftstate.state import entry_jwt, exports
 from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.changes import WatchKey

@@ -7,7 +7,7 @@ from itertools import islice
 
 import msgspec
 
-from raftstate.model.kv import KVEntry
+from raftstate.model.rows.kv import KVEntry
 from raftstate.state.commands import KVCas, KVDelete, KVDeleteTree, KVLock, KVSet, KVUnlock
 from raftstate.state.kv_tables import TreeTombstones
 from raftstate.state.levels import level_of

@@ -7,7 +7,7 @@ from functools import partial
 
 import msgspec
 
-from raftstate.model.kv import INTERNAL_PREFIX, KVEntry, group_keys
+from raftstate.model.rows.kv import INTERNAL_PREFIX, KVEntry, group_keys
 from raftstate.state.migration_tables import fence_read
 from raftstate.state.ordered_rows import Block, prefix_end
 from raftstate.state.result import SMALL_ROWS_MAX, ReadResult, Scan

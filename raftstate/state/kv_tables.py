@@ -7,7 +7,7 @@ from itertools import chain
 
 import msgspec
 
-from raftstate.model.kv import KVEntry, Session
+from raftstate.model.rows.kv import KVEntry, Session
 from raftstate.state.changes import Floors
 from raftstate.state.ordered_rows import prefix_end
 from raftstate.state.ordered_table import OrderedTable, RemovedRanges

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftstate.chain import KINDS, BadEntry, check_entry
-from raftstate.chain.checks import body_fields, read_entry
-from raftstate.chain.schema import type_info_of
-from raftstate.model.kv import INTERNAL_PREFIX
+from raftstate.entries import KINDS, BadEntry, check_entry
+from raftstate.entries.checks import body_fields, read_entry
+from raftstate.entries.schema import type_info_of
 from raftstate.model.levels import LEVEL, NO_LEVEL, RequiredLevel, level_required_by_keys, level_required_by_value
+from raftstate.model.rows.kv import INTERNAL_PREFIX
 from raftstate.state.commands import Batch, SetConfigEntry, Txn
 from raftstate.state.store import Store
 

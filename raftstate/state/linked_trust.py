@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from raftstate.model.certificates import Revocation
-from raftstate.model.clusters import cluster_of, describe_cluster, peer_of
-from raftstate.model.linked_trust import LinkedTrust, MeshTrust
+from raftstate.model.rows.certificates import Revocation
+from raftstate.model.rows.linked_trust import LinkedTrust, MeshTrust
+from raftstate.model.values.clusters import cluster_of, describe_cluster, peer_of
 from raftstate.state import certificate_authority
 from raftstate.state.commands import DeleteLinkedTrust, SetLinkedTrust
 from raftstate.state.exports import EXPORT_KEYS, NAMES_KEY, exported_to

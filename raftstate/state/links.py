@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftstate.model.link import LINKS_MAX, Link, link_problem
+from raftstate.model.rows.link import LINKS_MAX, Link, link_problem
 from raftstate.state.commands import DeleteLink, SetLink
 from raftstate.state.refusal import INVALID, TOO_LARGE, Refused
 from raftstate.state.result import ReadResult

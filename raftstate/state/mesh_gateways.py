@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from raftstate.model.catalog import (
+from raftstate.model.rows.catalog import (
     CRITICAL,
     KIND_MESH_GATEWAY,
     KIND_TERMINATING_GATEWAY,
@@ -12,8 +12,8 @@ from raftstate.model.catalog import (
     InstanceHealth,
     ServiceInstance,
 )
-from raftstate.model.clusters import cluster_of
-from raftstate.model.mesh_gateway import GATEWAYS_MAX, GatewayCluster, HostPort, MeshGateway, cluster_label
+from raftstate.model.rows.mesh_gateway import GATEWAYS_MAX, GatewayCluster, HostPort, MeshGateway, cluster_label
+from raftstate.model.values.clusters import cluster_of
 from raftstate.state import catalog_queries, exports
 from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.changes import WatchKey

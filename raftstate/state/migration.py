@@ -6,9 +6,9 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from raftstate.model.catalog import CRITICAL, SERF_HEALTH
-from raftstate.model.kv import RESERVED_PREFIX, Session
-from raftstate.model.migration import (
+from raftstate.model.rows.catalog import CRITICAL, SERF_HEALTH
+from raftstate.model.rows.kv import RESERVED_PREFIX, Session
+from raftstate.model.rows.migration import (
     CONSUL_HEALTH,
     COPY_OF_META,
     TOKEN_VERSION,

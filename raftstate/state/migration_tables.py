@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from raftstate.errors import RaftError
-from raftstate.model.kv import RESERVED_PREFIX, Session
-from raftstate.model.migration import HandedOver, Handover, Migration, MigrationJob
+from raftstate.model.rows.kv import RESERVED_PREFIX, Session
+from raftstate.model.rows.migration import HandedOver, Handover, Migration, MigrationJob
 from raftstate.state import commands as c
 from raftstate.state.refusal import CONFLICT, Refused
 from raftstate.state.store import Store

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from raftstate.model.registration_limits import is_mesh_name, on_one_line
+from raftstate.model.rows.registration_limits import is_mesh_name, on_one_line
 from raftstate.state.refusal import INVALID, Refused
 from raftstate.state.txn_messages import CONTROL_CHARACTER, RESERVED_CHARACTER, TOO_MUCH_METADATA, InvalidField
 

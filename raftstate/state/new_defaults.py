@@ -1,8 +1,8 @@
-"""The changed defaults that apply to this cluster. See `raftstate.model.new_defaults`."""
+"""The changed defaults that apply to this cluster. See `raftstate.model.rows.new_defaults`."""
 
 from __future__ import annotations
 
-from raftstate.model.new_defaults import KEY, choices
+from raftstate.model.rows.new_defaults import KEY, choices
 from raftstate.state import kv
 from raftstate.state.commands import KVSet
 from raftstate.state.config_entries import StoredEntries

@@ -11,13 +11,13 @@ from typing import Any
 
 import msgspec
 
-from raftstate.chain.extensions import external_authz_of
-from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry
-from raftstate.chain.permissive import is_permissive
-from raftstate.chain.unsupported import is_non_default
-from raftstate.model.external_authz import denial_of_all
-from raftstate.model.intention import AUDIT, ENFORCE, MODE_KEY
-from raftstate.model.permissive import STRICT
+from raftstate.entries.extensions import external_authz_of
+from raftstate.entries.kinds.api_gateway import API_GATEWAY, GatewayEntry
+from raftstate.entries.permissive import is_permissive
+from raftstate.entries.unsupported import is_non_default
+from raftstate.model.proxy.external_authz import denial_of_all
+from raftstate.model.proxy.permissive import STRICT
+from raftstate.model.rows.intention import AUDIT, ENFORCE, MODE_KEY
 from raftstate.state import config_entries, intentions
 from raftstate.state.result import ReadResult
 from raftstate.state.store import Store

@@ -8,14 +8,14 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from raftstate.chain.kinds.proxy_defaults import PROXY_DEFAULTS
-from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS, port_protocols
-from raftstate.model.catalog import InstanceHealth
-from raftstate.model.clusters import cluster_of
-from raftstate.model.exported_instance import exported_instance
-from raftstate.model.linked_trust import MeshTrust
-from raftstate.model.mesh_gateway import MeshGateway
-from raftstate.model.peering import ExportedService
+from raftstate.entries.kinds.proxy_defaults import PROXY_DEFAULTS
+from raftstate.entries.kinds.service_defaults import SERVICE_DEFAULTS, port_protocols
+from raftstate.model.rows.catalog import InstanceHealth
+from raftstate.model.rows.exported_instance import exported_instance
+from raftstate.model.rows.linked_trust import MeshTrust
+from raftstate.model.rows.mesh_gateway import MeshGateway
+from raftstate.model.rows.peering import ExportedService
+from raftstate.model.values.clusters import cluster_of
 from raftstate.state import catalog_queries
 from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.config_entries import StoredEntries, datacenter_of

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from raftstate.chain.kinds.mesh import MESH
-from raftstate.model.address import split_host_port
-from raftstate.model.mesh_gateway import HostPort, MeshGateway, Route, cluster_label, servers_route
-from raftstate.model.peering import TERMINATED
+from raftstate.entries.kinds.mesh import MESH
+from raftstate.model.rows.mesh_gateway import HostPort, MeshGateway, Route, cluster_label, servers_route
+from raftstate.model.rows.peering import TERMINATED
+from raftstate.model.values.address import split_host_port
 from raftstate.state import catalog_queries, certificate_authority
 from raftstate.state.config_entries import datacenter_of
 from raftstate.state.exports import SERVERS_SERVICE

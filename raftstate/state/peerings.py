@@ -7,7 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from raftstate.model.levels import without_unused_fields
-from raftstate.model.peering import OLDER_RELEASE, PEERINGS_MAX, Peering, peering_problem
+from raftstate.model.rows.peering import OLDER_RELEASE, PEERINGS_MAX, Peering, peering_problem
 from raftstate.state.commands import DeletePeering, ForgetPeering, SetPeering
 from raftstate.state.refusal import INVALID, TOO_LARGE, Refused
 from raftstate.state.result import ReadResult

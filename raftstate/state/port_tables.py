@@ -9,8 +9,8 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from raftstate.model.catalog import KIND_TYPICAL, ServiceInstance
-from raftstate.model.port_table import PortTable
+from raftstate.model.rows.catalog import KIND_TYPICAL, ServiceInstance
+from raftstate.model.rows.port_table import PortTable
 from raftstate.model.wire import Row
 from raftstate.state.kubernetes.mesh_names import port_table
 from raftstate.state.kubernetes.selection import Selection

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from raftstate.model.levels import without_unused_fields
-from raftstate.model.prepared_query import PreparedQuery
+from raftstate.model.rows.prepared_query import PreparedQuery
 from raftstate.state.commands import DeletePreparedQuery, UpsertPreparedQuery
 from raftstate.state.names import require_meta, require_name, require_text
 from raftstate.state.refusal import CONFLICT, INVALID, UNKNOWN_QUERY, UNKNOWN_SESSION, Refused

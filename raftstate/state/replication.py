@@ -11,9 +11,9 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from raftstate.model.acl import Bootstrap, Policy, Role, Token
-from raftstate.model.intention import Intention
-from raftstate.model.replication import DiscardedChange, ObjectChange, ObjectKey, ReplicationState
+from raftstate.model.rows.acl import Bootstrap, Policy, Role, Token
+from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.replication import DiscardedChange, ObjectChange, ObjectKey, ReplicationState
 from raftstate.state import acl, config_entries, global_objects, hosts
 from raftstate.state.acl import ACL
 from raftstate.state.commands import ClearDiscardedChanges, ReplicateObjects, Reseal, SetReplicationState

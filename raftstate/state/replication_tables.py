@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftstate.model.replication import DiscardedChange, ObjectKey, ReplicationState
+from raftstate.model.rows.replication import DiscardedChange, ObjectKey, ReplicationState
 from raftstate.state.store import Store
 from raftstate.state.table import Table
 

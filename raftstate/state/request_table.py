@@ -6,9 +6,9 @@ from typing import Any
 
 import msgspec
 
-from raftstate.model.catalog import Upstream
-from raftstate.model.intention import Intention
 from raftstate.model.levels import fields_since
+from raftstate.model.rows.catalog import Upstream
+from raftstate.model.rows.intention import Intention
 from raftstate.state.refusal import Refusal
 from raftstate.state.table import Table, UndoLog
 

@@ -7,12 +7,12 @@ from typing import Any
 
 import msgspec
 
-from raftstate.chain.checks import body_fields
-from raftstate.model.acl import Policy
-from raftstate.model.catalog import Node
-from raftstate.model.intention import Intention
-from raftstate.model.jwt import JwtRequirement
+from raftstate.entries.checks import body_fields
 from raftstate.model.levels import LEVEL
+from raftstate.model.rows.acl import Policy
+from raftstate.model.rows.catalog import Node
+from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.state import commands as c
 from raftstate.state import entry_jwt, kv, levels
 from raftstate.state.families import family_tables

@@ -13,11 +13,11 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from raftstate.chain import key_material
-from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
-from raftstate.chain.kinds.certificates import INLINE_CERTIFICATE, SEALED
-from raftstate.model import cluster_keys as names
-from raftstate.model.acme import certificate_key_name
+from raftstate.entries import key_material
+from raftstate.entries.kinds.acme_certificate import ACME_CERTIFICATE
+from raftstate.entries.kinds.certificates import INLINE_CERTIFICATE, SEALED
+from raftstate.model.rows import cluster_keys as names
+from raftstate.model.rows.acme import certificate_key_name
 from raftstate.state.acl import ACL
 from raftstate.state.acl_tables import Tokens
 from raftstate.state.acme_certificates import CERTIFICATES, AcmeAccounts, AcmeCertificates
@@ -49,7 +49,7 @@ class SealedField(msgspec.Struct, frozen=True):
     name: Callable[[str], str] = str
     """Returns the name under which a row's secret is sealed, given the row's ID."""
     is_ca_key: bool = False
-    """Whether `node.ca.sealing` seals it, and not `node.server.token_secrets`."""
+    """Whether `node.security.ca.sealing` seals it, and not `node.server.backend.token_secrets`."""
     only: str = ""
     """The ID of the only row that is sealed."""
 

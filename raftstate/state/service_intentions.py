@@ -13,8 +13,8 @@ from typing import Any
 
 import msgspec
 
-from raftstate.model.intention import WILDCARD, Intention, Permission, as_written, display_action, with_jwt
-from raftstate.model.jwt import JwtRequirement
+from raftstate.model.rows.intention import WILDCARD, Intention, Permission, as_written, display_action, with_jwt
+from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.model.wire import Wire
 from raftstate.state import entry_jwt, intentions
 from raftstate.state.commands import UpsertIntention

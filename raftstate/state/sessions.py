@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftstate.model.catalog import CRITICAL
-from raftstate.model.kv import BEHAVIOR_DELETE, BEHAVIOR_RELEASE, Session
+from raftstate.model.rows.catalog import CRITICAL
+from raftstate.model.rows.kv import BEHAVIOR_DELETE, BEHAVIOR_RELEASE, Session
 from raftstate.state.commands import SessionCreate, SessionDestroy, SessionRenew
 from raftstate.state.kv import release_key, remove_key
 from raftstate.state.kv_tables import check_ids

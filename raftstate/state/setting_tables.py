@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from raftstate.chain.gateway_trust import TrustCompiler
-from raftstate.chain.key_material import sanitized
-from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
-from raftstate.chain.listener_plan import ListenerCompiler
-from raftstate.model.autopilot import AutopilotConfig
-from raftstate.model.certificates import CAConfig, CARoot, ExternalCaState, Revocation
+from raftstate.entries.gateway_trust import TrustCompiler
+from raftstate.entries.key_material import sanitized
+from raftstate.entries.kinds.terminating_gateway import TERMINATING_GATEWAY
+from raftstate.entries.listener_plan import ListenerCompiler
 from raftstate.model.levels import without_unused_fields
+from raftstate.model.rows.autopilot import AutopilotConfig
+from raftstate.model.rows.certificates import CAConfig, CARoot, ExternalCaState, Revocation
 from raftstate.model.wire import Row
 from raftstate.state.table import Group, Table, UndoLog, ValueTable
 

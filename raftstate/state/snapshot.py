@@ -14,10 +14,10 @@ from typing import Any
 import msgspec
 
 from raftstate.errors import SnapshotDamaged
-from raftstate.model.acl import Token
-from raftstate.model.certificates import CAConfig, CARoot, ExternalCaState
-from raftstate.model.cluster_keys import KeyState
-from raftstate.model.kv import KVEntry
+from raftstate.model.rows.acl import Token
+from raftstate.model.rows.certificates import CAConfig, CARoot, ExternalCaState
+from raftstate.model.rows.cluster_keys import KeyState
+from raftstate.model.rows.kv import KVEntry
 from raftstate.state.acl_tables import Tokens
 from raftstate.state.cluster_keys import KeyStates
 from raftstate.state.families import family_tables

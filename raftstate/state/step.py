@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from raftstate.model.equality import is_identical
+from raftstate.model.values.equality import is_identical
 from raftstate.state.changes import WatchKey
 from raftstate.state.levels import level_of
 from raftstate.state.store import Store

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from raftstate.model.kv import KVEntry
+from raftstate.model.rows.kv import KVEntry
 from raftstate.state import catalog, kv
 from raftstate.state.commands import (
     TXN_OPERATIONS_MAX,

@@ -15,13 +15,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from raftstate.chain.destination import stored_destination
-from raftstate.chain.transparent import transparent_proxy_of
-from raftstate.model.address import is_ip
-from raftstate.model.catalog import CRITICAL, KIND_TYPICAL, SERF_HEALTH, ServiceInstance
-from raftstate.model.clusters import qualified_name
-from raftstate.model.ports import PORTS_MAX, port_name_problem
-from raftstate.model.transparent import (
+from raftstate.entries.destination import stored_destination
+from raftstate.entries.transparent import transparent_proxy_of
+from raftstate.model.proxy.transparent import (
     AMBIGUOUS,
     NAMESPACE_NOTE,
     REGISTERED_ADDRESS,
@@ -32,6 +28,10 @@ from raftstate.model.transparent import (
     extra_address_problem,
     instance_on_node,
 )
+from raftstate.model.rows.catalog import CRITICAL, KIND_TYPICAL, SERF_HEALTH, ServiceInstance
+from raftstate.model.rows.ports import PORTS_MAX, port_name_problem
+from raftstate.model.values.address import is_ip
+from raftstate.model.values.clusters import qualified_name
 from raftstate.state import levels
 from raftstate.state.catalog_tables import destination_of
 from raftstate.state.changes import WatchKey

@@ -24,7 +24,7 @@ from pathlib import Path
 
 import aiohttp
 
-from cli.cluster.supervisor import Supervisor
+from cli.local.cluster.supervisor import Supervisor
 from tests.chaos import planted_server
 from tests.chaos.support_chaos import REQUEST_ID_HEADER, SETTLE_S, kill_and_restart_all, server_processes
 

@@ -97,7 +97,7 @@ def apply_a_retry_twice() -> None:
 
 def apply_remote_writes_locally() -> None:
     """A write for another datacenter is applied in this one, as by a server that ignores the datacenter."""
-    from node.links.backend import RemoteBackend
+    from node.multicluster.links.backend import RemoteBackend
 
     async def apply(self: RemoteBackend, command: Any, **options: Any) -> Any:
         return await self._home("").apply(command, **options)
@@ -117,7 +117,7 @@ BUGS: dict[str, Callable[[], None]] = {
 
 
 def program(bug: str = NONE) -> tuple[str, ...]:
-    """Return the command of such a server, for a :class:`cli.cluster.supervisor.Supervisor`."""
+    """Return the command of such a server, for a :class:`cli.local.cluster.supervisor.Supervisor`."""
     return (sys.executable, "-P", __file__, bug)
 
 

@@ -11,11 +11,11 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from cli.chaos.history import CAS, FOREVER, READ, WRITE, Operation
-from cli.chaos.linearizability import check
-from cli.cluster.layout import Layout, Plan, write_plan
-from cli.cluster.processes import DEAD, LICTOR
-from cli.cluster.supervisor import Supervisor
+from cli.local.chaos.history import CAS, FOREVER, READ, WRITE, Operation
+from cli.local.chaos.linearizability import check
+from cli.local.cluster.layout import Layout, Plan, write_plan
+from cli.local.cluster.processes import DEAD, LICTOR
+from cli.local.cluster.supervisor import Supervisor
 from tests.support.ports import cluster_offset
 
 SETTLE_S = 60.0

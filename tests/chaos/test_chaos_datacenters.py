@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from cli.chaos.runner import Options, run
-from cli.chaos.topology import Topology
-from cli.cluster.layout import Layout, Plan
-from cli.cluster.processes import LICTOR
 from cli.commands.local.datacenters import create
+from cli.local.chaos.runner import Options, run
+from cli.local.chaos.topology import Topology
+from cli.local.cluster.layout import Layout, Plan
+from cli.local.cluster.processes import LICTOR
 from tests.chaos import planted_server
 
 pytestmark = pytest.mark.slow

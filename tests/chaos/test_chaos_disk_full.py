@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from cli.chaos.system_faults import SmallDisks
-from cli.cluster.processes import DEAD
-from cli.cluster.supervisor import Supervisor
+from cli.local.chaos.system_faults import SmallDisks
+from cli.local.cluster.processes import DEAD
+from cli.local.cluster.supervisor import Supervisor
 from tests.chaos.support_chaos import leader_of, server_processes, until
 
 pytestmark = pytest.mark.slow

@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.hand_over import Loop
-from cli.cluster.processes import DEAD
-from cli.cluster.supervisor import Supervisor
+from benchmarks.control_plane.hand_over import Loop
+from cli.local.cluster.processes import DEAD
+from cli.local.cluster.supervisor import Supervisor
 from tests.chaos.support_chaos import leader_of, server_processes, term_of, until
 
 pytestmark = pytest.mark.slow

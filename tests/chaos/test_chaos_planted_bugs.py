@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.cluster.supervisor import Supervisor
+from cli.local.cluster.supervisor import Supervisor
 from tests.chaos import planted_server
 from tests.chaos.support_chaos import (
     Witness,

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from cli.chaos import audit, report
-from cli.chaos.runner import Options, run
-from cli.chaos.topology import Topology
+from cli.local.chaos import audit, report
+from cli.local.chaos.runner import Options, run
+from cli.local.chaos.topology import Topology
 from tests.chaos.support_chaos import server_processes
 from tests.support.ports import cluster_offset
 

@@ -12,11 +12,11 @@ from typing import Any
 
 import pytest
 
-from cli.chaos.linearizability import check, session_violations
-from cli.chaos.system_faults import clock_skew_prefix
-from cli.chaos.workload import Client, Recorder
-from cli.cluster.supervisor import Supervisor
 from cli.errors import UserFacingError
+from cli.local.chaos.linearizability import check, session_violations
+from cli.local.chaos.system_faults import clock_skew_prefix
+from cli.local.chaos.workload import Client, Recorder
+from cli.local.cluster.supervisor import Supervisor
 from tests.chaos.support_chaos import leader_of, server_processes, until
 
 pytestmark = pytest.mark.external

@@ -20,7 +20,7 @@ from pathlib import Path
 
 import aiohttp
 
-from cli.cluster.supervisor import Supervisor
+from cli.local.cluster.supervisor import Supervisor
 from tests.chaos.support_chaos import SETTLE_S, leader_of, server_processes, term_of
 
 WRITERS = 4

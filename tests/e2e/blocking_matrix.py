@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from node.api_client.client import ApiClient
+from node.api.client.client import ApiClient
 from tests.support.promises import PATIENCE_S
 
 ENDPOINTS = (

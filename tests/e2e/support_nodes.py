@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from node.backend import Backend
-from raftstate.model.catalog import PASSING, SERF_HEALTH, Check, Node, ServiceInstance
+from node.backend.interface import Backend
+from raftstate.model.rows.catalog import PASSING, SERF_HEALTH, Check, Node, ServiceInstance
 from raftstate.state.commands import (
     CatalogRegister,
 )

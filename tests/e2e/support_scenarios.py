@@ -17,9 +17,9 @@ from http.server import ThreadingHTTPServer
 from pathlib import Path
 from typing import Any, ClassVar
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.demo.stage import wait_until
-from node.sidecar.ready_line import READY
+from node.processes.sidecar.ready_line import READY
 from tests.e2e.support_dev import LICTOR as COMMAND
 from tests.e2e.support_dev import dev_agent, running
 from tests.e2e.support_envoy import ENVOY, LICTOR, TIMEOUT_S, echo

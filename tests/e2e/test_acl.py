@@ -21,10 +21,10 @@ import consul
 import pytest
 from consul.exceptions import ACLPermissionDenied
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.demo.stage import wait_until
 from node.config.file import parse_config
-from node.tls import certificates as pki
+from node.security.tls import certificates as pki
 from tests.e2e.support_e2e import ROOT, need, running
 from tests.e2e.support_foreign import npm_home
 from tests.support.ports import free_ports

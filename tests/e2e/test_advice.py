@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from node.diagnosis.collector import Collector
-from raftstate.chain.kinds import stored_kinds
+from node.observability.diagnosis.collector import Collector
+from raftstate.entries.kinds import stored_kinds
 from tests.support.advice import command_name, commands_in
 from tests.support.gateways import certificate_for
 from tests.support.ports import free_ports

@@ -17,19 +17,19 @@ from typing import Any
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.demo.stage import wait_until
 from cli.main import main
-from node.ca.key_ring import KeyRing
+from node.backend.rpc.join import join
 from node.config.trusted_network import VARIABLE
 from node.errors import PkiError
-from node.join_port.secret import SharedSecret
-from node.rpc.join import join
-from node.tls.certificates import certificate_pem
-from node.tls.join_tokens import create_token, parse_token
-from node.tls.node_ca import NeedsJoinKey, NodeCa
-from node.tls.shared_ca import derive_shared_ca
-from raftstate.model.cluster_keys import NODE_CA_KEY
+from node.security.ca.key_ring import KeyRing
+from node.security.join_port.secret import SharedSecret
+from node.security.tls.certificates import certificate_pem
+from node.security.tls.join_tokens import create_token, parse_token
+from node.security.tls.node_ca import NeedsJoinKey, NodeCa
+from node.security.tls.shared_ca import derive_shared_ca
+from raftstate.model.rows.cluster_keys import NODE_CA_KEY
 from tests.e2e.test_agent_encrypt import KEYS, accepts_writes, agent, has_members
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.demo.stage import wait_until
 from cli.errors import UserFacingError
 from cli.main import main

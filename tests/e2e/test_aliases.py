@@ -12,7 +12,7 @@ import pytest
 from dnslib import DNSRecord
 
 from proxy.listeners.preread import AcceptedSocket
-from raftstate.model.transparent import AMBIGUOUS, alias_address, upstream_name
+from raftstate.model.proxy.transparent import AMBIGUOUS, alias_address, upstream_name
 from tests.support.federation import Datacenter, federation
 from tests.support.linked_mesh import Connection, Workload, allow
 from tests.support.ports import free_ports

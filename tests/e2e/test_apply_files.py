@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from cli.main import main
-from node.access.tokens import AccessControl, AgentTokens, TokenResolver
+from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver
 from node.errors import Refused
-from node.server.batch_writes import write_batch
-from raftstate.model.acl import Policy
+from node.server.acl.batch_writes import write_batch
+from raftstate.model.rows.acl import Policy
 from raftstate.state import commands as c
 from tests.integration.cli.commands.test_apply_files import HCL
 from tests.support.acl import ROOT, ask, guarded, token_with

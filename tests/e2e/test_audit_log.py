@@ -20,7 +20,7 @@ import pytest
 import pytest_asyncio
 
 from cli.main import main
-from node.startup.process import NodeProcess
+from node.processes.startup.process import NodeProcess
 from tests.support.federation import Datacenter, Federation
 from tests.support.promises import PATIENCE_S
 from tests.support.provider import Signer

@@ -16,8 +16,8 @@ from typing import Any
 
 import pytest
 
-from cli.cluster.ports import free_ports
 from cli.commands.demo.stage import wait_until
+from cli.local.cluster.ports import free_ports
 from tests.e2e.support_e2e import Mesh, running
 from tests.e2e.test_gateway import get
 from tests.support.apps import QuietHandler, serving_http
@@ -133,7 +133,7 @@ def test_a_good_release_is_promoted_and_a_bad_one_rolled_back(lictor: Mesh) -> N
 async def test_a_rollout_belongs_to_the_primary_and_is_audited_and_backed_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.canary.leader.INTERVAL_S", 0.05)
+    monkeypatch.setattr("node.server.traffic.canary.leader.INTERVAL_S", 0.05)
     settings = 'primary_datacenter = "dc1"\n[audit_log]\nenabled = true'
     async with federation(tmp_path, datacenters=0) as fed:
         primary = fed.add("dc1", clients=1, acl=True, settings=settings)

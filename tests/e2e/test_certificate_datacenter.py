@@ -9,7 +9,7 @@ import pytest
 
 from cli.commands.check.host import certificates
 from cli.main import main
-from node.tls.certificates import issue_node_cert, matches_node
+from node.security.tls.certificates import issue_node_cert, matches_node
 from raftstate.clock import utc_now
 from tests.e2e.test_replication import FEDERATION, lictor, until
 from tests.support.federation import Datacenter, federation

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.main import main
-from node.sidecar.run import Runner, SidecarPlan
+from node.processes.sidecar.run import Runner, SidecarPlan
 from tests.support.cluster import cluster
 from tests.support.fake_agent import agent
 from tests.support.http_api import serving

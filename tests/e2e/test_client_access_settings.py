@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.demo.stage import wait_until
 from cli.errors import UserFacingError
 from tests.e2e.test_agent_encrypt import agent, has_members

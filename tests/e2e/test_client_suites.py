@@ -24,7 +24,7 @@ import pytest
 
 from cli.commands.demo.stage import wait_until
 from cli.main import main
-from node.tls.contexts import ALPN_JOIN
+from node.security.tls.contexts import ALPN_JOIN
 from node.version import CONSUL_VERSION
 from tests.e2e.support_dev import LICTOR, running
 from tests.support.ports import free_ports

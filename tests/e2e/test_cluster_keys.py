@@ -16,35 +16,35 @@ import pytest
 from msgspec.structs import force_setattr
 
 from cli.main import main
-from node.access.tokens import hash_secret
-from node.ca.key_ring import KeyRing, key_id
+from node.backend.acl.tokens import hash_secret
+from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.migration_rpcs import MigrationAccess
+from node.backend.protocol.operator_rpcs import JoinWan
+from node.backend.rpc.join import join
 from node.errors import PkiError, Refused
-from node.federation.wan_join import shared_key
 from node.host.files import write_private
-from node.protocol.declarations import call_operator
-from node.protocol.migration_rpcs import MigrationAccess
-from node.protocol.operator_rpcs import JoinWan
-from node.rpc.join import join
-from node.server.acl_writes import encode_write
-from node.server.backups import FAILURE_KEY
-from node.server.batch_writes import write_batch
-from node.server.resealing import count_by_key
-from node.server.token_secrets import TokenSecrets
-from node.tls.certificates import issue_node_cert
-from node.tls.contexts import TlsFiles
-from node.tls.join_tokens import parse_token
-from raftstate.model.acl import Token
-from raftstate.model.acme import AcmeAccount, AcmeCertificate, certificate_key_name
-from raftstate.model.auth_method import AuthMethod
-from raftstate.model.certificates import ExternalCaState
-from raftstate.model.cluster_keys import (
+from node.multicluster.federation.wan_join import shared_key
+from node.security.ca.key_ring import KeyRing, key_id
+from node.security.tls.certificates import issue_node_cert
+from node.security.tls.contexts import TlsFiles
+from node.security.tls.join_tokens import parse_token
+from node.server.acl.acl_writes import encode_write
+from node.server.acl.batch_writes import write_batch
+from node.server.backend.token_secrets import TokenSecrets
+from node.server.keys.backups import FAILURE_KEY
+from node.server.keys.resealing import count_by_key
+from raftstate.model.rows.acl import Token
+from raftstate.model.rows.acme import AcmeAccount, AcmeCertificate, certificate_key_name
+from raftstate.model.rows.auth_method import AuthMethod
+from raftstate.model.rows.certificates import ExternalCaState
+from raftstate.model.rows.cluster_keys import (
     MIGRATION_NAME,
     NEXT_ROOT_NAME,
     NODE_CA_KEY,
     VAULT_NAME,
     auth_method_secret_name,
 )
-from raftstate.model.migration import ConsulServers, Phase
+from raftstate.model.rows.migration import ConsulServers, Phase
 from raftstate.state import commands as c
 from raftstate.state.sealed import SEALED_FIELDS, sealed_values
 from tests.support.federation import Datacenter, federation
@@ -59,8 +59,8 @@ Capture = pytest.CaptureFixture[str]
 
 @pytest.fixture(autouse=True)
 def _short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("node.server.cluster_keys.SETTLE_S", 0.0)
-    monkeypatch.setattr("node.server.cluster_keys.CHECK_INTERVAL_S", 0.1)
+    monkeypatch.setattr("node.server.keys.cluster_keys.SETTLE_S", 0.0)
+    monkeypatch.setattr("node.server.keys.cluster_keys.CHECK_INTERVAL_S", 0.1)
     monkeypatch.setattr("cli.commands.snapshot.command.signal.signal", lambda *_: None)  # the CLI runs in a thread
 
 

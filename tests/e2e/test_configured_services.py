@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from node.startup.configured import ConfiguredAgent, read_registered
+from node.processes.startup.configured import ConfiguredAgent, read_registered
 from tests.e2e.test_replication import until
 from tests.support.federation import Datacenter, federation
-from tests.unit.node.consul_config.test_translate import agent_of
+from tests.unit.node.config.consul.test_translate import agent_of
 
 pytestmark = pytest.mark.slow
 

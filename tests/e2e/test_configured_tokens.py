@@ -8,7 +8,7 @@ import uuid
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.demo.stage import wait_until
 from cli.errors import Rejected, UserFacingError
 from tests.e2e.support_dev import LICTOR, running

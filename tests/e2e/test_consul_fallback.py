@@ -13,13 +13,13 @@ from pathlib import Path
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.demo.stage import wait_until
 from cli.commands.from_consul.scope import scope_notes, without_fallback
 from cli.errors import EXIT_UNKNOWN, UserFacingError
 from cli.main import main
-from node.api_client.exchange import ResponseStream
-from node.importing.importer import Importer
+from node.api.client.exchange import ResponseStream
+from node.migration.importing.importer import Importer
 from tests.e2e.support_dev import LICTOR, answers, running, typed
 from tests.support.discovery_across_datacenters import (
     Agent,
@@ -312,14 +312,14 @@ async def test_the_cli_sends_a_write_to_consul_once(
             writer.write(b'HTTP/1.1 %d X\r\nConnection: close\r\nContent-Length: 7\r\n\r\n["dc2"]' % code)
 
     def drop_response(sock: socket.socket) -> None:
-        monkeypatch.setattr("node.api_client.client.ResponseStream", ResponseStream)
+        monkeypatch.setattr("node.api.client.client.ResponseStream", ResponseStream)
         ResponseStream(sock).read()
         raise ConnectionResetError
 
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as mock:
         async with lictor_dc1(tmp_path, mock.sockets[0].getsockname()[1]) as (_, new):
             if drops_response:
-                monkeypatch.setattr("node.api_client.client.ResponseStream", drop_response)
+                monkeypatch.setattr("node.api.client.client.ResponseStream", drop_response)
             command = ["kv", "put", "-datacenter", "dc2", "-http-addr", f"127.0.0.1:{new.http}", "key", ""]
             assert (await asyncio.to_thread(main, command), len(writes)) == (EXIT_UNKNOWN, 1)
 

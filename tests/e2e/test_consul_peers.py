@@ -8,9 +8,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from raftstate.model.certificates import Revocation
-from raftstate.model.intention import HTTPMatch, Intention, Permission
-from raftstate.model.sidecar import Endpoint
+from raftstate.model.proxy.sidecar import Endpoint
+from raftstate.model.rows.certificates import Revocation
+from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.support.certs import TRUST_DOMAIN
 from tests.support.consul_peer import consul_peer
 from tests.support.sidecars import Mesh, digest, hang_up

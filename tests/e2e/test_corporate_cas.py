@@ -20,8 +20,8 @@ from aiohttp.test_utils import RawTestServer
 from cryptography import x509
 
 from cli.commands.demo.stage import wait_until
+from node.agent.proxy_config.leaf_keys import signed_by
 from node.config import vault_settings
-from node.proxycfg.leaf_keys import signed_by
 from tests.e2e.support_envoy import need_envoy
 from tests.e2e.test_envoy_across_clusters import EnvoyWorkload
 from tests.e2e.test_external_ca import (
@@ -127,7 +127,7 @@ async def busy_mesh(directory: Path) -> AsyncIterator[Mesh]:
 
 @pytest.fixture(autouse=True)
 def _prompt_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("node.proxycfg.leaf.ROTATION_SPREAD_S", 0.5)
+    monkeypatch.setattr("node.agent.proxy_config.leaf.ROTATION_SPREAD_S", 0.5)
 
 
 async def test_cas_made_with_openssl(tmp_path: Path) -> None:

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from node.ca import authority as ca
+from node.server.mesh_ca import authority as ca
 from proxy.control import stream
-from raftstate.model.sidecar_headers import (
+from raftstate.model.proxy.sidecar_headers import (
     CAPABILITY_HEADERS,
 )
 from tests.e2e.test_federation_status import advised, lictor

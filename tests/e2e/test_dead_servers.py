@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from node.protocol.declarations import call_operator
-from node.protocol.operator_rpcs import RemovePeer, WasRemovedAsDead
-from raftstate.model.catalog import SERF_HEALTH
+from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.operator_rpcs import RemovePeer, WasRemovedAsDead
+from raftstate.model.rows.catalog import SERF_HEALTH
 from tests.support.cluster import cluster
 from tests.support.rpc import eventually
 
@@ -20,7 +20,7 @@ QUICK = '[liveness]\nheartbeat = "200ms"\nnode_ttl = "2s"\n'
 async def test_a_server_that_is_not_in_the_catalog_is_removed_and_remove_peer_still_succeeds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.server.autopilot.REPLACED_AFTER_S", 0.5)
+    monkeypatch.setattr("node.server.membership.autopilot.REPLACED_AFTER_S", 0.5)
     async with cluster(tmp_path, servers=4, extra=QUICK) as running:
         dead = (await running.follower()).node.name
         await running.stop_server(dead)

@@ -10,8 +10,8 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from cli.cluster.ports import free_ports
-from node.dns.server import DnsServer
+from cli.local.cluster.ports import free_ports
+from node.api.dns.server import DnsServer
 from tests.e2e.support_e2e import need
 from tests.support.http_api import Node, serving
 

@@ -13,7 +13,7 @@ import psutil
 import pytest
 
 from cli.commands.demo.stage import wait_until
-from raftstate.model.hosts import serial_pattern
+from raftstate.model.rows.hosts import serial_pattern
 from tests.e2e.support_e2e import Mesh
 from tests.e2e.support_envoy import (
     ENVOY,

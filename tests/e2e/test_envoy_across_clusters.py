@@ -10,7 +10,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from node.sidecar.ready_line import READY
+from node.processes.sidecar.ready_line import READY
 from tests.e2e.support_envoy import need_envoy
 from tests.e2e.test_federation_status import advised, lictor
 from tests.support.federation import Datacenter, federation

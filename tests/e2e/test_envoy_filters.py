@@ -16,7 +16,7 @@ import h2.connection
 import h2.events
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.demo.stage import wait_until
 from tests.e2e.support_dev import LICTOR, dev_agent, running
 from tests.e2e.support_envoy import need_envoy

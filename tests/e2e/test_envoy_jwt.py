@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.demo.stage import wait_until
 from tests.e2e.support_dev import LICTOR, dev_agent, running
 from tests.e2e.support_envoy import need_envoy

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.demo.stage import wait_until
-from raftstate.model.catalog import ENVOY_DRAIN_REASON
+from raftstate.model.rows.catalog import ENVOY_DRAIN_REASON
 from tests.e2e.support_dev import LICTOR, dev_agent, running
 from tests.e2e.support_envoy import need_envoy
 from tests.support.ports import free_ports

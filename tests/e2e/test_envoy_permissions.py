@@ -19,10 +19,10 @@ from typing import Any
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.connect.envoy import find_binary
 from cli.commands.demo.stage import wait_until
-from raftstate.model.caller_name import caller_name
+from raftstate.model.values.caller_name import caller_name
 from tests.e2e.support_dev import LICTOR, dev_agent, running, typed
 from tests.e2e.support_envoy import need_envoy
 from tests.support.apps import serving

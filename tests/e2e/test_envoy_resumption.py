@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from benchmarks import data_plane_envoy as envoy
+from benchmarks.proxy import data_plane_envoy as envoy
 from tests.e2e.support_e2e import a_free_port
 from tests.e2e.support_envoy import need_envoy
 from tests.support.sidecars import Member, Mesh, hang_up, until

@@ -13,13 +13,13 @@ import pytest
 
 from cli.commands.connect.envoy import find_binary
 from cli.commands.demo.stage import wait_until
-from node.xds.plan import http_match
-from node.xds.types import address, typed
+from node.api.envoy.plan import http_match
+from node.api.envoy.types import address, typed
 from proxy.matching.conditions import Conditions, DecodedRequest
 from proxy.message.head import RequestView
 from proxy.message.headers import headers_of
-from raftstate.model.intention import HeaderMatch
-from raftstate.model.plan import Match, QueryCondition
+from raftstate.model.proxy.plan import Match, QueryCondition
+from raftstate.model.rows.intention import HeaderMatch
 from tests.e2e.support_envoy import need_envoy
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S

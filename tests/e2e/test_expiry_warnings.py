@@ -13,7 +13,7 @@ from typing import Any
 import jwt
 import pytest
 
-from node.ca import signing
+from node.security.ca import signing
 from tests.support.advice import commands_in
 from tests.support.diagnosis import diagnose
 from tests.support.federation import Datacenter

@@ -19,12 +19,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.main import main
-from node.ca import issuers
 from node.config import vault_settings
 from node.host.x509 import key_pem
-from node.server import external_ca
+from node.security.ca import issuers
+from node.server.keys import external_ca
 from tests.e2e.support_dev import running
 from tests.e2e.support_envoy import need_envoy
 from tests.e2e.test_agent_encrypt import KEYS
@@ -38,7 +38,7 @@ from tests.support.released import V0_4, command, released
 from tests.support.sidecars import App, naming
 from tests.support.small_mesh import poll
 from tests.support.vault import SIGN_POLICY, Vault, vault_server
-from tests.unit.node.ca.test_external_expiry import certificate
+from tests.unit.node.security.ca.test_external_expiry import certificate
 
 pytestmark = [pytest.mark.slow, pytest.mark.external]
 
@@ -398,7 +398,7 @@ async def test_the_leader_logs_in_checks_its_access_and_rotates_at_half_life(
         await poll(lambda: findings(us), lambda found: not found)
         assert vault.request("LIST", "pki/certs").json()["data"] == issued, "a check issues nothing"
 
-        monkeypatch.setattr("node.ca.authority.RETIRE_MARGIN_S", -80 * 3600.0)
+        monkeypatch.setattr("node.server.mesh_ca.authority.RETIRE_MARGIN_S", -80 * 3600.0)
         await (await us.leader()).backend.authority.retire_old_roots()
         monkeypatch.setattr(issuers, "half_life", lambda chain: chain[0].not_valid_before_utc)
         await poll(lambda: active_root(us), lambda row: row["ID"] != signed_root["ID"])

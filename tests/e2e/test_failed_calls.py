@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from node.diagnosis import evidence
+from node.observability.diagnosis import evidence
 from proxy.listeners import stalled_calls
 from proxy.net.tcp import LINGER_RESET
 from proxy.telemetry.upstream import POOLED_S

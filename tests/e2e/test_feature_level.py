@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
+from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.operator_rpcs import FinalizeUpgrade
 from node.errors import Refused, Unsupported
-from node.protocol.declarations import call_operator
-from node.protocol.operator_rpcs import FinalizeUpgrade
-from node.server.feature_level import HOLD_S, FeatureLevel
+from node.server.backend.feature_level import HOLD_S, FeatureLevel
 from raftstate.model.levels import LEVEL
 from raftstate.state import commands as c
 from raftstate.state.levels import HOLD_KEY, remaining_hold_s

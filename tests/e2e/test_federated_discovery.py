@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from node.backend.rpc.join import join
 from node.errors import NodeError
-from node.rpc.join import join
-from node.server.node_certificates import join_settings
-from node.tls.join_tokens import create_token
+from node.security.tls.join_tokens import create_token
+from node.server.hosts.node_certificates import join_settings
 from tests.support.discovery_across_datacenters import (
     Agent,
     assert_dns_and_failover,
@@ -160,7 +160,7 @@ async def test_a_cluster_cannot_give_a_joining_host_a_command(
     def with_command(*args: Any, **options: Any) -> str:
         return join_settings(*args, **options) + '\n[federation]\nretry_join = ["exec=true"]\n'
 
-    monkeypatch.setattr("node.server.node_certificates.join_settings", with_command)
+    monkeypatch.setattr("node.server.hosts.node_certificates.join_settings", with_command)
     async with federation(tmp_path, datacenters=1) as fed:
         key = (await fed["dc1"].leader()).federation.local.token_key()
         address = "127.0.0.1", fed["dc1"].config.node("server-1").rpc_port

@@ -12,14 +12,14 @@ import msgspec
 import pytest
 import pytest_asyncio
 
+from node.backend.protocol import wire
+from node.backend.protocol.wire import ApplyRequest, encode
+from node.backend.rpc.server import Call
 from node.errors import BadRequest, NodeError, NoPath, Refused, Unreachable
-from node.federation.access import RemoteAccess
-from node.federation.messages import PING
-from node.links.messages import HOPS_MAX, RemoteRequest, hops
-from node.protocol import wire
-from node.protocol.wire import ApplyRequest, encode
-from node.rpc.server import Call
-from raftstate.model.link import Link
+from node.multicluster.federation.access import RemoteAccess
+from node.multicluster.federation.messages import PING
+from node.multicluster.links.messages import HOPS_MAX, RemoteRequest, hops
+from raftstate.model.rows.link import Link
 from raftstate.state import commands
 from tests.support.federation import Federation, federation
 from tests.support.promises import PATIENCE_S, promptly

@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
+from node.backend.protocol.operator_rpcs import GetFederation
 from node.config.file import parse_config
-from node.links.local_cluster import LocalCluster
-from node.protocol.operator_rpcs import GetFederation
+from node.multicluster.links.local_cluster import LocalCluster
 from node.version import LICTOR_VERSION
-from raftstate.model.link import Link
+from raftstate.model.rows.link import Link
 from tests.support.federation import Datacenter, federation
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
@@ -171,7 +171,7 @@ async def test_links_follow_a_new_leader_a_new_address_and_a_new_node_ca(tmp_pat
 async def test_a_call_waits_until_the_joining_datacenter_has_stored_the_link(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.federation.link.NEW_LINK_GRACE_S", PATIENCE_S)
+    monkeypatch.setattr("node.multicluster.federation.link.NEW_LINK_GRACE_S", PATIENCE_S)
     write, may_store = LocalCluster.write, asyncio.Event()
 
     async def delayed_write(local: LocalCluster, link: Link, replaced: Link | None) -> bool:

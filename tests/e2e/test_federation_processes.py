@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.demo.stage import wait_until
 from cli.errors import UserFacingError
 from cli.main import main
@@ -126,20 +126,20 @@ async def run():
     alone = Federation(pathlib.Path(sys.argv[1]), None).add("dc1", clients=1, has_key=False)
     await alone.start()
     print(sorted(name for name in sys.modules if name.startswith(tuple(sys.argv[2:]))))
-    print([task for task in asyncio.all_tasks() if "node/federation" in repr(task)])
+    print([task for task in asyncio.all_tasks() if "node/multicluster/federation" in repr(task)])
     await alone.stop()
 
 asyncio.run(run())
 """
     entry_points = {
-        "node.auto_join.": (),
-        "node.consul_fallback.": (),
-        "node.dns.datacenters": (),
-        "node.federation.": ("api", "server"),
-        "node.http.datacenters": (),
-        "node.links.": ("local_cluster",),
-        "node.peering.": ("own_cluster", "port", "server", "token"),
-        "node.replication.": ("links", "local", "messages", "progress", "roles", "sealing", "service"),
+        "node.config.auto_join.": (),
+        "node.multicluster.consul_fallback.": (),
+        "node.api.dns.datacenters": (),
+        "node.multicluster.federation.": ("api", "server"),
+        "node.api.http.server.datacenters": (),
+        "node.multicluster.links.": ("local_cluster",),
+        "node.multicluster.peering.": ("own_cluster", "port", "server", "token"),
+        "node.multicluster.replication.": ("links", "local", "messages", "progress", "roles", "sealing", "service"),
     }
     command = [sys.executable, "-c", script, str(tmp_path), *entry_points]
     done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=True)

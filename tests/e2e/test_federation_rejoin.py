@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from node.federation import links, wan_join
+from node.multicluster.federation import links, wan_join
 from tests.e2e.test_replication import FEDERATION, PRIMARY_IS_DC1, SETTINGS, defaults, lictor, reaches, responds
 from tests.support.federation import Datacenter, Federation, federation
 from tests.support.promises import PATIENCE_S
@@ -166,7 +166,7 @@ async def test_a_join_names_a_silent_address_and_tries_the_next(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(wan_join, "CONNECT_TIMEOUT_S", 1.5)
-    monkeypatch.setattr("node.api_client.client.GRACE_S", 0.1)
+    monkeypatch.setattr("node.api.client.client.GRACE_S", 0.1)
     async with federation(tmp_path, datacenters=1) as fed:
         dc2 = fed.add("dc2")
         await dc2.start()

@@ -115,8 +115,8 @@ async def test_the_documented_recovery_of_a_promoted_primary(tmp_path: Path) -> 
 async def test_a_primary_rebuilt_from_before_its_promotion_does_not_overwrite_a_newer_copy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, promoted: str
 ) -> None:
-    monkeypatch.setattr("node.replication.replicator.HANDOVER_S", 0.0)
-    monkeypatch.setattr("node.replication.promotion.FAILING_S", 0.0)
+    monkeypatch.setattr("node.multicluster.replication.replicator.HANDOVER_S", 0.0)
+    monkeypatch.setattr("node.multicluster.replication.promotion.FAILING_S", 0.0)
     async with federation(tmp_path, datacenters=3, settings=SETTINGS) as fed:
         dc2, dc3 = fed["dc2"], fed["dc3"]
         await dc2.put("/v1/config", defaults("revoked"))

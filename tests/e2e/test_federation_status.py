@@ -13,9 +13,9 @@ import pytest
 from msgspec.structs import replace
 
 from cli.main import main
-from node.diagnosis.findings import CAUSES
-from node.links.backend import RemoteBackend
-from node.traffic import view
+from node.multicluster.links.backend import RemoteBackend
+from node.observability.diagnosis.findings import CAUSES
+from node.observability.traffic import view
 from tests.support.advice import Advice, command_name, commands_in
 from tests.support.federation import Datacenter, federation
 from tests.support.promises import PATIENCE_S
@@ -270,7 +270,7 @@ async def test_a_server_from_a_restored_snapshot_is_not_counted_as_a_peer(tmp_pa
 async def test_both_ends_report_a_link_that_works_in_one_direction(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.federation.link.CONFIRM_S", 0.5)
+    monkeypatch.setattr("node.multicluster.federation.link.CONFIRM_S", 0.5)
     async with federation(tmp_path, datacenters=1) as fed:
         dc1, dc2 = fed["dc1"], fed.add("dc2", join="dc1")
         unreachable = replace(dc2.config.node("server-1"), advertise_address_wan="127.0.0.2")

@@ -15,8 +15,8 @@ from typing import Any
 import grpc
 import pytest
 
-from node.diagnosis import evidence
-from node.diagnosis.findings import CAUSES
+from node.observability.diagnosis import evidence
+from node.observability.diagnosis.findings import CAUSES
 from tests.support.promises import PATIENCE_S
 from tests.support.small_mesh import SmallMesh, poll, route, small_mesh
 

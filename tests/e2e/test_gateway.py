@@ -13,8 +13,8 @@ from contextlib import closing
 
 import pytest
 
-from cli.cluster.ports import free_ports
 from cli.commands.demo.stage import app, wait_until
+from cli.local.cluster.ports import free_ports
 from tests.e2e.support_e2e import ROOT, Mesh, need, running
 from tests.support.gateways import certificate_for
 from tests.support.promises import PATIENCE_S

@@ -14,11 +14,11 @@ import pytest
 from cli.commands.observe.tap import format_call
 from cli.commands.observe.top import build_view
 from node.agent.listener_probes import probe_listener
-from node.diagnosis import evidence
-from node.diagnosis.findings import CAUSES
-from node.diagnosis.rules import streaks
+from node.observability.diagnosis import evidence
+from node.observability.diagnosis.findings import CAUSES
+from node.observability.diagnosis.rules import streaks
 from proxy.listeners.port_history import STEADY_TICKS
-from raftstate.model.sidecar import GatewayListener, SidecarUpstream
+from raftstate.model.proxy.sidecar import GatewayListener, SidecarUpstream
 from tests.support.diagnosis import diagnose
 from tests.support.gateways import certificate_for
 from tests.support.ports import free_ports

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.cluster.ports import free_ports
 from cli.commands.demo.stage import app, wait_until
+from cli.local.cluster.ports import free_ports
 from tests.e2e.support_e2e import Mesh, running
 from tests.e2e.test_gateway import get
 from tests.support.gateways import certificate_for

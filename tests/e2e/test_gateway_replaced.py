@@ -11,7 +11,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from tests.e2e.support_dev import LICTOR, dev_agent
 from tests.e2e.support_tracing import CALLERS, PARENT, TRACE, collecting
 from tests.support.apps import serving_http

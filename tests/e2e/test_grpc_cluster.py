@@ -15,7 +15,7 @@ import pytest
 from cli.commands.connect.envoy import find_binary
 from cli.commands.demo.stage import wait_until
 from cli.errors import UserFacingError
-from cli.input.hcl_entry import hcl_to_dict
+from cli.terminal.input.hcl_entry import hcl_to_dict
 from tests.e2e.support_e2e import Mesh
 from tests.e2e.support_envoy import ENVOY, LICTOR, envoy_admin, stand, tls_of, upstream
 from tests.support.grpc_echo import BOTH, UNARY, grpc_echo_in_thread

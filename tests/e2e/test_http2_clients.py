@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from raftstate.model.intention import HTTPMatch, Intention, Permission
+from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.e2e.support_e2e import need
 from tests.support.ports import free_ports
 from tests.support.sidecars import Mesh

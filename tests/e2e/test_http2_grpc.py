@@ -15,7 +15,7 @@ import h2.events
 import msgspec
 import pytest
 
-from raftstate.model.intention import HeaderMatch, HTTPMatch, Intention, Permission
+from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission
 from tests.support.grpc_echo import GrpcEcho
 from tests.support.sidecars import Member, Mesh, hang_up, until
 from tests.support.tls_peers import context

@@ -12,7 +12,7 @@ import grpc.aio
 import h2.events
 import pytest
 
-from raftstate.model.intention import HTTPMatch, Intention, Permission
+from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.e2e.support_grpc import GrpcStage, counted, stage
 from tests.e2e.test_http2_grpc import Raw
 from tests.support.grpc_echo import BOTH, DOWN, HANG, UNARY, UP, GrpcEcho

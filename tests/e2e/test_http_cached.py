@@ -8,9 +8,9 @@ from typing import Any
 
 import aiohttp
 
-from node.backend import Contact, QueryResult
+from node.backend.interface import Contact, QueryResult
 from node.errors import NoLeader
-from node.startup.process import NodeProcess
+from node.processes.startup.process import NodeProcess
 from tests.e2e.test_node_process import config_of, leader_of
 from tests.support.http_api import SigningBackend, TestCa, serving
 from tests.support.promises import PATIENCE_S

@@ -7,7 +7,7 @@ import asyncio
 import msgspec
 import pytest
 
-from raftstate.model.intention import HTTPMatch, Intention, Permission
+from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.e2e.support_http_outbound import ask, fleet, get
 from tests.support.http_filter import Answer, App, Seen, simple
 from tests.support.loops import with_mesh

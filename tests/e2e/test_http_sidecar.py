@@ -9,7 +9,7 @@ import ssl
 import msgspec
 
 from proxy.identity.contexts import build_material
-from raftstate.model.intention import HTTPMatch, Intention, Permission
+from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.support.http_filter import App, Seen
 from tests.support.loops import with_mesh
 from tests.support.promises import promptly

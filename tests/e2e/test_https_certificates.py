@@ -13,17 +13,23 @@ import pytest
 from cryptography import x509
 from msgspec.structs import replace
 
-from cli.client import Api
-from node.api_client.tls_settings import TlsSettings
+from cli.api.client import Api
+from node.api.client.tls_settings import TlsSettings
+from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.operator_rpcs import SignAgentHttps, SignHttps
 from node.config.settings import NodeConfig
 from node.errors import BadRequest, Refused
-from node.protocol.declarations import call_operator
-from node.protocol.operator_rpcs import SignAgentHttps, SignHttps
-from node.startup import https_renewal
-from node.tls.certificates import certificate_pem, create_csr, create_node_ca, generate_successor, issue_https_cert
-from node.tls.expiry import parse
+from node.processes.startup import https_renewal
+from node.security.tls.certificates import (
+    certificate_pem,
+    create_csr,
+    create_node_ca,
+    generate_successor,
+    issue_https_cert,
+)
+from node.security.tls.expiry import parse
 from raftstate.clock import utc_now
-from raftstate.model.catalog import VERSION_META, Node
+from raftstate.model.rows.catalog import VERSION_META, Node
 from raftstate.state.commands import RegisterNode
 from tests.support.cluster import cluster
 from tests.support.federation import federation

@@ -11,7 +11,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from yarl import URL
 
-from node.login.outbound_proxy import proxy_variables
+from node.security.login.outbound_proxy import proxy_variables
 from proxy.http_client.environment import proxy_from
 from tests.support.gateways import certificate_for
 from tests.support.linked_mesh import Workload

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from node.server.forced_recovery import force_members, parse_peers
+from node.server.membership.forced_recovery import force_members, parse_peers
 from tests.e2e.test_peer_traffic import resolve
 from tests.e2e.test_peering import addresses, register
 from tests.e2e.test_replication import SETTINGS, defaults, lictor, responds

@@ -14,11 +14,11 @@ from unittest.mock import AsyncMock
 import pytest
 from msgspec.structs import replace
 
-from node.client.rediscovery import rejoin_replaced_cluster
+from node.agent.servers.rediscovery import rejoin_replaced_cluster
+from node.api.envoy.hostnames import Hostnames
 from node.jobs import AgentJob, ClientJob
-from node.startup.process import NodeProcess
+from node.processes.startup.process import NodeProcess
 from node.tasks import Tasks
-from node.xds.hostnames import Hostnames
 from proxy.net import jobs
 from proxy.net.jobs import Job, OnFailure, ProxyJob, Supervisor, Work
 from tests.support.federation import Datacenter, Federation, federation

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from node.rpc.join import join
-from node.tls.join_tokens import parse_token
+from node.backend.rpc.join import join
+from node.security.tls.join_tokens import parse_token
 from tests.support.federation import federation
 from tests.support.released import V0_3, V0_4, Release, command, released
 

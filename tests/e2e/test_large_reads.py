@@ -12,15 +12,15 @@ from unittest.mock import patch
 
 import pytest
 
-from node.access.tokens import hash_secret, using_token
+from node.backend.acl.tokens import hash_secret, using_token
+from node.backend.fairness.scheduler import scheduler
+from node.backend.protocol import wire
+from node.backend.state_reads.replies import as_result
 from node.config.file import parse_config
 from node.errors import Refused
-from node.fairness.scheduler import scheduler
 from node.host.files import write_private
-from node.protocol import wire
-from node.reads.replies import as_result
-from node.startup.process import NodeProcess
-from raftstate.model.acl import Policy, Token
+from node.processes.startup.process import NodeProcess
+from raftstate.model.rows.acl import Policy, Token
 from raftstate.state import commands as c
 from tests.e2e.test_node_process import config_of
 from tests.support.http_api import eventually

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from node.access.tokens import using_token
-from node.fairness.scheduler import scheduler
-from node.http.context import CONTEXT
+from node.api.http.requests.context import CONTEXT
+from node.backend.acl.tokens import using_token
+from node.backend.fairness.scheduler import scheduler
 from raftstate.state.commands import KVSet
 from tests.e2e.test_large_reads import cluster, token_for
 from tests.support.acl import ROOT, ask, guarded, token_with

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 from h2.connection import H2Connection
 
-from node.diagnosis import evidence
-from node.diagnosis.findings import CAUSES
-from node.diagnosis.rules import streaks
+from node.observability.diagnosis import evidence
+from node.observability.diagnosis.findings import CAUSES
+from node.observability.diagnosis.rules import streaks
 from tests.support.ports import free_ports
 from tests.support.small_mesh import SmallMesh, poll, route, small_mesh
 

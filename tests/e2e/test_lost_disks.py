@@ -11,7 +11,7 @@ import pytest
 
 from cli.main import main
 from node.errors import NodeError
-from node.server.forced_recovery import force_members, parse_peers
+from node.server.membership.forced_recovery import force_members, parse_peers
 from raftstate.errors import RaftError
 from raftstate.state.commands import KVSet
 from raftstate.state.machine import StateMachine

@@ -12,21 +12,21 @@ from pathlib import Path
 import aiohttp
 import pytest
 
+from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.host_rpcs import Expel
+from node.backend.protocol.operator_rpcs import CreateJoinToken, GetAutopilotHealth, RemovePeer
+from node.backend.rpc.join import server_addresses
 from node.config.file import load_config
 from node.config.state_ownership import open_data_dir
 from node.errors import NodeError, Refused
 from node.host.join_addresses import save_join_addresses
-from node.protocol.declarations import call_operator
-from node.protocol.host_rpcs import Expel
-from node.protocol.operator_rpcs import CreateJoinToken, GetAutopilotHealth, RemovePeer
-from node.rpc.join import server_addresses
-from node.server.forced_recovery import force_members, parse_peers
+from node.processes.startup.process import NodeProcess
+from node.processes.startup.token_join import join_cluster
+from node.security.tls.certificates import ensure_local_pki
+from node.security.tls.contexts import Peer
+from node.security.tls.join_tokens import parse_token
+from node.server.membership.forced_recovery import force_members, parse_peers
 from node.server.node import ServerNode
-from node.startup.process import NodeProcess
-from node.startup.token_join import join_cluster
-from node.tls.certificates import ensure_local_pki
-from node.tls.contexts import Peer
-from node.tls.join_tokens import parse_token
 from raftstate.raft.messages import AppendEntries, decode_message
 from raftstate.state.commands import KVSet
 from raftstate.state.hosts import Hosts as HostRecords

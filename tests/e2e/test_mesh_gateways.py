@@ -13,7 +13,7 @@ import pytest
 from cli.errors import UserFacingError
 from proxy.mesh_gateway.greeting import TICKET_BYTES, TICKET_PREFIX
 from proxy.net.hello import ALERT_BUSY, ALERT_UNRECOGNIZED_NAME
-from raftstate.model.mesh_gateway import CONTROL_ROUTE, RoutedName, instance_route
+from raftstate.model.rows.mesh_gateway import CONTROL_ROUTE, RoutedName, instance_route
 from tests.support.federation import Datacenter, federation
 from tests.support.linked_mesh import Workload, allow
 from tests.support.mesh_gateways import Gateway

@@ -16,14 +16,14 @@ from unittest.mock import Mock
 import psutil
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.errors import Rejected
+from node.backend.protocol.migration_rpcs import Part
 from node.migration.clusters import Consul, Lictor, wait_for
 from node.migration.errors import MigrationError
 from node.migration.mirror.rounds import run_mirror
 from node.migration.snapshot import take_snapshot
-from node.protocol.migration_rpcs import Part
-from raftstate.model.migration import Phase
+from raftstate.model.rows.migration import Phase
 from raftstate.state.commands import EndMigration, SetMigrationPhase, StartMigration
 from tests.e2e.support_dev import LICTOR, dev_agent, running, typed
 from tests.support.ports import free_ports

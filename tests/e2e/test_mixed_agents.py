@@ -17,9 +17,9 @@ from pathlib import Path
 import grpc
 import pytest
 
-from cli.cluster.ports import free_ports
+from cli.api.member_versions import display_version
 from cli.commands.demo.stage import wait_until
-from cli.member_versions import display_version
+from cli.local.cluster.ports import free_ports
 from tests.e2e.support_e2e import Mesh, cleaned, running
 from tests.support.apps import QuietHandler, serving, serving_http
 from tests.support.grpc_echo import UNARY, grpc_echo_in_thread

@@ -15,19 +15,19 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from node.backend import Backend
-from node.client.backend import RpcBackend
+from node.agent.servers.backend import RpcBackend
+from node.backend.interface import Backend
+from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.levels import LEVEL_REASONS
+from node.backend.protocol.operator_rpcs import FinalizeUpgrade, TransferLeader
+from node.backend.protocol.wire import APPLY, ApplyReply, ApplyRequest, decode, encode
 from node.errors import NodeError, NoLeader, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
-from node.protocol.declarations import call_operator
-from node.protocol.levels import LEVEL_REASONS
-from node.protocol.operator_rpcs import FinalizeUpgrade, TransferLeader
-from node.protocol.wire import APPLY, ApplyReply, ApplyRequest, decode, encode
 from node.server.node import ServerNode
-from raftstate.model.catalog import KIND_CONNECT_PROXY, Node, ServiceInstance, ServiceProxy, TransparentProxy
-from raftstate.model.intention import Intention
-from raftstate.model.kv import Session
 from raftstate.model.levels import LEVEL
-from raftstate.model.peering import PENDING, Peering
+from raftstate.model.rows.catalog import KIND_CONNECT_PROXY, Node, ServiceInstance, ServiceProxy, TransparentProxy
+from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.kv import Session
+from raftstate.model.rows.peering import PENDING, Peering
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from raftstate.state.machine import StateMachine

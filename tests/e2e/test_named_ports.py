@@ -14,9 +14,9 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from cli.client import Api
-from node.sidecar.plan import SidecarPlan
-from node.sidecar.run import Runner
+from cli.api.client import Api
+from node.processes.sidecar.plan import SidecarPlan
+from node.processes.sidecar.run import Runner
 from tests.e2e.support_envoy import need_envoy
 from tests.e2e.test_envoy_across_clusters import EnvoyWorkload
 from tests.e2e.test_peer_routing import grpc_versions, set_entry

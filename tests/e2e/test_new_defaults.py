@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.demo.stage import wait_until
 from cli.errors import Rejected
 from cli.main import main

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from cli.input.snapshot_files import read_snapshot
 from cli.main import main
-from node.backend import Backend
+from cli.terminal.input.snapshot_files import read_snapshot
+from node.backend.interface import Backend
 from node.errors import Refused
 from raftstate.state.certificate_authority import active_root
 from raftstate.state.commands import (

@@ -13,12 +13,12 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID
 
-from node.backend import READ_MODES, Backend
+from node.backend.interface import READ_MODES, Backend
 from node.errors import BadRequest, Refused
-from node.tls.contexts import TlsFiles
-from raftstate.model.catalog import InstanceHealth, Node
-from raftstate.model.certificates import CARoot
-from raftstate.model.identity import SpiffeId
+from node.security.tls.contexts import TlsFiles
+from raftstate.model.rows.catalog import InstanceHealth, Node
+from raftstate.model.rows.certificates import CARoot
+from raftstate.model.values.identity import SpiffeId
 from raftstate.state.commands import (
     AddCARoot,
     CatalogRegister,

@@ -9,11 +9,11 @@ from typing import Any, cast
 
 import pytest
 
-from node.backend import READ_MODES, Backend, ViewEvent
+from node.backend.interface import READ_MODES, Backend, ViewEvent
+from node.backend.state_reads.views import Rows, merge
 from node.errors import NodeError
-from node.reads.views import Rows, merge
-from raftstate.model.catalog import CRITICAL, PASSING
-from raftstate.model.kv import Session
+from raftstate.model.rows.catalog import CRITICAL, PASSING
+from raftstate.model.rows.kv import Session
 from raftstate.state.commands import (
     KVLock,
     KVSet,

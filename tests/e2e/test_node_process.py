@@ -13,9 +13,9 @@ import pytest
 
 from node.config.file import parse_config
 from node.config.settings import ClusterConfig
-from node.startup.process import NodeProcess
-from node.tls import certificates as pki
-from node.tls.contexts import TlsFiles
+from node.processes.startup.process import NodeProcess
+from node.security.tls import certificates as pki
+from node.security.tls.contexts import TlsFiles
 from raftstate.errors import RaftError
 from raftstate.replica.replica import Replica
 from tests.support.ports import free_ports

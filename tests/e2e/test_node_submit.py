@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from node.backend import Applied, Submitting
+from node.backend.interface import Applied, Submitting
 from node.errors import NodeError
 from raftstate.state.commands import KVCas, KVLock, KVSet, SessionRenew
 from tests.support.cluster import cluster

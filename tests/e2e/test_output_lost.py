@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.demo.stage import wait_until
 from tests.e2e.support_dev import LICTOR, answers
 from tests.e2e.support_envoy import call, echo

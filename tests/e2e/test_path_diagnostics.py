@@ -12,9 +12,9 @@ import aiohttp
 import pytest
 
 from cli.commands.demo.stage import app
-from node.diagnosis import evidence
-from node.diagnosis.findings import CAUSES
-from node.diagnosis.rules import streaks
+from node.observability.diagnosis import evidence
+from node.observability.diagnosis.findings import CAUSES
+from node.observability.diagnosis.rules import streaks
 from tests.e2e.support_e2e import running
 from tests.support.ports import free_ports
 from tests.support.small_mesh import SmallMesh, poll, route, small_mesh
@@ -72,7 +72,7 @@ async def test_requests_that_never_succeeded_raise_no_alarm(mesh: SmallMesh) -> 
 
 
 async def test_a_wrong_redirect_is_named_and_its_problem_ends_with_it(mesh: SmallMesh) -> None:
-    mesh.patch.setattr("node.traffic.pairs.RECOVERY_S", 0.5)
+    mesh.patch.setattr("node.observability.traffic.pairs.RECOVERY_S", 0.5)
     await mesh.start("billing", mesh.app.port)
     await succeed(mesh, "web")
     await mesh.write({"Kind": "service-resolver", "Name": "shop", "Redirect": {"Service": "billing"}})

@@ -14,9 +14,9 @@ import grpc.aio
 import pytest
 from aiohttp import web
 
-from cli.client import Api
-from node.sidecar.plan import SidecarPlan
-from node.sidecar.run import Runner
+from cli.api.client import Api
+from node.processes.sidecar.plan import SidecarPlan
+from node.processes.sidecar.run import Runner
 from tests.e2e.support_envoy import need_envoy
 from tests.e2e.test_envoy_across_clusters import EnvoyWorkload
 from tests.e2e.test_peer_traffic import why

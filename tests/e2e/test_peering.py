@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from cli.main import main
-from node.links import local_cluster
+from node.multicluster.links import local_cluster
 from tests.support.advice import Advice
 from tests.support.discovery_across_datacenters import Agent
 from tests.support.federation import Datacenter

@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from node.backend.protocol.wire import PEERING_EXCHANGE
+from node.backend.rpc.client import handshake
 from node.config.file import parse_config
 from node.errors import NodeError, Unreachable
-from node.peering.connections import ImportConnection
-from node.peering.port import listen_address
-from node.protocol.wire import PEERING_EXCHANGE
-from node.rpc.client import handshake
-from node.tls.contexts import ALPN_JOIN, ALPN_RAFT, ALPN_RPC, TlsFiles, client_context
+from node.multicluster.peering.connections import ImportConnection
+from node.multicluster.peering.port import listen_address
+from node.security.tls.contexts import ALPN_JOIN, ALPN_RAFT, ALPN_RPC, TlsFiles, client_context
 from tests.support.peering import clusters, generate_token, peer, wait_until
 from tests.support.ports import free_ports
 

@@ -9,7 +9,7 @@ import grpc
 import grpc.aio
 import pytest
 
-from raftstate.model.intention import HTTPMatch, Intention, Permission
+from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.e2e.test_http2_grpc import setting
 from tests.support.http_filter import App, Seen
 from tests.support.loops import with_mesh

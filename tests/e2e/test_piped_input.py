@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from tests.e2e.support_dev import LICTOR, dev_agent
 from tests.hosts.cluster import wait_until
 from tests.support.cluster import make_config

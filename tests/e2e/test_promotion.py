@@ -7,15 +7,15 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
+from node.backend.protocol.wire import decode, encode
+from node.backend.rpc.client import ClientConnection
 from node.errors import Refused
-from node.protocol.wire import decode, encode
-from node.replication import promotion
-from node.replication.messages import ANNOUNCE, CHANGES, Announcement
-from node.replication.progress import timestamp
-from node.replication.promotion import Promotions
-from node.replication.source import Source
-from node.rpc.client import ClientConnection
-from raftstate.model.replication import Primary
+from node.multicluster.replication import promotion
+from node.multicluster.replication.messages import ANNOUNCE, CHANGES, Announcement
+from node.multicluster.replication.progress import timestamp
+from node.multicluster.replication.promotion import Promotions
+from node.multicluster.replication.source import Source
+from raftstate.model.rows.replication import Primary
 from raftstate.state.replication_tables import is_secondary
 from tests.e2e.test_replication import FEDERATION, SETTINGS, defaults, lictor, reaches, responds, until
 from tests.support.federation import federation
@@ -129,7 +129,7 @@ async def test_a_promotion_that_ends_between_two_requests_is_reported(tmp_path, 
         dc2 = fed["dc2"]
         await reaches(dc2, "replicating")
         with monkeypatch.context() as patch:
-            patch.setattr("node.replication.promotion.REQUEST_WAIT_S", 0.0)
+            patch.setattr("node.multicluster.replication.promotion.REQUEST_WAIT_S", 0.0)
             assert (await dc2.request("PUT", path)).status == 409
         await dc2.servers["server-1"].replication._promotions._promotion
         assert (await dc2.put(path, None))["PreviousPrimary"] == "dc1"

@@ -7,8 +7,8 @@ import contextlib
 
 import msgspec
 
-from raftstate.model.intention import AUDIT, ENFORCE, RECORD, HTTPMatch, Intention, Permission
-from raftstate.model.traffic import CallerCounts
+from raftstate.model.proxy.traffic import CallerCounts
+from raftstate.model.rows.intention import AUDIT, ENFORCE, RECORD, HTTPMatch, Intention, Permission
 from tests.e2e.test_proxy_seen import value
 from tests.support.http_filter import App
 from tests.support.loops import with_mesh

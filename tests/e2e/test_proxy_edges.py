@@ -20,8 +20,8 @@ from proxy.net.poller import Poller
 from proxy.net.tcp import TcpTransport, with_socket
 from proxy.net.tls import TlsTransport
 from proxy.router.tcp import TcpCall
-from raftstate.model.identity import Identity
-from raftstate.model.sidecar import key_of
+from raftstate.model.proxy.sidecar import key_of
+from raftstate.model.values.identity import Identity
 from tests.support.http_filter import App as HttpApp
 from tests.support.http_filter import simple
 from tests.support.loops import with_mesh

@@ -14,7 +14,7 @@ from proxy.channels.socket_channel import SocketChannel
 from proxy.identity.contexts import build_material
 from proxy.net.poller import Poller
 from proxy.net.tls import TlsTransport
-from raftstate.model.certificates import Revocation
+from raftstate.model.rows.certificates import Revocation
 from tests.support.loops import with_mesh
 from tests.support.promises import promptly
 from tests.support.sidecars import Mesh, digest, hang_up, until

@@ -14,7 +14,7 @@ import pytest
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from proxy.telemetry.metric_names import HELP
-from raftstate.model.certificates import Revocation
+from raftstate.model.rows.certificates import Revocation
 from tests.e2e.support_e2e import need
 from tests.e2e.test_http_outbound import ask
 from tests.e2e.test_proxy_seen import value

@@ -7,9 +7,9 @@ import contextlib
 import msgspec
 import pytest
 
-from raftstate.model.certificates import Revocation
-from raftstate.model.sidecar import Endpoint
-from raftstate.model.traffic import CallerCounts, RefusalCause
+from raftstate.model.proxy.sidecar import Endpoint
+from raftstate.model.proxy.traffic import CallerCounts, RefusalCause
+from raftstate.model.rows.certificates import Revocation
 from tests.e2e.test_proxy_audit import get
 from tests.support.loops import with_mesh
 from tests.support.sidecars import Member, Mesh, until

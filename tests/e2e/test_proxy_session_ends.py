@@ -14,7 +14,7 @@ from proxy.errors import ConnectFailed
 from proxy.identity.contexts import HandshakeResult, build_material, handshake_result
 from proxy.listeners import mesh as listeners
 from proxy.mux import ALPN
-from raftstate.model.sidecar import key_of
+from raftstate.model.proxy.sidecar import key_of
 from tests.support.loops import with_mesh
 from tests.support.sidecars import Mesh, until
 from tests.support.tls_peers import context

@@ -11,7 +11,7 @@ from proxy.errors import PortUnavailable
 from proxy.mux.flow import window_for
 from proxy.roles.options import SidecarOptions
 from proxy.runtime.proxy import Proxy
-from raftstate.model.certificates import Revocation
+from raftstate.model.rows.certificates import Revocation
 from tests.support.http_filter import App as HttpApp
 from tests.support.http_filter import simple
 from tests.support.loops import with_mesh

@@ -13,8 +13,8 @@ from proxy.errors import ConnectFailed
 from proxy.mux import watchdog
 from proxy.mux.session import KEEPALIVE_S
 from proxy.net.small_segments import has_small_segments
-from raftstate.model.mesh_gateway import REMOTE, GatewayPath, RoutedName
-from raftstate.model.sidecar import Endpoint, key_of
+from raftstate.model.proxy.sidecar import Endpoint, key_of
+from raftstate.model.rows.mesh_gateway import REMOTE, GatewayPath, RoutedName
 from tests.support.loops import with_mesh
 from tests.support.sidecars import Member, Mesh, hang_up, naming, until
 

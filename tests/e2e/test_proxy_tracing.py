@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from proxy.telemetry.tracing import read_traceparent
-from raftstate.model.intention import HTTPMatch, Intention, Permission
+from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.e2e.support_tracing import CALLERS, PARENT, TRACE, check_chain, collecting, traced_by
 from tests.e2e.test_http_outbound import ask, get
 from tests.e2e.test_proxy_freed import at_rest, nothing_left_to_the_collector

@@ -8,10 +8,10 @@ from contextlib import suppress
 import pytest
 from msgspec.structs import replace
 
-from raftstate.model.certificates import Leaf, Revocation
-from raftstate.model.intention import ALLOW, AUDIT, Intention
-from raftstate.model.linked_trust import LinkedTrust
-from raftstate.model.sidecar import CallerTrust, TrustedGateway
+from raftstate.model.proxy.sidecar import CallerTrust, TrustedGateway
+from raftstate.model.rows.certificates import Leaf, Revocation
+from raftstate.model.rows.intention import ALLOW, AUDIT, Intention
+from raftstate.model.rows.linked_trust import LinkedTrust
 from tests.support import resuming
 from tests.support.certs import TRUST_DOMAIN, TestCA
 from tests.support.loops import with_mesh

@@ -6,8 +6,8 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from raftstate.model.ports import numbered_port
-from raftstate.model.sidecar import SidecarSelf
+from raftstate.model.proxy.sidecar import SidecarSelf
+from raftstate.model.rows.ports import numbered_port
 from tests.support.loops import with_mesh
 from tests.support.sidecars import Mesh, naming
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.cluster.processes import DEAD, Process
 from cli.commands.demo.stage import wait_until
+from cli.local.cluster.processes import DEAD, Process
 from tests.support.promises import PATIENCE_S
 
 ROOT = Path(__file__).parents[2]

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from node.config.settings import ClusterConfig
 from node.errors import Refused
 from node.host.data_dir import DataDirBusy
-from node.server.rejoin import recover
+from node.server.membership.rejoin import recover
 from raftstate.errors import JournalDamaged, Stopped
 from raftstate.state.commands import KVSet
 from tests.e2e.support_e2e import Mesh, mesh, wait_until

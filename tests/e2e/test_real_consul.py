@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from cli.commands.demo.stage import wait_until
-from node.api_client.client import ApiClient
+from node.api.client.client import ApiClient
 from tests.e2e import blocking_matrix
 from tests.e2e.support_dev import LICTOR, answers, dev_agent, running, typed
 from tests.support.ports import free_ports

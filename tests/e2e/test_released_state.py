@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from node.errors import Unsupported
-from node.server.startup import RaftStartup
+from node.server.membership.startup import RaftStartup
 from raftstate.state.commands import KVSet
 from tests.support import archives
 from tests.support.cluster import Cluster, make_config

@@ -11,16 +11,16 @@ from typing import Any
 import pytest
 
 from node.agent.agent import LocalAgent
-from node.agent.definitions import ServiceDefinition
 from node.agent.renaming import Certificate
-from node.client.node import ClientNode
+from node.agent.servers.node import ClientNode
+from node.config.definitions.services_and_checks import ServiceDefinition
 from node.config.file import parse_config
 from node.config.settings import ClusterConfig
 from node.config.state_ownership import open_data_dir
 from node.errors import Refused
-from node.server.feature_level import FeatureLevel
+from node.server.backend.feature_level import FeatureLevel
 from node.server.node import ServerNode
-from raftstate.model.kv import BEHAVIOR_DELETE, Session
+from raftstate.model.rows.kv import BEHAVIOR_DELETE, Session
 from raftstate.state import commands as c
 from tests.support.cluster import Cluster, make_config
 from tests.support.http_api import options
@@ -162,6 +162,6 @@ async def test_a_client_cannot_take_another_nodes_name(tmp_path: Path, name: str
 
 
 async def _csr(name: str) -> str:
-    from node.tls.certificates import create_csr
+    from node.security.tls.certificates import create_csr
 
     return create_csr(name)[1]

@@ -15,7 +15,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.compiled import PACKAGES, ROOT
 from tests.e2e.support_dev import dev_agent
 from tests.hosts.cluster import wait_until

@@ -16,11 +16,11 @@ import pytest_asyncio
 from msgspec.structs import replace
 
 from cli.main import main
-from node.access.tokens import hash_secret
+from node.backend.acl.tokens import hash_secret
+from node.backend.protocol.operator_rpcs import JoinWan, RemoveDatacenter
 from node.errors import TimedOut
-from node.protocol.operator_rpcs import JoinWan, RemoveDatacenter
-from node.replication import source
-from raftstate.model.acl import Token
+from node.multicluster.replication import source
+from raftstate.model.rows.acl import Token
 from raftstate.state import commands as c
 from tests.support.federation import Datacenter, Federation, federation
 from tests.support.key_pairs import Pair

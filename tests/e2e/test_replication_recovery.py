@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import shutil
 
-from node.replication import source
-from node.server.forced_recovery import force_members, parse_peers
+from node.multicluster.replication import source
+from node.server.membership.forced_recovery import force_members, parse_peers
 from tests.e2e.test_replication import FEDERATION, SETTINGS, defaults, lictor, reaches, responds
 from tests.support.federation import federation
 

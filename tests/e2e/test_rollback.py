@@ -13,12 +13,12 @@ import pytest
 
 from cli.main import main
 from node.errors import Refused
-from node.kubernetes.sync.catalog_api import Catalog
-from node.kubernetes.sync.catalog_writer import CatalogWriter
-from node.kubernetes.sync.instances import Selection
-from node.server import feature_level
-from raftstate.model.kubernetes import KubernetesService, PortMapping
+from node.processes.kubernetes.sync.catalog_api import Catalog
+from node.processes.kubernetes.sync.catalog_writer import CatalogWriter
+from node.processes.kubernetes.sync.instances import Selection
+from node.server.backend import feature_level
 from raftstate.model.levels import LEVEL
+from raftstate.model.rows.kubernetes import KubernetesService, PortMapping
 from raftstate.replica.snapshots import SnapshotManager
 from raftstate.state import commands as c
 from raftstate.state.kv import SMALL_TREE_KEYS_MAX

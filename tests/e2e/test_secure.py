@@ -19,23 +19,23 @@ from typing import Any
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.demo.stage import wait_until
 from cli.errors import UserFacingError
-from cli.input.snapshot_files import read_snapshot
 from cli.main import main
-from node.ca.key_ring import KeyRing
+from cli.terminal.input.snapshot_files import read_snapshot
+from node.backend.protocol.wire import LINK_HELLO, OPERATOR, OperatorRequest, encode
+from node.backend.rpc.client import dial
+from node.backend.rpc.join import authenticated_connection, join
 from node.errors import NodeError
 from node.host.files import write_private
-from node.join_port.secret import SharedSecret
-from node.protocol.wire import LINK_HELLO, OPERATOR, OperatorRequest, encode
-from node.rpc.client import dial
-from node.rpc.join import authenticated_connection, join
-from node.server.resealing import count_by_key
-from node.tls.contexts import ALPN_RPC, TlsFiles, client_context
-from node.tls.join_tokens import create_token
-from node.tls.shared_ca import install_shared_ca
-from raftstate.model.cluster_keys import DONE, SECURE_STEPS
+from node.security.ca.key_ring import KeyRing
+from node.security.join_port.secret import SharedSecret
+from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context
+from node.security.tls.join_tokens import create_token
+from node.security.tls.shared_ca import install_shared_ca
+from node.server.keys.resealing import count_by_key
+from raftstate.model.rows.cluster_keys import DONE, SECURE_STEPS
 from raftstate.state.machine import StateMachine
 from tests.e2e.support_e2e import Writer, running
 from tests.e2e.test_agent_encrypt import KEYS

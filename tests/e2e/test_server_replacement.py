@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
-from cli.client import Api
-from cli.cluster.processes import LICTOR
+from cli.api.client import Api
 from cli.commands.demo.stage import wait_until
 from cli.commands.setup.units import AGENT_UNIT, Background, Unit
+from cli.local.cluster.processes import LICTOR
 from tests.e2e.support_setup import Echo, is_allowed
 from tests.support.apps import serving
 from tests.support.ports import free_ports

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from node.backend.protocol import wire
 from node.errors import NoPath, Stopped
-from node.protocol import wire
 from raftstate.replica.replica import Replica
 from raftstate.state.commands import KVSet
 from tests.support.cluster import cluster

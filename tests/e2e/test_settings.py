@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from cli.commands.demo.stage import wait_until
-from node.sidecar.startup import RetryingApi
+from node.processes.sidecar.startup import RetryingApi
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 from tests.support.released import V0_6, command, released
@@ -26,7 +26,10 @@ POLICY = "DefaultIntentionPolicy"
 WITHOUT_PODS = """
 import asyncio, os, sys
 if sys.argv[1] == "kubernetes":
-    from node.kubernetes import agent
+    try:
+        from node.kubernetes import agent  # up to 0.7.0
+    except ImportError:
+        from node.processes.kubernetes import agent
     join = agent.join_cluster  # a pod has its own DNS port
     agent.join_cluster = lambda *args, **more: join(*args[:4], args[4] | {"dns_port": 0}, **more)
     agent.SOCKET = os.environ["SOCKET"]

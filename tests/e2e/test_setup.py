@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from cli.client import Api
-from cli.cluster.processes import LICTOR
+from cli.api.client import Api
 from cli.commands.check.finding import OK, SKIPPED
 from cli.commands.demo.stage import wait_until
 from cli.errors import Rejected, UserFacingError
+from cli.local.cluster.processes import LICTOR
 from node.host.directory import HostDirectory
 from node.host.host_socket import socket_address
 from tests.e2e.support_dev import running

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from raftstate.model.traffic import CallerCounts, SidecarTraffic
+from raftstate.model.proxy.traffic import CallerCounts, SidecarTraffic
 from tests.e2e.test_federation_status import PRIMARY_IS_DC1, lictor, problems
 from tests.support.federation import Federation, federation
 from tests.support.promises import PATIENCE_S

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from tests.e2e.support_dev import LICTOR, dev_agent
 from tests.support.managed import Calls, Managed, runs
 from tests.support.ports import free_ports

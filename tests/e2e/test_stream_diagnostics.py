@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from h2.connection import H2Connection
 
-from node.diagnosis import evidence
-from node.diagnosis.rules import streaks
+from node.observability.diagnosis import evidence
+from node.observability.diagnosis.rules import streaks
 from proxy.telemetry import request_history
 from tests.support.small_mesh import SmallMesh, poll, route, small_mesh
 

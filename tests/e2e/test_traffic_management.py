@@ -8,8 +8,8 @@ from collections import Counter
 import msgspec
 import pytest
 
-from raftstate.model.breakdown import BY_SUBSET
-from raftstate.model.observations import ABANDONED_MIN_S
+from raftstate.model.proxy.breakdown import BY_SUBSET
+from raftstate.model.proxy.observations import ABANDONED_MIN_S
 from tests.e2e.support_traffic import ask, get
 from tests.support.http_filter import App, Seen
 from tests.support.loops import with_mesh

@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from tests.e2e.support_dev import LICTOR, dev_agent
 from tests.e2e.test_mixed_agents import HttpEcho
 from tests.hosts.cluster import wait_until

@@ -7,7 +7,7 @@ import asyncio
 import msgspec
 import pytest
 
-from raftstate.model.sidecar import SidecarUpstream
+from raftstate.model.proxy.sidecar import SidecarUpstream
 from tests.support.loops import with_mesh
 from tests.support.ports import free_ports
 from tests.support.sidecars import Member, Mesh, echo, hang_up

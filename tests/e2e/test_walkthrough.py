@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.cluster.ports import free_ports
 from cli.commands.demo.stage import app, is_listening, wait_until
+from cli.local.cluster.ports import free_ports
 from tests.e2e.support_e2e import ROOT, Mesh, cleaned, need, running
 from tests.support.promises import PATIENCE_S, Since
 

@@ -12,16 +12,16 @@ from typing import Any
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.main import main
-from node.diagnosis.findings import CAUSES
-from node.protocol.reports import AgentTraffic, SidecarState
-from node.sidecar.run import Runner, SidecarPlan
-from node.sidecar.upstreams import parse_upstreams
-from node.traffic import view
-from node.traffic.merge import traffic_of
-from node.traffic.view import MeshView
-from raftstate.model.certificates import CARoot
+from node.backend.protocol.reports import AgentTraffic, SidecarState
+from node.observability.diagnosis.findings import CAUSES
+from node.observability.traffic import view
+from node.observability.traffic.merge import traffic_of
+from node.observability.traffic.view import MeshView
+from node.processes.sidecar.run import Runner, SidecarPlan
+from node.processes.sidecar.upstreams import parse_upstreams
+from raftstate.model.rows.certificates import CARoot
 from raftstate.state.commands import AddCARoot
 from tests.support.cluster import cluster
 from tests.support.http_api import Node, SigningBackend, TestCa, serving

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from raftstate.model.certificates import Revocation
+from raftstate.model.rows.certificates import Revocation
 from tests.support.promises import Since
 from tests.support.sidecars import Member, Mesh, allow, echo, until
 

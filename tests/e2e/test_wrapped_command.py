@@ -16,7 +16,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from tests.e2e.support_dev import LICTOR, dev_agent
 from tests.hosts.cluster import wait_until
 from tests.support.promises import PATIENCE_S

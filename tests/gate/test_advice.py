@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 
-from node.diagnosis.reference import all_codes
+from node.observability.diagnosis.reference import all_codes
 from tests.e2e import (
     test_advice,
     test_advice_cluster,

@@ -11,8 +11,8 @@ import pytest
 
 from cli.command_table import TOP_LEVEL_COMMANDS, load
 from cli.errors import UsageError
-from cli.flags import HelpRequested
 from cli.main import ALIASES, find
+from cli.terminal.flags import HelpRequested
 from proxy.clusters import settings as upstream_settings
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -19,20 +19,20 @@ import msgspec
 import pytest
 from markdown_it import MarkdownIt
 
-from cli.input.hcl_entry import hcl_to_dict
-from node.agent.definitions import ServiceDefinition
+from cli.terminal.input.hcl_entry import hcl_to_dict
 from node.config import settings, workloads
+from node.config.consul.definitions import read_checks, read_services
+from node.config.consul.keys import KEYS, OLD_NAMES, TABLES
+from node.config.consul.merge import merge
+from node.config.consul.parsed_config import classify_keys
+from node.config.definitions.services_and_checks import ServiceDefinition
 from node.config.file import read_tables
 from node.config.reader import settings_of
-from node.consul_config.definitions import read_checks, read_services
-from node.consul_config.keys import KEYS, OLD_NAMES, TABLES
-from node.consul_config.merge import merge
-from node.consul_config.parsed_config import classify_keys
 from node.errors import ConfigErrors
 from raftstate.acl.hcl import BadSyntax
-from raftstate.chain.kinds import KINDS
-from raftstate.chain.schema import BadEntry, type_info_of
-from raftstate.chain.spelling import normalize_keys
+from raftstate.entries.kinds import KINDS
+from raftstate.entries.schema import BadEntry, type_info_of
+from raftstate.entries.spelling import normalize_keys
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])

@@ -21,7 +21,7 @@ PURE = (
     "raftstate/model",
     "raftstate/state",
     "raftstate/acl",
-    "raftstate/chain",
+    "raftstate/entries",
     "raftstate/raft/messages.py",
     "raftstate/storage/journal_format.py",
     "raftstate/storage/snapshot_format.py",
@@ -38,8 +38,8 @@ PURE = (
     "proxy/mux/frames.py",
     "proxy/http/h1/head.py",
     "proxy/http/h1/parser.py",
-    "node/ca/policy.py",
-    "node/proxycfg/upstreams.py",
+    "node/security/ca/policy.py",
+    "node/backend/selection/upstreams.py",
 )
 """Given the same input they give the same output on every node and in every simulation: no I/O, clock or chance."""
 IMPURE = {"asyncio", "time", "random", "os", "socket", "ssl", "threading", "subprocess", "secrets"}
@@ -131,11 +131,11 @@ def test_nothing_catches_only_the_errors_of_commands() -> None:
 
 
 LOCAL_HTTP_CLIENTS = (
-    "cli/chaos",
+    "cli/local/chaos",
     "cli/commands/demo/apps",
-    "node/api_client",
-    "node/kubernetes/sync/catalog_api.py",
-    "node/sidecar/envoy_run.py",
+    "node/api/client",
+    "node/processes/kubernetes/sync/catalog_api.py",
+    "node/processes/sidecar/envoy_run.py",
     "proxy/control/stream.py",
 )
 """They call only a Lictor agent or a local proxy."""

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import json
 
+from node.backend.protocol import wire
 from node.host.directory import Author
-from node.protocol import wire
-from node.server import writes
+from node.server.backend import writes
 from raftstate.state import families
 from tests.support.wire.formats import RECORD, formats, structs
 from tests.support.wire.schema import describe, incompatibilities, label

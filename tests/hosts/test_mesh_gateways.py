@@ -20,7 +20,7 @@ import pytest
 
 from node.config.file import parse_config
 from node.host.files import write_private
-from node.tls import certificates as pki
+from node.security.tls import certificates as pki
 from tests.hosts.cluster import LICTOR, ROOT, environment, wait_until
 from tests.hosts.datacenters import ROOT_TOKEN, Datacenter
 from tests.hosts.site_apps import GRPC_PORT, HTTP_PORT, REDIS_PORT

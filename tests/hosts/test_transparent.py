@@ -19,7 +19,7 @@ import pytest
 
 from proxy.redirect import nft
 from proxy.transparent.private import KILL_TIMEOUT_S
-from raftstate.model.transparent import VIRTUAL_V4, VIRTUAL_V6
+from raftstate.model.proxy.transparent import VIRTUAL_V4, VIRTUAL_V6
 from tests.e2e.support_e2e import need
 from tests.hosts.cluster import LICTOR, ROOT, host_cluster, wait_until
 from tests.hosts.users import NOBODY, SHELL, Sidecar, User
@@ -42,7 +42,7 @@ GRPC_CLIENT = (
 )
 INTERCEPTION = """
 import pathlib, socket, sys, dnslib
-from raftstate.model.transparent import ipv6_of
+from raftstate.model.proxy.transparent import ipv6_of
 host, virtual_v6 = sys.argv[1:]
 socket.setdefaulttimeout(20)
 query = dnslib.DNSRecord.question("cache.service.consul").pack()

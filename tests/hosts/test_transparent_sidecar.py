@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from raftstate.model.redirection import RULES_PROBES
-from raftstate.model.transparent import candidate_addresses
+from raftstate.model.proxy.redirection import RULES_PROBES
+from raftstate.model.proxy.transparent import candidate_addresses
 from tests.hosts.cluster import LICTOR, environment, wait_until
 from tests.support.hosts import Host, Network
 

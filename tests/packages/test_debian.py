@@ -156,8 +156,8 @@ def test_an_upgrade_does_not_change_the_code_of_running_processes(machines: Mach
     machine.shell(f"""
         cd /opt/lictor
         for tree in {{.,snapshots/current}}/lib/python3*/site-packages; do
-            rm $tree/node/diagnosis/engine.py $tree/node/diagnosis/__pycache__/engine.*
-            echo "{broken}" >$tree/node/diagnosis/engine.py
+            rm $tree/node/observability/diagnosis/engine.py $tree/node/observability/diagnosis/__pycache__/engine.*
+            echo "{broken}" >$tree/node/observability/diagnosis/engine.py
         done
         curl -sS --fail-with-body localhost:8500/v1/mesh/status
         systemctl reload lictor-sidecar@api

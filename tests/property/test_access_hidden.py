@@ -11,13 +11,13 @@ from typing import Any
 
 import pytest
 
-from node.access.queries import QUERIES, Unfiltered
-from node.http.context import OPEN
-from node.http.endpoints.table import routes_by_name
-from node.traffic import view
-from raftstate.model.canary import Canary, Schedule
-from raftstate.model.kv import Session
-from raftstate.model.prepared_query import PreparedQuery, ServiceQuery
+from node.api.http.endpoints.table import routes_by_name
+from node.api.http.requests.context import OPEN
+from node.backend.acl.queries import QUERIES, Unfiltered
+from node.observability.traffic import view
+from raftstate.model.rows.canary import Canary, Schedule
+from raftstate.model.rows.kv import Session
+from raftstate.model.rows.prepared_query import PreparedQuery, ServiceQuery
 from raftstate.state import commands as c
 from raftstate.state.families import queries
 from tests.support.acl import ROOT, ask, guarded, token_with
@@ -129,7 +129,7 @@ OTHERS = {
     "GET /v1/agent/connect/startup/{service}": "lists the host's reserved ports for who may write the service",
     "GET /v1/agent/connect/ca/leaf/{service}": "makes a certificate for who may write the service",
     "GET /v1/mesh/tap/{service}": "a stream, for who may write the service",
-    "GET /v1/mesh/breakdown/{service}": "it changes over time; tests/unit/node/http/test_dashboard.py has its filter",
+    "GET /v1/mesh/breakdown/{service}": "it changes over time; test_dashboard.py has its filter",
     "GET /v1/mesh/history/{service}": "the totals of one readable service, which name nothing and change over time",
 }
 """Endpoints with a permission of their own that show nothing of others."""

@@ -11,13 +11,13 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from node.agent.definitions import CheckDefinition, ServiceDefinition
-from node.http.endpoints.catalog import Deregistration, Registration
-from node.input import consul_json
-from node.input.consul_json import BadJson, loads
-from raftstate.model.durations import format_duration, parse_duration_s
-from raftstate.model.intention import Intention
-from raftstate.model.kv import KVEntry
+from node.api.http.endpoints.catalog import Deregistration, Registration
+from node.config.definitions.services_and_checks import CheckDefinition, ServiceDefinition
+from node.config.input import consul_json
+from node.config.input.consul_json import BadJson, loads
+from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.kv import KVEntry
+from raftstate.model.values.durations import format_duration, parse_duration_s
 
 
 @given(st.integers(-(10**15), 10**15))

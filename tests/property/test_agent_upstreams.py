@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.proxycfg.upstreams import resolve
+from node.backend.selection.upstreams import resolve
 from proxy.authz import compile_policy
-from raftstate.model.catalog import ServiceInstance, Upstream
-from raftstate.model.identity import Identity
-from raftstate.model.intention import ALLOW, Intention
+from raftstate.model.rows.catalog import ServiceInstance, Upstream
+from raftstate.model.rows.intention import ALLOW, Intention
+from raftstate.model.values.identity import Identity
 
 SERVICES = ("echo", "db", "web")
 CLIENT = Identity(service="client", instance="client-1")

@@ -19,11 +19,11 @@ import h2.events
 import pytest
 from msgspec.structs import replace
 
-from raftstate.chain import compile_plan
-from raftstate.model.intention import ALLOW, DENY, HeaderMatch, HTTPMatch, Intention, Permission
-from raftstate.model.normalization import KEEP_UNCHANGED, RequestNormalization
-from raftstate.model.plan import Match, QueryCondition
-from raftstate.model.request_limits import RequestLimit, RequestLimits
+from raftstate.entries import compile_plan
+from raftstate.model.proxy.normalization import KEEP_UNCHANGED, RequestNormalization
+from raftstate.model.proxy.plan import Match, QueryCondition
+from raftstate.model.proxy.request_limits import RequestLimit, RequestLimits
+from raftstate.model.rows.intention import ALLOW, DENY, HeaderMatch, HTTPMatch, Intention, Permission
 from tests.support import app_readings as readings
 from tests.support.gateways import PARENTS, EntrySource, gateway
 from tests.support.http_filter import App, Seen

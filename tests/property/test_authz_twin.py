@@ -6,8 +6,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from proxy.authz import Request, compile_policy
-from raftstate.model.identity import Identity
-from raftstate.model.intention import HTTPMatch, Intention, Permission, precedence
+from raftstate.model.rows.intention import HTTPMatch, Intention, Permission, precedence
+from raftstate.model.values.identity import Identity
 
 services = st.sampled_from(["a", "b", "c"])
 instances = st.sampled_from(["a", "i1", "i2", "b"])

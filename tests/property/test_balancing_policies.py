@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from proxy.clusters.balancer import LEAST_REQUEST, MAGLEV, RANDOM, RING_HASH, ROUND_ROBIN, Balancer, BalancerOptions
 from proxy.clusters.hashing import RING_POINTS_MAX, Ring, hash_of
-from raftstate.model.sidecar import Endpoint
+from raftstate.model.proxy.sidecar import Endpoint
 
 KEYS = [hash_of(f"user-{number}".encode()) for number in range(3000)]
 

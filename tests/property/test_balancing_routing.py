@@ -17,9 +17,19 @@ from proxy.message.head import RequestView
 from proxy.message.headers import Headers, headers_of
 from proxy.router.request_hash import hash_request
 from proxy.router.routes import Routing
-from raftstate.chain import check_entry, compile_plan
-from raftstate.model.plan import HashPolicy, HeaderChange, Match, Node, Plan, ResolverNode, Route, RouterNode, Target
-from raftstate.model.sidecar import Endpoint
+from raftstate.entries import check_entry, compile_plan
+from raftstate.model.proxy.plan import (
+    HashPolicy,
+    HeaderChange,
+    Match,
+    Node,
+    Plan,
+    ResolverNode,
+    Route,
+    RouterNode,
+    Target,
+)
+from raftstate.model.proxy.sidecar import Endpoint
 
 HTTP = {"Protocol": "http"}
 

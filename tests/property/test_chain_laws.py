@@ -12,11 +12,11 @@ from hypothesis import strategies as st
 
 from proxy.clusters.balancer import Balancer
 from proxy.router.routes import Routing
-from raftstate.chain import BadEntry, check_entry, compile_plan
-from raftstate.chain.affected import affected_by
-from raftstate.chain.compiler import NODES_MAX
-from raftstate.model.plan import Plan, ResolverNode, RouterNode, SplitterNode
-from raftstate.model.sidecar import Endpoint
+from raftstate.entries import BadEntry, check_entry, compile_plan
+from raftstate.entries.affected import affected_by
+from raftstate.entries.compiler import NODES_MAX
+from raftstate.model.proxy.plan import Plan, ResolverNode, RouterNode, SplitterNode
+from raftstate.model.proxy.sidecar import Endpoint
 
 SERVICES = ("a", "b", "c", "d")
 services = st.sampled_from(SERVICES)

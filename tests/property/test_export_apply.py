@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from cli.main import main
-from node.http.certificate_keys import with_sealed_keys
-from raftstate.chain import KINDS
-from raftstate.chain.schema import type_info_of
+from node.api.http.writes.certificate_keys import with_sealed_keys
+from raftstate.entries import KINDS
+from raftstate.entries.schema import type_info_of
 from raftstate.model.wire import to_json
 from raftstate.state import commands as c
 from tests.support.acl import ROOT, ask, guarded

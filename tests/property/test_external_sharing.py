@@ -6,7 +6,14 @@ import random
 
 import pytest
 
-from node.queries.external_checks import CHECKERS_MAX, CHECKS, INTERNAL_ADDRESSES, PING, CheckAssigner, Checker
+from node.backend.selection.external_checks import (
+    CHECKERS_MAX,
+    CHECKS,
+    INTERNAL_ADDRESSES,
+    PING,
+    CheckAssigner,
+    Checker,
+)
 
 OFFERS = [frozenset(one) for one in ((), (CHECKS,), (CHECKS, PING), (CHECKS, PING, INTERNAL_ADDRESSES))]
 NEEDS = [frozenset(one) for one in ((), (PING,), (INTERNAL_ADDRESSES,))]

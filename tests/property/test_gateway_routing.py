@@ -16,9 +16,9 @@ from proxy.message.head import RequestView
 from proxy.message.headers import headers_of
 from proxy.router.route import PlanRoute
 from proxy.router.routes import Routing
-from raftstate.chain.flat_plan import flat_plan
-from raftstate.chain.listener_plan import ListenerCompiler
-from raftstate.model.plan import Plan
+from raftstate.entries.flat_plan import flat_plan
+from raftstate.entries.listener_plan import ListenerCompiler
+from raftstate.model.proxy.plan import Plan
 from tests.support.gateways import EntrySource, listener_plan
 from tests.support.large_entries import hosts, prefix, rules
 from tests.support.work import counted

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftstate.model.filter import BadFilter, compile_filter
+from raftstate.model.values.filter import BadFilter, compile_filter
 
 NAMES = ("Service", "Port", "Tags", "Meta.env", "Nothing")
 VALUES = ("web", "db", "80", "a", "prod", "")

@@ -16,7 +16,7 @@ from proxy.http.counters import HttpCounters
 from proxy.http.options import HttpOptions
 from proxy.net.channel import Channel, Data
 from proxy.router.h1_app import AppHttp1Connection
-from raftstate.model.identity import Identity
+from raftstate.model.values.identity import Identity
 from tests.support.http_filter import undated
 from tests.support.inbound import Caller, InboundHttp
 

@@ -14,7 +14,7 @@ from proxy.authz import Decision
 from proxy.http.counters import HttpCounters
 from proxy.http.options import HttpOptions
 from proxy.net.channel import Channel
-from raftstate.model.identity import Identity
+from raftstate.model.values.identity import Identity
 from tests.property.test_http_fuzz import Recorder, split
 from tests.support.inbound import Caller, InboundHttp
 

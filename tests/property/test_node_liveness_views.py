@@ -6,15 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.access.queries import QUERIES
-from node.backend import ViewEvent
-from node.reads.views import as_delta, canonical, difference, merge, rows_of
-from node.rpc.mass_disconnects import ConnectionLosses
-from node.server.liveness import GRACE_S_MAX, Deadlines, GracePeriod, heartbeat_interval_s
-from raftstate.model.catalog import Check, InstanceHealth, Node, ServiceInstance
-from raftstate.model.certificates import Revocation
-from raftstate.model.intention import Intention
-from raftstate.model.kv import KVEntry, Session
+from node.backend.acl.queries import QUERIES
+from node.backend.interface import ViewEvent
+from node.backend.rpc.mass_disconnects import ConnectionLosses
+from node.backend.state_reads.views import as_delta, canonical, difference, merge, rows_of
+from node.server.duties.liveness import GRACE_S_MAX, Deadlines, GracePeriod, heartbeat_interval_s
+from raftstate.model.rows.catalog import Check, InstanceHealth, Node, ServiceInstance
+from raftstate.model.rows.certificates import Revocation
+from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.kv import KVEntry, Session
 
 names = st.sampled_from(["a", "b", "c", "d"])
 steps = st.lists(

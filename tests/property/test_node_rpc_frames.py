@@ -9,11 +9,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from node.backend.protocol.wire import command_name
+from node.backend.rpc import frames
+from node.backend.rpc.frames import BadFrame, Frame, FrameReader, encode_frame
 from node.errors import BadRequest
-from node.protocol.wire import command_name
-from node.rpc import frames
-from node.rpc.frames import BadFrame, Frame, FrameReader, encode_frame
-from raftstate.model.certificates import CARoot
+from raftstate.model.rows.certificates import CARoot
 from raftstate.state.commands import AddCARoot, Command, KVSet, SessionRenew
 
 ids = st.integers(0, 2**63 - 1)

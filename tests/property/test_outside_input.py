@@ -14,22 +14,22 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from multidict import CIMultiDict, MultiDict
 
-from node.agent.definitions import BadDefinition
+from node.api.dns.answers import Zone
+from node.api.dns.edns import UDP_PLAIN_MAX
+from node.api.dns.instances import Instances, target_of
+from node.api.dns.response_cache import ResponseCache
+from node.api.dns.server import REQUEST_MAX, DnsServer
+from node.api.envoy import messages, types
+from node.api.envoy.server import XdsServer
+from node.api.envoy.session import Session
+from node.api.http.requests.errors import BadRequest
+from node.api.http.requests.options import MAX_WAIT_S, ReadOptions, read_options, wait_of
+from node.backend.selection.locality import Location
+from node.config.definitions.services_and_checks import BadDefinition
 from node.config.settings import DnsSettings
-from node.dns.answers import Zone
-from node.dns.edns import UDP_PLAIN_MAX
-from node.dns.instances import Instances, target_of
-from node.dns.response_cache import ResponseCache
-from node.dns.server import REQUEST_MAX, DnsServer
 from node.errors import NodeError
-from node.http.errors import BadRequest
-from node.http.options import MAX_WAIT_S, ReadOptions, read_options, wait_of
-from node.queries.locality import Location
-from node.xds import messages, types
-from node.xds.server import XdsServer
-from node.xds.session import Session
-from raftstate.model.catalog import Check, InstanceHealth, Node, ServiceInstance
-from raftstate.model.sidecar import SidecarUpdate
+from raftstate.model.proxy.sidecar import SidecarUpdate
+from raftstate.model.rows.catalog import Check, InstanceHealth, Node, ServiceInstance
 from tests.support.local_backend import LocalBackend
 from tests.support.xds import make_snapshot
 

@@ -18,7 +18,7 @@ from proxy.clusters.balancer import (
     BalancerOptions,
 )
 from proxy.clusters.retry_budget import RetryBudget
-from raftstate.model.sidecar import Endpoint
+from raftstate.model.proxy.sidecar import Endpoint
 
 
 def endpoints(count: int, **fields: object) -> list[Endpoint]:

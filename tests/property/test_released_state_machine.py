@@ -10,11 +10,11 @@ import msgspec
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftstate.chain import KINDS
-from raftstate.chain.schema import type_info_of
-from raftstate.model.autopilot import AutopilotConfig
-from raftstate.model.catalog import Check, Node, ServiceInstance, ServiceProxy, Upstream
-from raftstate.model.prepared_query import PreparedQuery, ServiceQuery
+from raftstate.entries import KINDS
+from raftstate.entries.schema import type_info_of
+from raftstate.model.rows.autopilot import AutopilotConfig
+from raftstate.model.rows.catalog import Check, Node, ServiceInstance, ServiceProxy, Upstream
+from raftstate.model.rows.prepared_query import PreparedQuery, ServiceQuery
 from raftstate.state import commands as c
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.levels import KEY, required_level

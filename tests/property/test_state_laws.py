@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from node.reads.views import Rows, apply_changes, difference, rows_of
+from node.backend.state_reads.views import Rows, apply_changes, difference, rows_of
 from raftstate.state import changes, kv_tables, machine
 from raftstate.state import commands as c
 from raftstate.state.catalog_queries import changed_instances

@@ -12,20 +12,20 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
-from node.access.agent_calls import RpcAuthorizer
-from node.access.reading import FilteredBackend, Reader
-from node.access.tokens import Principal, principal_of
-from node.backend import QueryResult
+from node.backend.acl.agent_calls import RpcAuthorizer
+from node.backend.acl.reading import FilteredBackend, Reader
+from node.backend.acl.tokens import Principal, principal_of
+from node.backend.interface import QueryResult
+from node.backend.protocol.declarations import spec_of
+from node.backend.protocol.reports import TapRequest
+from node.backend.protocol.wire import OperatorRequest, QueryRequest, SubscribeRequest, encode
+from node.backend.rpc.server import Call
 from node.errors import BadRequest, Refused
-from node.federation.access import RemoteAccess
-from node.protocol.declarations import spec_of
-from node.protocol.reports import TapRequest
-from node.protocol.wire import OperatorRequest, QueryRequest, SubscribeRequest, encode
-from node.rpc.server import Call
-from node.tls.contexts import Peer
+from node.multicluster.federation.access import RemoteAccess
+from node.security.tls.contexts import Peer
 from raftstate.acl import ALLOW_ALL, DENY
-from raftstate.model.acl import Grants
-from raftstate.model.traffic import Tap
+from raftstate.model.proxy.traffic import Tap
+from raftstate.model.rows.acl import Grants
 from raftstate.model.wire import to_msgpack
 from raftstate.state.families import find_query, queries
 from tests.support.server_parts import server_rpc
@@ -151,7 +151,7 @@ def query_attempts(name: str) -> dict[str, Attempt]:
     def direct(peer: Peer) -> Attempt:
         async def attempt(token: str) -> str:
             behind, request = Behind(), QueryRequest(name, params, token=secret(token))
-            with patch.multiple("node.server.query_rpc", as_reply=behind.as_reply, encode=str):
+            with patch.multiple("node.server.rpc.queries", as_reply=behind.as_reply, encode=str):
                 return await server(token, behind).query(call(peer, request))
 
         return attempt

@@ -10,13 +10,13 @@ from typing import Any
 
 import pytest
 
-from node.access.commands import STATE_DEPENDENT_PERMISSIONS, STATIC_PERMISSIONS
+from node.api.http.endpoints.table import routes_by_name
+from node.api.http.requests.context import OPEN, HttpOptions
+from node.backend.acl.commands import STATE_DEPENDENT_PERMISSIONS, STATIC_PERMISSIONS
+from node.backend.protocol.wire import ACL_COMMANDS, SERVERS_ONLY
 from node.config.explain import NodeSettings
 from node.config.resolve import Rank, Source, resolve
-from node.http.context import OPEN, HttpOptions
-from node.http.endpoints.table import routes_by_name
-from node.protocol.wire import ACL_COMMANDS, SERVERS_ONLY
-from raftstate.model.cluster_settings import ClusterSettings
+from raftstate.model.rows.cluster_settings import ClusterSettings
 from raftstate.state.families import handlers, write_permission
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.http_api import Node

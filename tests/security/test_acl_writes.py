@@ -10,18 +10,18 @@ from typing import Any
 
 import pytest
 
-from node.access.tokens import TokenResolver, hash_secret
-from node.backend import Contact
+from node.backend.acl.tokens import TokenResolver, hash_secret
+from node.backend.interface import Contact
+from node.backend.protocol.declarations import call_operator, decode_rpc
+from node.backend.protocol.host_rpcs import ReleasePods
+from node.backend.protocol.operator_rpcs import WriteAcl
 from node.errors import BadRequest, Refused
-from node.protocol.declarations import call_operator, decode_rpc
-from node.protocol.host_rpcs import ReleasePods
-from node.protocol.operator_rpcs import WriteAcl
-from node.server.acl_writes import RESET_FILE, AclCommand, AclWrites, encode_write, write_acl
+from node.server.acl.acl_writes import RESET_FILE, AclCommand, AclWrites, encode_write, write_acl
 from raftstate.acl import WRITE
-from raftstate.model.acl import MANAGEMENT_ID, Bootstrap, Policy, Role, Token
-from raftstate.model.auth_method import AuthMethod, BindingRule, MethodConfig
-from raftstate.model.catalog import Node
-from raftstate.model.pods import BoundPod
+from raftstate.model.rows.acl import MANAGEMENT_ID, Bootstrap, Policy, Role, Token
+from raftstate.model.rows.auth_method import AuthMethod, BindingRule, MethodConfig
+from raftstate.model.rows.catalog import Node
+from raftstate.model.values.pods import BoundPod
 from raftstate.state import commands as c
 from tests.support.acl import token_with
 from tests.support.cluster import cluster

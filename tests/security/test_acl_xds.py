@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from node.access.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret, using_token
-from node.agent.definitions import ServiceDefinition
-from node.input.consul_json import loads
-from raftstate.model.acl import ServiceIdentity
-from raftstate.model.sidecar_headers import ENVOY
+from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret, using_token
+from node.config.definitions.services_and_checks import ServiceDefinition
+from node.config.input.consul_json import loads
+from raftstate.model.proxy.sidecar_headers import ENVOY
+from raftstate.model.rows.acl import ServiceIdentity
 from raftstate.state.commands import DeleteToken
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.promises import PATIENCE_S
@@ -22,8 +22,8 @@ grpc = pytest.importorskip("grpc")
 
 
 async def test_an_envoy_stream_requires_a_valid_token(tmp_path: Path) -> None:
-    from node.xds import messages
-    from node.xds.server import XdsServer
+    from node.api.envoy import messages
+    from node.api.envoy.server import XdsServer
 
     definition = {
         "Name": "web-sidecar-proxy", "ID": "web-sidecar-proxy", "Kind": "connect-proxy", "Port": 21000,

@@ -10,14 +10,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from node.access.tokens import using_token
-from node.backend import Backend
+from node.backend.acl.tokens import using_token
+from node.backend.interface import Backend
+from node.backend.protocol.wire import APPLY, HEARTBEAT, QUERY, SUBSCRIBE, SubscribeRequest, encode
 from node.errors import NodeError, Refused
-from node.protocol.wire import APPLY, HEARTBEAT, QUERY, SUBSCRIBE, SubscribeRequest, encode
-from node.server.agent_reports import KEY, LaggingNodes
-from raftstate.model.catalog import Check, Node, ServiceInstance
-from raftstate.model.intention import Intention
-from raftstate.model.kv import KVEntry, Session
+from node.server.hosts.agent_reports import KEY, LaggingNodes
+from raftstate.model.rows.catalog import Check, Node, ServiceInstance
+from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.kv import KVEntry, Session
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from tests.support.acl import token_with
@@ -33,8 +33,8 @@ def web(node: Node) -> ServiceInstance:
 
 
 async def csr_for(backend: Backend, service: str) -> str:
-    from node.proxycfg.leaf_keys import create_csr
-    from raftstate.model.identity import SpiffeId
+    from node.agent.proxy_config.leaf_keys import create_csr
+    from raftstate.model.values.identity import SpiffeId
 
     domain = (await backend.query("connect.roots")).value["TrustDomain"]
     return create_csr(SpiffeId(trust_domain=domain, service=service, datacenter="dc1"), "")[1]

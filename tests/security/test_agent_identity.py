@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 from cryptography import x509
 
-from raftstate.model.identity import SpiffeId
+from raftstate.model.values.identity import SpiffeId
 from tests.support.http_api import TRUST_DOMAIN, SigningBackend, TestCa, serving
 from tests.support.promises import PATIENCE_S
-from tests.unit.node.http.test_walkthrough import SERVER_SIDECAR, register
+from tests.unit.node.api.http.test_walkthrough import SERVER_SIDECAR, register
 
 
 class NotingCa(TestCa):
@@ -50,7 +50,7 @@ async def test_a_leaf_that_cannot_be_saved_is_still_used(tmp_path: Path, monkeyp
     def full(path: Path, data: bytes) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr("node.proxycfg.leaf.write_private", full)
+    monkeypatch.setattr("node.agent.proxy_config.leaf.write_private", full)
     backend = SigningBackend(TestCa(lifetime_s=1.5))
     await backend.use_root()
     async with serving(tmp_path, backend=backend) as node:

@@ -12,8 +12,8 @@ import grpc
 import pytest
 
 from cli.commands.connect.envoy import find_binary
-from node.sidecar.envoy_bootstrap import Admin, bootstrap
-from node.xds.server import ADS_SERVICE
+from node.api.envoy.server import ADS_SERVICE
+from node.processes.sidecar.envoy_bootstrap import Admin, bootstrap
 from tests.e2e.support_envoy import need_envoy
 from tests.support.promises import PATIENCE_S
 from tests.support.sidecars import until

@@ -11,12 +11,12 @@ import msgspec
 import pytest
 import pytest_asyncio
 
-from node.access.tokens import hash_secret, using_token
+from node.backend.acl.tokens import hash_secret, using_token
+from node.backend.protocol import wire
+from node.backend.protocol.wire import ApplyRequest, QueryRequest, encode
 from node.errors import Refused
-from node.links.messages import RemoteRequest
-from node.protocol import wire
-from node.protocol.wire import ApplyRequest, QueryRequest, encode
-from raftstate.model.catalog import Node
+from node.multicluster.links.messages import RemoteRequest
+from raftstate.model.rows.catalog import Node
 from raftstate.state import commands
 from tests.support.federation import Datacenter, Federation, federation
 

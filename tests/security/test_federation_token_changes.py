@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from node.access.tokens import using_token
+from node.backend.acl.tokens import using_token
 from node.errors import Refused
 from tests.support.federation import Federation, federation
 
@@ -54,7 +54,7 @@ async def test_a_changed_policy(fed: Federation) -> None:
 async def test_an_expired_token(fed: Federation, monkeypatch: pytest.MonkeyPatch) -> None:
     token = await used_token(fed, "expired", ExpirationTTL="1h")
     monkeypatch.setattr(
-        "node.access.tokens.TokenResolver._has_expired", lambda _, principal: bool(principal.expires_at)
+        "node.backend.acl.tokens.TokenResolver._has_expired", lambda _, principal: bool(principal.expires_at)
     )
     assert not await can_read(fed, token)
 

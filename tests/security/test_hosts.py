@@ -16,13 +16,10 @@ import pytest
 from cryptography import x509
 from msgspec.structs import replace
 
-from node.access.tokens import using_token
-from node.errors import BadRequest, NodeError, PkiError, Refused
-from node.join_port.admission import JoinPolicy
-from node.join_port.secret import PUBLIC_JOIN_KEY
-from node.protocol.declarations import call_operator
-from node.protocol.host_rpcs import Expel, ListHostTokens, ListJoinTokens, RevokeJoinToken, StoreJoinToken
-from node.protocol.wire import (
+from node.backend.acl.tokens import using_token
+from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.host_rpcs import Expel, ListHostTokens, ListJoinTokens, RevokeJoinToken, StoreJoinToken
+from node.backend.protocol.wire import (
     APPLY,
     CERTIFICATE,
     HEARTBEAT,
@@ -34,18 +31,21 @@ from node.protocol.wire import (
     decode,
     encode,
 )
-from node.rpc.client import ClientConnection, dial
-from node.rpc.join import Joined, join_any, server_addresses
-from node.server.expulsion import tokenless_way_back
+from node.backend.rpc.client import ClientConnection, dial
+from node.backend.rpc.join import Joined, join_any, server_addresses
+from node.errors import BadRequest, NodeError, PkiError, Refused
+from node.processes.startup.enrollment import install_joined
+from node.security.join_port.admission import JoinPolicy
+from node.security.join_port.secret import PUBLIC_JOIN_KEY
+from node.security.tls.certificates import create_csr, install
+from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context
+from node.security.tls.join_tokens import JoinToken, parse_token
+from node.security.tls.renewal import CertificateReply
+from node.server.hosts.expulsion import tokenless_way_back
 from node.server.node import ServerNode
-from node.startup.enrollment import install_joined
-from node.tls.certificates import create_csr, install
-from node.tls.contexts import ALPN_RPC, TlsFiles, client_context
-from node.tls.join_tokens import JoinToken, parse_token
-from node.tls.renewal import CertificateReply
-from raftstate.model.acl import Token
-from raftstate.model.catalog import Node, ServiceInstance
-from raftstate.model.hosts import accessor_id_for, host_id_of, serial_for
+from raftstate.model.rows.acl import Token
+from raftstate.model.rows.catalog import Node, ServiceInstance
+from raftstate.model.rows.hosts import accessor_id_for, host_id_of, serial_for
 from raftstate.replica.backup import save
 from raftstate.state.commands import CatalogRegister, UpsertToken
 from raftstate.state.levels import level_of
@@ -153,7 +153,7 @@ async def test_limits_are_enforced(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         token = await create(leader, ttl_s=60)  # the name of a used-up token is free
         with pytest.raises(Refused, match="already a join token called pool"):
             await create(leader)
-        monkeypatch.setattr("node.server.join_tokens.time", SimpleNamespace(time=lambda: time.time() + 62))
+        monkeypatch.setattr("node.server.hosts.join_tokens.time", SimpleNamespace(time=lambda: time.time() + 62))
         with pytest.raises(Refused, match="has expired"):
             await join(token, "web-9")
 
@@ -338,7 +338,7 @@ async def test_a_revocation_is_dropped_long_after_its_certificates_expired(
         for name in ("a", "b"):
             await call_operator(leader.backend, Expel(name))
         assert len(leader.nodes.store.revocations.rows) == 2
-        monkeypatch.setattr("node.server.expulsion.REVOCATION_KEPT_S_MIN", 0.0)
+        monkeypatch.setattr("node.server.hosts.expulsion.REVOCATION_KEPT_S_MIN", 0.0)
         monkeypatch.setattr(leader.backend.authority, "leaf_ttl_s", lambda: 0.0)
         await call_operator(leader.backend, Expel("b"))
         assert not leader.nodes.store.revocations.rows

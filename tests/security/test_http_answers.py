@@ -298,7 +298,7 @@ WRITES_ELSEWHERE = {
     ("PUT", "/v1/agent/connect/dns/{id}"),  # these three: tests/hosts/test_transparent_sidecar.py
     ("PUT", "/v1/agent/connect/upstreams/{id}"),
     ("PUT", "/v1/internal/service-virtual-ip"),
-    ("PUT", "/v1/internal/kubernetes/services"),  # tests/unit/node/kubernetes
+    ("PUT", "/v1/internal/kubernetes/services"),  # tests/unit/node/processes/kubernetes
     ("PUT", "/v1/internal/service-cluster-ips"),  # tests/kubernetes
     ("PUT", "/v1/agent/token/{kind}"),
     ("PUT", "/v1/agent/connect/authorize"),  # as POST

@@ -15,9 +15,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from node.http.context import HttpOptions
-from node.http.front import listener
-from node.http.front.guards import Admission, FrontOptions, client_of
+from node.api.http.requests.context import HttpOptions
+from node.api.http.server.front import listener
+from node.api.http.server.front.guards import Admission, FrontOptions, client_of
 from tests.support.http_api import eventually, serving
 from tests.support.raw_http import RawClient
 

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from node.http.context import Route
-from node.http.endpoints.table import all_routes
+from node.api.http.endpoints.table import all_routes
+from node.api.http.requests.context import Route
 from tests.support.http_api import serving
 
 KEYS = (

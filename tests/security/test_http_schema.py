@@ -15,8 +15,8 @@ from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis.errors import FlakyFailure
 
 from node.config.file import load_config
-from node.startup.process import NodeProcess
-from node.tls import certificates as pki
+from node.processes.startup.process import NodeProcess
+from node.security.tls import certificates as pki
 from tests.support.ports import free_ports
 
 with warnings.catch_warnings():

@@ -12,15 +12,15 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from node.client.node import ClientNode
+from node.agent.servers.node import ClientNode
+from node.backend.rpc.join import Joined, join
 from node.config.file import load_config
 from node.errors import PkiError, Refused, Unreachable
-from node.rpc.join import Joined, join
+from node.processes.startup.token_join import join_cluster
+from node.security.tls.contexts import ALPN_RPC, TlsFiles
+from node.security.tls.expiry import summary_of
+from node.security.tls.join_tokens import parse_token
 from node.server.node import ServerNode
-from node.startup.token_join import join_cluster
-from node.tls.contexts import ALPN_RPC, TlsFiles
-from node.tls.expiry import summary_of
-from node.tls.join_tokens import parse_token
 from raftstate.state.commands import KVSet
 from tests.support.cluster import Cluster, cluster
 from tests.support.ports import free_ports
@@ -62,7 +62,7 @@ async def test_a_replacement_host_waits_until_the_old_one_is_marked_failed(
     async with cluster(tmp_path, servers=1) as made:
         server = await made.leader()
         token, address = parse_token(await token_of(server)), ("127.0.0.1", server.node.rpc_port)
-        monkeypatch.setattr("node.startup.enrollment.RETRY_S", 0.01)
+        monkeypatch.setattr("node.processes.startup.enrollment.RETRY_S", 0.01)
         monkeypatch.setattr(server.certificates, "_alive", lambda _node: not reported)
         reported: list[str] = []
         assert (await join_cluster([address], token, "web", tmp_path / "new", {}, reported.append)).is_file()
@@ -123,8 +123,8 @@ async def test_a_joining_host_may_do_nothing_else(tmp_path: Path) -> None:
         context.set_alpn_protocols([ALPN_RPC, "lictor-join/1"])
         reader, writer = await asyncio.open_connection("127.0.0.1", server.node.rpc_port, ssl=context)
         assert writer.get_extra_info("ssl_object").selected_alpn_protocol() == "lictor-join/1"
-        from node.protocol.wire import APPLY, encode
-        from node.rpc.frames import FrameReader, Request, encode_frame
+        from node.backend.protocol.wire import APPLY, encode
+        from node.backend.rpc.frames import FrameReader, Request, encode_frame
 
         writer.write(encode_frame(Request(1, APPLY, 1000, encode(True))))
         (answer,) = FrameReader(4096).feed(await reader.read(4096))

@@ -8,13 +8,13 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from node.access.agent_calls import RpcAuthorizer
+from node.backend.acl.agent_calls import RpcAuthorizer
+from node.backend.protocol.wire import ApplyRequest, OperatorRequest, QueryRequest, SubscribeRequest, encode
+from node.backend.rpc.server import Call
 from node.errors import NodeError, Refused
-from node.protocol.wire import ApplyRequest, OperatorRequest, QueryRequest, SubscribeRequest, encode
-from node.rpc.server import Call
-from node.tls.contexts import Peer
-from raftstate.model.acl import Token
-from raftstate.model.certificates import CARoot
+from node.security.tls.contexts import Peer
+from raftstate.model.rows.acl import Token
+from raftstate.model.rows.certificates import CARoot
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from tests.support.server_parts import server_rpc

@@ -17,13 +17,21 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.ca.key_ring import KeyRing, SealError
-from node.ca.policy import LeafPlan, LeafRejected, LeafRequest, authorize, authorize_api, clamp_ttl_s, parse_csr
-from node.ca.sealing import seal, unseal
-from node.ca.signing import Signer, SigningError, create_root, cross_sign, new_key, sign_leaf
 from node.host.x509 import key_pem
-from raftstate.model.certificates import Revocation
-from raftstate.model.identity import SpiffeId
+from node.security.ca.key_ring import KeyRing, SealError
+from node.security.ca.policy import (
+    LeafPlan,
+    LeafRejected,
+    LeafRequest,
+    authorize,
+    authorize_api,
+    clamp_ttl_s,
+    parse_csr,
+)
+from node.security.ca.sealing import seal, unseal
+from node.security.ca.signing import Signer, SigningError, create_root, cross_sign, new_key, sign_leaf
+from raftstate.model.rows.certificates import Revocation
+from raftstate.model.values.identity import SpiffeId
 
 DOMAIN = "11111111-2222-3333-4444-555555555555.consul"
 NOW = datetime.datetime(2026, 5, 1, tzinfo=datetime.UTC)

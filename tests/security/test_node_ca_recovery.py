@@ -6,12 +6,12 @@ import shutil
 import pytest
 from cryptography.hazmat.primitives import hashes
 
+from node.backend.rpc.client import dial
 from node.errors import Unreachable
-from node.rpc.client import dial
-from node.tls import certificates as pki
-from node.tls.contexts import ALPN_RPC, TlsFiles, client_context
-from node.tls.expiry import summary_of
-from node.tls.node_ca import NodeCa
+from node.security.tls import certificates as pki
+from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context
+from node.security.tls.expiry import summary_of
+from node.security.tls.node_ca import NodeCa
 from raftstate.clock import utc_now
 from raftstate.state.certificate_authority import active_root
 from raftstate.state.commands import KVSet

@@ -13,9 +13,9 @@ import aiohttp
 import msgspec
 import pytest
 
-from node.startup.host_services import HostServices
-from node.tls import certificates as pki
-from node.tls.node_warnings import OFFSET_S_MAX, HostClock
+from node.processes.startup.host_services import HostServices
+from node.security.tls import certificates as pki
+from node.security.tls.node_warnings import OFFSET_S_MAX, HostClock
 from tests.support.cluster import cluster
 from tests.support.ports import free_ports
 from tests.support.rpc import eventually
@@ -83,7 +83,7 @@ async def test_an_expired_certificate_is_logged_once_at_either_end(
 
 async def test_an_agent_compares_its_clock_with_the_servers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ahead = SimpleNamespace(time=lambda: time.time() + 400)
-    monkeypatch.setattr("node.client.server_link.time", ahead)
+    monkeypatch.setattr("node.agent.servers.server_link.time", ahead)
     async with cluster(tmp_path, servers=1, clients=1) as made:
         condition = made.clients["client-1"].node_warnings
         await eventually(lambda: condition.warnings()["clock"] != "")

@@ -13,13 +13,13 @@ from typing import Any
 
 import pytest
 
+from node.backend.rpc.listener import Listener
+from node.backend.rpc.server import Call, Methods
 from node.config.settings import Limits
 from node.errors import Overloaded
-from node.rpc.listener import Listener
-from node.rpc.server import Call, Methods
-from node.server.peers import PeerConnections
-from node.tls import certificates as pki
-from node.tls.contexts import ALPN_PEER, ALPN_RAFT, ALPN_RPC, Peer, client_context, server_context
+from node.security.tls import certificates as pki
+from node.security.tls.contexts import ALPN_PEER, ALPN_RAFT, ALPN_RPC, Peer, client_context, server_context
+from node.server.backend.peers import PeerConnections
 from proxy.net.hello import ALERT_BUSY
 from tests.support.both_loops import both_loops
 from tests.support.promises import PATIENCE_S
@@ -206,7 +206,7 @@ async def test_a_client_that_claims_to_be_a_server_does_not_displace_an_agent(tm
 async def test_idle_connections_do_not_block_agents(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.rpc.listener.IDLE_MAX", 20)
+    monkeypatch.setattr("node.backend.rpc.listener.IDLE_MAX", 20)
     async with rpc_ends(tmp_path, methods(), limits=Limits(rpc_connections_max=8)) as ends:
         silent = [await asyncio.open_connection("127.0.0.1", ends.port) for _ in range(60)]
         await still_serves(ends)
@@ -220,8 +220,8 @@ async def test_idle_connections_do_not_block_agents(
 async def test_agents_beyond_the_handshake_queue_are_rejected_and_servers_have_priority(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.rpc.admission.CONCURRENT_MAX", 0)  # the server is busy: nobody's turn comes
-    monkeypatch.setattr("node.rpc.listener.WAITING_MAX", 5)
+    monkeypatch.setattr("node.backend.rpc.admission.CONCURRENT_MAX", 0)  # the server is busy: nobody's turn comes
+    monkeypatch.setattr("node.backend.rpc.listener.WAITING_MAX", 5)
     async with rpc_ends(tmp_path, methods()) as ends:
         waiting = [asyncio.create_task(ends.dial()) for _ in range(5)]
         await eventually(lambda: len(ends.listener) == 5)
@@ -236,7 +236,7 @@ async def test_agents_beyond_the_handshake_queue_are_rejected_and_servers_have_p
         for task in waiting[:2]:
             task.cancel()  # it gives up while it waits
         await asyncio.wait(waiting[:2])
-        monkeypatch.setattr("node.rpc.admission.CONCURRENT_MAX", 1)
+        monkeypatch.setattr("node.backend.rpc.admission.CONCURRENT_MAX", 1)
         for connection in await asyncio.gather(*waiting[2:]):
             assert await connection.call("echo", b"ok", 5) == b"ok"
             connection.close()
@@ -247,12 +247,12 @@ async def test_agents_beyond_the_handshake_queue_are_rejected_and_servers_have_p
 async def test_a_server_is_overloaded_only_while_a_handshake_waits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.rpc.admission.CONCURRENT_MAX", 0)
+    monkeypatch.setattr("node.backend.rpc.admission.CONCURRENT_MAX", 0)
     async with rpc_ends(tmp_path, methods()) as ends:
         assert not ends.listener.is_overloaded
         waiting = asyncio.create_task(ends.dial())
         await eventually(lambda: ends.listener.is_overloaded)
-        monkeypatch.setattr("node.rpc.admission.CONCURRENT_MAX", 1)
+        monkeypatch.setattr("node.backend.rpc.admission.CONCURRENT_MAX", 1)
         connection = await waiting
         assert not ends.listener.is_overloaded
         connection.close()
@@ -263,7 +263,7 @@ async def test_a_server_is_overloaded_only_while_a_handshake_waits(
 async def test_a_server_is_overloaded_after_many_agents_disconnect_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.rpc.mass_disconnects.LOSSES_MIN", 3)
+    monkeypatch.setattr("node.backend.rpc.mass_disconnects.LOSSES_MIN", 3)
     async with rpc_ends(tmp_path, methods()) as ends:
         connections = [await ends.dial() for _ in range(3)]
         for connection in connections[:2]:
@@ -277,8 +277,8 @@ async def test_a_server_is_overloaded_after_many_agents_disconnect_at_once(
 
 @both_loops
 async def test_a_slow_handshake_does_not_delay_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("node.rpc.admission.CONCURRENT_MAX", 2)
-    monkeypatch.setattr("node.rpc.admission.STALLED_AFTER_S", 0.2)
+    monkeypatch.setattr("node.backend.rpc.admission.CONCURRENT_MAX", 2)
+    monkeypatch.setattr("node.backend.rpc.admission.STALLED_AFTER_S", 0.2)
     async with rpc_ends(tmp_path, methods()) as ends:
         slow = [await asyncio.open_connection("127.0.0.1", ends.port) for _ in range(4)]
         for _, writer in slow:

@@ -11,8 +11,8 @@ import pytest
 
 from node.config.file import parse_config
 from node.errors import PkiError
-from node.tls import certificates as pki
-from node.tls.contexts import (
+from node.security.tls import certificates as pki
+from node.security.tls.contexts import (
     ALPN_RAFT,
     ALPN_RPC,
     Peer,

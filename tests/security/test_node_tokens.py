@@ -10,12 +10,12 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from node.access.tokens import load_secret
+from node.backend.acl.tokens import load_secret
 from node.config.file import parse_config
 from node.errors import PkiError
-from node.startup.process import NodeProcess
-from node.tls import certificates as pki
-from raftstate.model.acl import MANAGEMENT_ID, Token
+from node.processes.startup.process import NodeProcess
+from node.security.tls import certificates as pki
+from raftstate.model.rows.acl import MANAGEMENT_ID, Token
 from raftstate.state.commands import DeleteToken, UpsertToken
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S

@@ -14,21 +14,21 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from node.backend.protocol import wire
+from node.backend.protocol.wire import ApplyRequest, QueryReply, QueryRequest, decode, encode
+from node.backend.rpc.client import ClientConnection
 from node.errors import BadRequest, Refused, Unreachable
-from node.federation.messages import UPDATE
-from node.links.messages import RemoteRequest
-from node.peering import establishing, messages
-from node.peering.connections import ImportConnection, dial_peer
-from node.peering.importing import import_reply
-from node.peering.messages import PeerRequest
-from node.peering.own_cluster import OwnCluster
-from node.peering.upkeep import UPDATES_BURST
-from node.protocol import wire
-from node.protocol.wire import ApplyRequest, QueryReply, QueryRequest, decode, encode
-from node.rpc.client import ClientConnection
-from node.tls.contexts import ALPN_LINK, PEERING_ORIGIN
-from raftstate.model.catalog import Check, InstanceHealth, Node, ServiceInstance, Weights
-from raftstate.model.peering import PeerDescription, Peering
+from node.multicluster.federation.messages import UPDATE
+from node.multicluster.links.messages import RemoteRequest
+from node.multicluster.peering import establishing, messages
+from node.multicluster.peering.connections import ImportConnection, dial_peer
+from node.multicluster.peering.importing import import_reply
+from node.multicluster.peering.messages import PeerRequest
+from node.multicluster.peering.own_cluster import OwnCluster
+from node.multicluster.peering.upkeep import UPDATES_BURST
+from node.security.tls.contexts import ALPN_LINK, PEERING_ORIGIN
+from raftstate.model.rows.catalog import Check, InstanceHealth, Node, ServiceInstance, Weights
+from raftstate.model.rows.peering import PeerDescription, Peering
 from raftstate.model.wire import to_msgpack
 from raftstate.state.commands import DeletePeering, KVSet
 from raftstate.state.peer_queries import PEER_QUERIES
@@ -118,7 +118,7 @@ async def test_a_peer_reads_only_exports_and_writes_nothing(tmp_path: Path, monk
         versions: set[int] = set()
         await has_flapped()
         with monkeypatch.context() as patch:
-            patch.setattr("node.links.heartbeat.INTERVAL_S", 0.02)
+            patch.setattr("node.multicluster.links.heartbeat.INTERVAL_S", 0.02)
             patch.setattr(OwnCluster, "describe", flapping)
             await wait_until(has_flapped, True)
         assert 0 < len(versions) - 1 <= UPDATES_BURST

@@ -9,18 +9,18 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.asymmetric import dsa, ec, rsa
 
-from node.ca.key_ring import KeyRing
+from node.backend.protocol.operator_rpcs import SealKey
+from node.backend.selection.gateways import entries_of
 from node.errors import Refused
-from node.protocol.operator_rpcs import SealKey
-from node.queries.gateways import entries_of
-from node.server.batch_writes import write_batch
-from node.server.gateway_keys import GatewayKeys
-from node.server.key_admission import KeyAdmission
-from node.server.key_repair import KeyRepair
-from node.server.token_secrets import TokenSecrets
-from node.tls.served_certificates import key_problem
-from raftstate.model.exposed_key import ExposedKey
-from raftstate.model.intention import Intention
+from node.security.ca.key_ring import KeyRing
+from node.security.tls.served_certificates import key_problem
+from node.server.acl.batch_writes import write_batch
+from node.server.backend.gateway_keys import GatewayKeys
+from node.server.backend.key_admission import KeyAdmission
+from node.server.backend.token_secrets import TokenSecrets
+from node.server.keys.key_repair import KeyRepair
+from raftstate.model.rows.exposed_key import ExposedKey
+from raftstate.model.rows.intention import Intention
 from raftstate.state import commands as c
 from tests.support.cluster import cluster
 from tests.support.diagnosis import diagnose

@@ -14,7 +14,7 @@ import pytest
 
 from proxy.listeners import mesh as listeners
 from proxy.mux import ALPN, frames
-from raftstate.model.certificates import Leaf, Revocation
+from raftstate.model.rows.certificates import Leaf, Revocation
 from tests.support.certs import TestCA
 from tests.support.loops import with_mesh
 from tests.support.promises import PATIENCE_S, promptly

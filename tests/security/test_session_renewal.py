@@ -10,7 +10,7 @@ from proxy.identity.peer import Revoked, identity_of
 from proxy.identity.renewal import Prover
 from proxy.mux import ALPN_DIALED, ALPN_RENEWAL, frames
 from proxy.mux.core import PROOF_BYTES_MAX, MuxCore
-from raftstate.model.certificates import Revocation
+from raftstate.model.rows.certificates import Revocation
 from tests.support.certs import TestCA
 from tests.support.loops import with_mesh
 from tests.support.sidecars import Mesh, hang_up, until

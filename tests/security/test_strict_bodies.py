@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from node.http.endpoints.table import all_routes
+from node.api.http.endpoints.table import all_routes
 from tests.support.acl import ROOT, ask, guarded
 from tests.support.http_api import TRUST_DOMAIN
 from tests.support.provider import Signer

@@ -16,7 +16,7 @@ import msgspec
 import pytest
 
 from proxy.identity.resumption import TICKETLESS_CONNECTIONS_MAX
-from raftstate.model.certificates import Leaf, Revocation
+from raftstate.model.rows.certificates import Leaf, Revocation
 from tests.support.certs import TestCA
 from tests.support.loops import with_mesh
 from tests.support.resuming import Called, Server, call

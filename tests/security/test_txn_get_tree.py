@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from node.access.tokens import using_token
+from node.backend.acl.tokens import using_token
 from raftstate.state import commands as c
 from tests.support.federation import federation
 

@@ -12,11 +12,11 @@ import aiohttp
 import grpc
 import pytest
 
+from node.api.envoy import messages, types
+from node.api.envoy.server import ADS_SERVICE
 from node.config.file import parse_config
-from node.startup.process import NodeProcess
-from node.tls import certificates as pki
-from node.xds import messages, types
-from node.xds.server import ADS_SERVICE
+from node.processes.startup.process import NodeProcess
+from node.security.tls import certificates as pki
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 

@@ -9,12 +9,12 @@ from functools import partial
 
 import pytest
 
-from node.client import server_link
+from node.agent.servers import server_link
+from node.backend.rpc import listener
+from node.backend.rpc.admission import HandshakeQueue, Lane
 from node.config.settings import Liveness
-from node.rpc import listener
-from node.rpc.admission import HandshakeQueue, Lane
-from node.server import liveness
-from node.server.leader_duties import TICK_S
+from node.server.duties import liveness
+from node.server.duties.leader_duties import TICK_S
 from raftstate.backoff import Backoff
 from tests.simulation.world import World
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from cli.chaos.system_faults import clock_skew_prefix
+from cli.local.chaos.system_faults import clock_skew_prefix
 
 HARMS = (
     "intentions flapped", "instances killed", "sidecars stopped", "servers restarted", "CA rotated", "clock jumps",

@@ -9,8 +9,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from node.access.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret
-from raftstate.model.acl import Policy, Token
+from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret
+from raftstate.model.rows.acl import Policy, Token
 from raftstate.state import commands as c
 from tests.support.http_api import Node, SigningBackend, TestCa, serving
 

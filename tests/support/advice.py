@@ -13,11 +13,11 @@ from cli.command_table import TOP_LEVEL_COMMANDS, load
 
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = (
-    "node/diagnosis/catalog/*.py",
-    "node/diagnosis/rules/*.py",
-    "node/diagnosis/instances.py",
-    "node/diagnosis/routing.py",
-    "raftstate/chain/certificate_status.py",
+    "node/observability/diagnosis/catalog/*.py",
+    "node/observability/diagnosis/rules/*.py",
+    "node/observability/diagnosis/instances.py",
+    "node/observability/diagnosis/routing.py",
+    "raftstate/entries/certificate_status.py",
 )
 _COMMAND = re.compile(r"\blictor ([a-z].*?)(?=[;,`]|: |$)")
 _QUOTED = re.compile(r"shlex\.(quote|join)\(.*\)")

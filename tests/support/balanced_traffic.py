@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from proxy.clusters.balancer import Balancer, BalancerOptions
-from raftstate.model.sidecar import Endpoint
+from raftstate.model.proxy.sidecar import Endpoint
 
 
 @dataclass(eq=False)

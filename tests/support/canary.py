@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftstate.model.latency import Histogram
-from raftstate.model.outcomes import Outcomes
+from raftstate.model.values.latency import Histogram
+from raftstate.model.values.outcomes import Outcomes
 from tests.support.http_api import Node
 
 HTTP = {"Kind": "service-defaults", "Name": "shop", "Protocol": "http"}

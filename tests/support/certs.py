@@ -11,8 +11,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from raftstate.model.certificates import Leaf
-from raftstate.model.identity import SpiffeId
+from raftstate.model.rows.certificates import Leaf
+from raftstate.model.values.identity import SpiffeId
 
 TRUST_DOMAIN = "11111111-2222-3333-4444-555555555555.consul"
 _DAY = datetime.timedelta(days=1)

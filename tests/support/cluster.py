@@ -7,11 +7,11 @@ import contextlib
 from collections.abc import AsyncIterator
 from pathlib import Path
 
-from node.client.node import ClientNode
+from node.agent.servers.node import ClientNode
 from node.config.file import parse_config
 from node.config.settings import ClusterConfig
+from node.security.tls import certificates as pki
 from node.server.node import ServerNode
-from node.tls import certificates as pki
 from tests.support.ports import free_ports
 from tests.support.rpc import eventually
 from tests.support.teardown import skip_leadership_transfer

@@ -6,10 +6,10 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
-from node.diagnosis.engine import Diagnosis
-from node.diagnosis.evidence import Evidence
-from node.traffic.snapshot import decode_traffic
-from raftstate.model.catalog import InstanceHealth
+from node.observability.diagnosis.engine import Diagnosis
+from node.observability.diagnosis.evidence import Evidence
+from node.observability.traffic.snapshot import decode_traffic
+from raftstate.model.rows.catalog import InstanceHealth
 
 
 def diagnose(traffic: dict[str, Any] | None = None, rows: Iterable[InstanceHealth] = (), **fields: Any) -> Diagnosis:

@@ -10,8 +10,8 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from raftstate.model.external import ExternalEndpoint, ExternalService, ExternalTls
-from raftstate.model.sidecar import Endpoint, ListenerCertificate
+from raftstate.model.proxy.external import ExternalEndpoint, ExternalService, ExternalTls
+from raftstate.model.proxy.sidecar import Endpoint, ListenerCertificate
 from tests.support.gateways import certificate_for, stored
 from tests.support.promises import PATIENCE_S
 from tests.support.sidecars import Handler, Member, Mesh, allow, echo

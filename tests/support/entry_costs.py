@@ -19,17 +19,17 @@ from typing import Any
 
 import msgspec
 
-from node.server.admission import require_within_limits
-from node.xds.resources import resources, version_of
+from node.api.envoy.resources import resources, version_of
+from node.server.backend.admission import require_within_limits
 from proxy.authz import compile_policy
 from proxy.clusters.balancer import Balancer
 from proxy.message.head import RequestView
 from proxy.message.headers import headers_of
 from proxy.router.routes import Routing
-from raftstate.chain.gateway_status import KINDS_WITH_STATUS, services_behind, status
-from raftstate.chain.ingress_paths import ingress_paths
-from raftstate.model.plan import Plan
-from raftstate.model.sidecar import SidecarUpstream
+from raftstate.entries.gateway_status import KINDS_WITH_STATUS, services_behind, status
+from raftstate.entries.ingress_paths import ingress_paths
+from raftstate.model.proxy.plan import Plan
+from raftstate.model.proxy.sidecar import SidecarUpstream
 from raftstate.model.wire import to_json
 from raftstate.state.config_entries import all_entries
 from tests.support.large_entries import SHAPES, Body, batch_of

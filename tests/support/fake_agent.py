@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from node.api_client.client import REQUEST_ID_HEADER, VERSION_PATH
+from node.api.client.client import REQUEST_ID_HEADER, VERSION_PATH
 
 Reply = tuple[int, bytes] | tuple[int, bytes, dict[str, str]]
 """Status, body and headers of an answer."""

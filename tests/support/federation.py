@@ -20,14 +20,14 @@ from typing import Any
 
 import aiohttp
 
-from node.backend import Backend
+from node.backend.interface import Backend
+from node.backend.protocol.operator_rpcs import GetFederation
 from node.config.file import parse_config
 from node.config.settings import ClusterConfig
 from node.host.files import write_private
-from node.protocol.operator_rpcs import GetFederation
+from node.processes.startup.process import NodeProcess
+from node.security.tls import certificates as pki
 from node.server.node import ServerNode
-from node.startup.process import NodeProcess
-from node.tls import certificates as pki
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 from tests.support.rpc import eventually

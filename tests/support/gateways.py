@@ -17,12 +17,12 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import NameOID
 
-from node.proxycfg.ingress_gateway import ingress_listener
-from raftstate.chain import check_entry
-from raftstate.chain.checks import read_entry
-from raftstate.chain.listener_plan import ListenerCompiler
-from raftstate.model.plan import Plan
-from raftstate.model.sidecar import Endpoint, GatewayListener, ListenerCertificate, ListenerTls, SidecarUpstream
+from node.agent.proxy_config.ingress_gateway import ingress_listener
+from raftstate.entries import check_entry
+from raftstate.entries.checks import read_entry
+from raftstate.entries.listener_plan import ListenerCompiler
+from raftstate.model.proxy.plan import Plan
+from raftstate.model.proxy.sidecar import Endpoint, GatewayListener, ListenerCertificate, ListenerTls, SidecarUpstream
 from tests.support.apps import QuietHandler
 from tests.support.ports import free_ports
 from tests.support.sidecars import Member, Mesh

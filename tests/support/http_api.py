@@ -17,16 +17,16 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from node.access.tokens import AccessControl
 from node.agent.agent import LocalAgent
+from node.api.http.app import create_app, create_runner
+from node.api.http.requests.context import HttpOptions
+from node.api.http.server.front.guards import FrontOptions
+from node.api.http.server.front.runner import FrontRunner
+from node.backend.acl.tokens import AccessControl
 from node.config.agent_options import AgentOptions
 from node.errors import BadRequest
-from node.http.app import create_app, create_runner
-from node.http.context import HttpOptions
-from node.http.front.guards import FrontOptions
-from node.http.front.runner import FrontRunner
-from raftstate.model.certificates import CARoot
-from raftstate.model.identity import SpiffeId
+from raftstate.model.rows.certificates import CARoot
+from raftstate.model.values.identity import SpiffeId
 from raftstate.state import commands
 from raftstate.state.envelope import MalformedCommand
 from tests.support.local_backend import LocalBackend

@@ -15,8 +15,8 @@ from proxy.http.counters import HttpCounters
 from proxy.http.options import HttpOptions
 from proxy.net.channel import Channel
 from proxy.net.poller import Poller
-from raftstate.model.identity import Identity
-from raftstate.model.intention import Intention
+from raftstate.model.rows.intention import Intention
+from raftstate.model.values.identity import Identity
 from tests.support.inbound import Caller, InboundHttp
 
 WEB = Identity(service="web", instance="web-1", trust_domain="td.consul", datacenter="dc1")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 
-from raftstate.model.intention import HTTPMatch, Intention, Permission
+from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.support.http_filter import Seen, policy_of, rig
 
 POLICY = policy_of(

@@ -18,8 +18,8 @@ from proxy.net.channel import Channel
 from proxy.router.app_client import AppClient, Dial
 from proxy.router.h1_app import AppHttp1Connection
 from proxy.router.h2_app import AppHttp2Connection
-from raftstate.model.identity import Identity
-from raftstate.model.sidecar import SidecarSelf
+from raftstate.model.proxy.sidecar import SidecarSelf
+from raftstate.model.values.identity import Identity
 
 ME = SidecarSelf("db-sidecar", "db", "db-1", "node", "dc1", "td.consul", "127.0.0.1", 20000, "127.0.0.1", 8080)
 

@@ -6,8 +6,8 @@ import base64
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
-from node.input.config_entries import stored_entry
-from raftstate.chain import KINDS
+from node.config.input.config_entries import stored_entry
+from raftstate.entries import KINDS
 from raftstate.state import commands as c
 
 Body = dict[str, Any]

@@ -6,10 +6,10 @@ import asyncio
 from contextlib import AsyncExitStack, suppress
 from typing import Any
 
-from cli.client import Api
-from node.sidecar.plan import SidecarPlan
-from node.sidecar.run import Runner
-from node.sidecar.upstreams import parse_upstreams
+from cli.api.client import Api
+from node.processes.sidecar.plan import SidecarPlan
+from node.processes.sidecar.run import Runner
+from node.processes.sidecar.upstreams import parse_upstreams
 from proxy.config.configuration import Configuration
 from tests.support.federation import Datacenter
 from tests.support.promises import PATIENCE_S

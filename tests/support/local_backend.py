@@ -8,29 +8,29 @@ import uuid
 from collections.abc import AsyncIterator, Mapping
 from typing import TYPE_CHECKING, Any, cast
 
-from node.backend import APPLY_TIMEOUT_S, Applied, Contact, OnApplied, QueryResult, ReadMode, ViewEvent
-from node.ca.key_ring import KeyRing
-from node.canary.leader import CanaryLeader
+from node.backend.interface import APPLY_TIMEOUT_S, Applied, Contact, OnApplied, QueryResult, ReadMode, ViewEvent
+from node.backend.protocol import canary_rpcs, reports
+from node.backend.protocol import operator_rpcs as rpcs
+from node.backend.protocol.declarations import RPCS, OperatorRpc, decode_rpc
+from node.backend.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
+from node.backend.protocol.load_rpcs import GetLoad, Load
+from node.backend.protocol.operator_rpcs import GetReviewerExpiries
+from node.backend.protocol.replication_rpcs import GetReplicationStatus
+from node.backend.protocol.wire import ApplyReply
+from node.backend.state_reads.store_reads import StoreReads, outcome
 from node.errors import NoPath, Refused, Unreachable
-from node.links.backend import RemoteBackends
-from node.protocol import canary_rpcs, reports
-from node.protocol import operator_rpcs as rpcs
-from node.protocol.declarations import RPCS, OperatorRpc, decode_rpc
-from node.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
-from node.protocol.load_rpcs import GetLoad, Load
-from node.protocol.operator_rpcs import GetReviewerExpiries
-from node.protocol.replication_rpcs import GetReplicationStatus
-from node.protocol.wire import ApplyReply
-from node.reads.store_reads import StoreReads, outcome
-from node.server.acl_writes import decode_write
-from node.server.acl_writes import to_outcome as acl_outcome
-from node.server.admission import require_within_limits
-from node.server.batch_writes import decode_batch
-from node.server.external_checks import ExternalChecks
-from node.server.gateway_keys import GatewayKeys
-from node.server.logins import Logins
-from node.server.mesh_traffic import MeshTraffic
-from node.server.token_secrets import TokenSecrets
+from node.multicluster.links.backend import RemoteBackends
+from node.security.ca.key_ring import KeyRing
+from node.server.acl.acl_writes import decode_write
+from node.server.acl.acl_writes import to_outcome as acl_outcome
+from node.server.acl.batch_writes import decode_batch
+from node.server.acl.logins import Logins
+from node.server.backend.admission import require_within_limits
+from node.server.backend.gateway_keys import GatewayKeys
+from node.server.backend.token_secrets import TokenSecrets
+from node.server.duties.external_checks import ExternalChecks
+from node.server.traffic.canary.leader import CanaryLeader
+from node.server.traffic.mesh_traffic import MeshTraffic
 from raftstate.model.wire import from_msgpack, to_msgpack
 from raftstate.replica import backup
 from raftstate.replica.watch import Watches

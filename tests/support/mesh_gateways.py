@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from contextlib import AsyncExitStack
 
-from cli.client import Api
-from node.sidecar.plan import SidecarPlan
-from node.sidecar.run import Runner
+from cli.api.client import Api
+from node.processes.sidecar.plan import SidecarPlan
+from node.processes.sidecar.run import Runner
 from proxy.roles.options import SidecarOptions
 from proxy.runtime.proxy import Proxy
-from raftstate.model.catalog import KIND_MESH_GATEWAY
-from raftstate.model.observations import RelayState
+from raftstate.model.proxy.observations import RelayState
+from raftstate.model.rows.catalog import KIND_MESH_GATEWAY
 from tests.support.federation import Datacenter
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S

@@ -9,12 +9,12 @@ from typing import ClassVar
 import pytest
 from msgspec.structs import replace
 
-import node.protocol.levels
-from node.access.queries import QUERIES, QuerySpec
-from node.access.readable import needs
-from raftstate.chain.kinds import KINDS
-from raftstate.chain.kinds.definition import EditorHelp, Kind
-from raftstate.chain.schema import NamespacedSchema, Problems
+import node.backend.protocol.levels
+from node.backend.acl.queries import QUERIES, QuerySpec
+from node.backend.acl.readable import needs
+from raftstate.entries.kinds import KINDS
+from raftstate.entries.kinds.definition import EditorHelp, Kind
+from raftstate.entries.schema import NamespacedSchema, Problems
 from raftstate.model import levels
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c

@@ -10,16 +10,16 @@ from typing import Any
 
 import msgspec
 
-from node.kubernetes import pod_publisher
-from node.kubernetes.objects import EndpointSlice, Pod, Service
-from node.kubernetes.pod_settings import PodSettings, instance_id_of
-from node.kubernetes.sync import service_rows
-from raftstate.model import catalog
-from raftstate.model.auth_method import AuthMethod, MethodConfig
-from raftstate.model.pod_identity import Account
-from raftstate.model.pods import POD_UID_META, READY_CHECK
-from raftstate.model.sidecar import SidecarUpdate
-from raftstate.model.sidecar_headers import CAPABILITY_HEADERS, PID_HEADER
+from node.processes.kubernetes import pod_publisher
+from node.processes.kubernetes.objects import EndpointSlice, Pod, Service
+from node.processes.kubernetes.pod_settings import PodSettings, instance_id_of
+from node.processes.kubernetes.sync import service_rows
+from raftstate.model.proxy.sidecar import SidecarUpdate
+from raftstate.model.proxy.sidecar_headers import CAPABILITY_HEADERS, PID_HEADER
+from raftstate.model.rows import catalog
+from raftstate.model.rows.auth_method import AuthMethod, MethodConfig
+from raftstate.model.values.pod_identity import Account
+from raftstate.model.values.pods import POD_UID_META, READY_CHECK
 from raftstate.state import commands as c
 from tests.support.http_api import Node, serving
 

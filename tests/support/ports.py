@@ -8,7 +8,7 @@ import itertools
 import socket
 from collections.abc import Iterator
 
-from cli.cluster.ports import free_offset, is_free
+from cli.local.cluster.ports import free_offset, is_free
 from tests.support.isolation import host_network
 
 PORTS_FROM, BLOCKS, BLOCK = 26000, 60, 100

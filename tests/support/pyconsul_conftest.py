@@ -20,8 +20,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from node.config.file import load_config
-from node.startup.process import NodeProcess
-from node.tls.certificates import ensure_local_pki
+from node.processes.startup.process import NodeProcess
+from node.security.tls.certificates import ensure_local_pki
 
 CONSUL_VERSION = "1.20.6"
 """The version whose answers the tests expect."""

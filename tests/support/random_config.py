@@ -9,11 +9,11 @@ from typing import Any
 
 import msgspec.inspect as shape
 
-from raftstate.chain import KINDS, stored_kinds
-from raftstate.chain.schema import Duration, type_info_of
-from raftstate.model.acl import NodeIdentity, Policy, Role, ServiceIdentity, TemplatedPolicy, TemplateVariables
-from raftstate.model.intention import HeaderMatch, HTTPMatch, Intention, Permission
-from raftstate.model.jwt import JwtRequirement, ProviderRef, VerifyClaim
+from raftstate.entries import KINDS, stored_kinds
+from raftstate.entries.schema import Duration, type_info_of
+from raftstate.model.rows.acl import NodeIdentity, Policy, Role, ServiceIdentity, TemplatedPolicy, TemplateVariables
+from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission
+from raftstate.model.rows.jwt import JwtRequirement, ProviderRef, VerifyClaim
 from raftstate.state import commands as c
 from tests.support.gateways import certificate_for
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import msgspec
 
-from node.sidecar.plan import SidecarPlan
+from node.processes.sidecar.plan import SidecarPlan
 from tests.support.ports import free_ports
 
 

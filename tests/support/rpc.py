@@ -8,12 +8,12 @@ from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from node.backend.rpc.client import ClientConnection, dial
+from node.backend.rpc.listener import Listener, RaftAccept
+from node.backend.rpc.server import Methods
 from node.config.settings import Limits
-from node.rpc.client import ClientConnection, dial
-from node.rpc.listener import Listener, RaftAccept
-from node.rpc.server import Methods
-from node.tls import certificates as pki
-from node.tls.contexts import ALPN_RPC, TlsFiles, client_context, server_context
+from node.security.tls import certificates as pki
+from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context, server_context
 from tests.support.promises import PATIENCE_S
 
 

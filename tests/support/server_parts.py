@@ -6,13 +6,13 @@ from functools import cache
 from types import SimpleNamespace
 from typing import Any
 
-from node.audit_log.actors import Actors
-from node.audit_log.events import Events
-from node.protocol.access_settings import AccessDefaults
-from node.server.admission import Admission
-from node.server.rpc_methods import ServerRpc
-from node.server.writes import ServerWrites
-from node.tls.node_warnings import HostClock
+from node.backend.protocol.access_settings import AccessDefaults
+from node.observability.audit_log.actors import Actors
+from node.observability.audit_log.events import Events
+from node.security.tls.node_warnings import HostClock
+from node.server.backend.admission import Admission
+from node.server.backend.writes import ServerWrites
+from node.server.rpc.methods import ServerRpc
 from raftstate.model.levels import LEVEL
 from raftstate.state.machine import StateMachine
 

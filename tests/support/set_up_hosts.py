@@ -9,9 +9,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from cli.client import Api
-from cli.cluster.processes import LICTOR
+from cli.api.client import Api
 from cli.commands.setup.units import Background, Unit
+from cli.local.cluster.processes import LICTOR
 from tests.support.ports import free_ports
 
 

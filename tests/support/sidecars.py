@@ -14,9 +14,9 @@ import msgspec
 from proxy.roles.options import BoundPorts, SidecarOptions
 from proxy.runtime.proxy import Proxy
 from proxy.workers.supervisor import WorkerGroup
-from raftstate.model.certificates import Leaf, Revocation
-from raftstate.model.intention import ALLOW, DENY, Intention
-from raftstate.model.sidecar import Endpoint, SidecarSelf, SidecarUpdate, SidecarUpstream
+from raftstate.model.proxy.sidecar import Endpoint, SidecarSelf, SidecarUpdate, SidecarUpstream
+from raftstate.model.rows.certificates import Leaf, Revocation
+from raftstate.model.rows.intention import ALLOW, DENY, Intention
 from tests.support.certs import TestCA
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S

@@ -14,13 +14,13 @@ from typing import Any, TypeVar
 import aiohttp
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.main import main
-from node.server import mesh_traffic
-from node.sidecar.plan import SidecarPlan
-from node.sidecar.run import Runner
-from node.sidecar.upstreams import parse_upstreams
-from node.traffic import view
+from node.observability.traffic import view
+from node.processes.sidecar.plan import SidecarPlan
+from node.processes.sidecar.run import Runner
+from node.processes.sidecar.upstreams import parse_upstreams
+from node.server.traffic import mesh_traffic
 from tests.support.http_api import Node, SigningBackend, TestCa, serving
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
@@ -195,7 +195,7 @@ async def small_mesh(directory: Path) -> AsyncIterator[SmallMesh]:
         patch.setattr(mesh_traffic, "WATCHED_INTERVAL_S", 0.1)
         patch.setattr(mesh_traffic, "CACHE_TTL_S", 0.05)
         patch.setattr(
-            "node.sidecar.status_lines.print_status", lambda _: None
+            "node.processes.sidecar.status_lines.print_status", lambda _: None
         )  # or it would mix with the output of commands
         backend = SigningBackend(TestCa(), "n1")  # it attributes the agent's reports to this node
         stack.push_async_callback(backend.close)

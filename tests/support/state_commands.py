@@ -8,10 +8,11 @@ from typing import Any
 from hypothesis import strategies as st
 from msgspec import inspect
 
-from raftstate.model.auth_method import AuthMethod, BindingRule
-from raftstate.model.autopilot import AutopilotConfig
-from raftstate.model.canary import Canary, Schedule
-from raftstate.model.catalog import (
+from raftstate.model.levels import LEVEL
+from raftstate.model.rows.auth_method import AuthMethod, BindingRule
+from raftstate.model.rows.autopilot import AutopilotConfig
+from raftstate.model.rows.canary import Canary, Schedule
+from raftstate.model.rows.catalog import (
     PASSING,
     STATUSES,
     Check,
@@ -19,14 +20,13 @@ from raftstate.model.catalog import (
     ServiceInstance,
     ServiceProxy,
 )
-from raftstate.model.certificates import CARoot, ExternalCaState
-from raftstate.model.cluster_settings import ClusterSetting
-from raftstate.model.intention import Intention
-from raftstate.model.kv import ServiceCheck, Session
-from raftstate.model.levels import LEVEL
-from raftstate.model.linked_trust import LinkedTrust
-from raftstate.model.peering import ACTIVE, PeerDescription, Peering
-from raftstate.model.prepared_query import PreparedQuery, QueryTemplate, ServiceQuery
+from raftstate.model.rows.certificates import CARoot, ExternalCaState
+from raftstate.model.rows.cluster_settings import ClusterSetting
+from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.kv import ServiceCheck, Session
+from raftstate.model.rows.linked_trust import LinkedTrust
+from raftstate.model.rows.peering import ACTIVE, PeerDescription, Peering
+from raftstate.model.rows.prepared_query import PreparedQuery, QueryTemplate, ServiceQuery
 from raftstate.state import commands as c
 from raftstate.state.families import handlers
 from raftstate.state.levels import KEY

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftstate.model.catalog import Check, Node, ServiceInstance, ServiceProxy
-from raftstate.model.kv import KVEntry
 from raftstate.model.levels import LEVEL
+from raftstate.model.rows.catalog import Check, Node, ServiceInstance, ServiceProxy
+from raftstate.model.rows.kv import KVEntry
 from raftstate.replica.watch import Watches
 from raftstate.state import commands as c
 from raftstate.state.envelope import Envelope, encode_envelope

@@ -7,8 +7,9 @@ from typing import Any
 
 import msgspec
 
-from raftstate.chain import BadEntry, compile_plan
-from raftstate.model.catalog import (
+from raftstate.entries import BadEntry, compile_plan
+from raftstate.model.proxy.plan import Plan
+from raftstate.model.rows.catalog import (
     PASSING,
     CatalogNode,
     Check,
@@ -16,9 +17,8 @@ from raftstate.model.catalog import (
     Node,
     ServiceInstance,
 )
-from raftstate.model.intention import Intention
-from raftstate.model.plan import Plan
-from raftstate.model.prepared_query import PreparedQuery
+from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.prepared_query import PreparedQuery
 from raftstate.state import commands as c
 from raftstate.state.canaries import Canaries
 from raftstate.state.catalog_tables import destination_of

@@ -6,7 +6,7 @@ import ssl
 import tempfile
 from pathlib import Path
 
-from raftstate.model.certificates import Leaf
+from raftstate.model.rows.certificates import Leaf
 
 
 def context(

@@ -6,10 +6,10 @@ from typing import Any
 
 import msgspec
 
-from node.proxycfg.plan_instances import Departures
-from raftstate.chain import check_entry, compile_plan
-from raftstate.model.filter import compile_filter
-from raftstate.model.sidecar import Endpoint, by_key
+from node.agent.proxy_config.plan_instances import Departures
+from raftstate.entries import check_entry, compile_plan
+from raftstate.model.proxy.sidecar import Endpoint, by_key
+from raftstate.model.values.filter import compile_filter
 from tests.support.http_filter import Answer, App, simple
 from tests.support.sidecars import Member, Mesh
 

@@ -7,14 +7,14 @@ from typing import Any
 
 import re2
 
-from node.xds import rbac
-from node.xds.permissions import JOINED
-from node.xds.snapshot import Snapshot
+from node.api.envoy import rbac
+from node.api.envoy.permissions import JOINED
+from node.api.envoy.snapshot import Snapshot
 from proxy.authz.request import Request
-from raftstate.model.certificates import Leaf
-from raftstate.model.identity import Identity
-from raftstate.model.intention import Intention
-from raftstate.model.sidecar import Endpoint, SidecarSelf, SidecarUpstream
+from raftstate.model.proxy.sidecar import Endpoint, SidecarSelf, SidecarUpstream
+from raftstate.model.rows.certificates import Leaf
+from raftstate.model.rows.intention import Intention
+from raftstate.model.values.identity import Identity
 
 DOMAIN = "mesh.consul"
 

@@ -19,11 +19,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from cli.client import Api
-from node.server.leader_route import DOWN_AFTER_S
-from node.sidecar.run import Runner, SidecarPlan
-from node.sidecar.upstreams import parse_upstreams
-from node.traffic.ledger import WINDOW_S
+from cli.api.client import Api
+from node.observability.traffic.ledger import WINDOW_S
+from node.processes.sidecar.run import Runner, SidecarPlan
+from node.processes.sidecar.upstreams import parse_upstreams
+from node.server.backend.leader_route import DOWN_AFTER_S
 from tests.support.cluster import Cluster, cluster
 from tests.support.http_api import Node, serving
 from tests.support.promises import PATIENCE_S

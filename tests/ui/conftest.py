@@ -29,7 +29,9 @@ async def browser() -> AsyncIterator[Browser]:
 @pytest_asyncio.fixture(loop_scope="module")
 async def empty(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
     """The site of a cluster in which nothing is registered."""
-    monkeypatch.setattr("node.traffic.view.POLL_INTERVAL_S", 0.05)  # a test's new traffic is served without delay
+    monkeypatch.setattr(
+        "node.observability.traffic.view.POLL_INTERVAL_S", 0.05
+    )  # a test's new traffic is served without delay
     async with site(tmp_path) as node:
         yield node
 

@@ -6,9 +6,9 @@ import json
 import random
 from typing import Any
 
-from node.protocol.reports import RouteTraffic
-from raftstate.model.acme import AcmeCertificate
-from raftstate.model.latency import LATENCY_BOUNDS_S
+from node.backend.protocol.reports import RouteTraffic
+from raftstate.model.rows.acme import AcmeCertificate
+from raftstate.model.values.latency import LATENCY_BOUNDS_S
 from raftstate.state.commands import SetAcmeCertificate
 from tests.support.gateways import certificate_for
 from tests.support.http_api import Node

@@ -8,7 +8,7 @@ import time
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from node.traffic.history import STEP_S, STEPS, HistoryPoint, ServiceHistory
+from node.observability.traffic.history import STEP_S, STEPS, HistoryPoint, ServiceHistory
 
 Pair = dict[str, Any]
 

@@ -12,9 +12,9 @@ from typing import Any
 from msgspec import to_builtins
 from playwright.async_api import Browser, async_playwright
 
-from node.backend import Contact
+from node.backend.interface import Contact
+from node.backend.protocol.reports import RouteTraffic
 from node.errors import NoLeader
-from node.protocol.reports import RouteTraffic
 from tests.support.http_api import Node, SigningBackend, TestCa, serving
 from tests.ui import meshes
 

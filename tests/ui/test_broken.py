@@ -13,7 +13,7 @@ import pytest_asyncio
 from playwright.async_api import Browser, Page, expect
 
 from cli.main import main
-from node.diagnosis.rules import load
+from node.observability.diagnosis.rules import load
 from tests.support.promises import PATIENCE_S, Since
 from tests.ui.broken import SERVICES, WAYS, Stage, Way, stage
 

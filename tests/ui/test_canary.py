@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from playwright.async_api import Page, expect
 
-from node.canary.decision import Observation, decide
-from node.canary.service import Service
-from raftstate.model.canary import Sample
+from node.server.traffic.canary.decision import Observation, decide
+from node.server.traffic.canary.service import Service
+from raftstate.model.rows.canary import Sample
 from tests.support.canary import deploy, outcomes
 from tests.support.http_api import Node
 

@@ -7,9 +7,9 @@ import time
 import pytest
 from playwright.async_api import Page, expect
 
-from node.protocol.reports import AgentTraffic, EgressTraffic
-from node.traffic.merge import traffic_of
-from raftstate.model.transparent import MESH_ONLY, EgressCounts
+from node.backend.protocol.reports import AgentTraffic, EgressTraffic
+from node.observability.traffic.merge import traffic_of
+from raftstate.model.proxy.transparent import MESH_ONLY, EgressCounts
 from tests.support.http_api import Node
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

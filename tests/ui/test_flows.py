@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Browser, Page, Route, expect
 
-from node.protocol.load_rpcs import CallerLoad, Load, ServerLoad
+from node.backend.protocol.load_rpcs import CallerLoad, Load, ServerLoad
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.http_api import Node, SigningBackend
 from tests.support.promises import PATIENCE_S

@@ -12,10 +12,10 @@ from msgspec import to_builtins
 from msgspec.structs import replace
 from playwright.async_api import Browser, Locator, Page, Route, expect
 
-from node.protocol.declarations import call_operator
-from node.protocol.reports import ReportCalls
-from raftstate.model.observations import FailureStreak, ProxyObservations
-from raftstate.model.traffic import TappedCall
+from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.reports import ReportCalls
+from raftstate.model.proxy.observations import FailureStreak, ProxyObservations
+from raftstate.model.proxy.traffic import TappedCall
 from raftstate.model.wire import to_msgpack
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.http_api import Node

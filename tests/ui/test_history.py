@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Browser, expect
 
-from node.audit_log.actors import KEY
+from node.observability.audit_log.actors import KEY
 from tests.support.federation import federation
 from tests.support.rpc import eventually
 

@@ -11,8 +11,8 @@ import pytest
 from playwright.async_api import Page, expect
 
 from proxy.authz import compile_policy
-from raftstate.model.identity import Identity
-from raftstate.model.intention import Intention
+from raftstate.model.rows.intention import Intention
+from raftstate.model.values.identity import Identity
 from tests.support.http_api import Node
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -6,8 +6,8 @@ import pytest
 from msgspec import to_builtins
 from playwright.async_api import Locator, Page, expect
 
-from node.traffic.breakdown import Figures, ServiceBreakdown
-from node.traffic.uncounted import UncountedCaller
+from node.observability.traffic.breakdown import Figures, ServiceBreakdown
+from node.observability.traffic.uncounted import UncountedCaller
 from tests.support.http_api import Node
 from tests.ui import meshes
 from tests.ui.site import backend_of, instance, register

@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable
 import pytest
 from playwright.async_api import Page, expect
 
-from raftstate.model.catalog import Node as CatalogNode
-from raftstate.model.catalog import ServiceInstance
+from raftstate.model.rows.catalog import Node as CatalogNode
+from raftstate.model.rows.catalog import ServiceInstance
 from raftstate.state.commands import CatalogRegister
 from tests.support.http_api import Node
 from tests.ui import meshes

@@ -12,7 +12,7 @@ import pytest
 import pytest_asyncio
 from playwright.async_api import Browser, Page, expect
 
-from raftstate.model.acl import ANONYMOUS_ID, MANAGEMENT_ID
+from raftstate.model.rows.acl import ANONYMOUS_ID, MANAGEMENT_ID
 from tests.support.acl import ROOT, ask, guarded
 from tests.support.http_api import Node
 from tests.support.promises import PATIENCE_S

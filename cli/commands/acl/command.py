@@ -6,17 +6,17 @@ import json
 import re
 from typing import Any
 
-from cli.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.commands.acl import resources as acl_resources
 from cli.commands.acl import tokens as acl_tokens
 from cli.commands.acl.rows import WRITE_FLAGS, print_row, print_rows, variables
 from cli.commands.acl.template_file import templated_policies
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag
-from cli.input.files import resolve_text_argument
-from cli.output import called_as_consul, echo
-from cli.rows import Columns
-from node.api_client.client import quote
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.input.files import resolve_text_argument
+from cli.terminal.output import called_as_consul, echo
+from cli.terminal.rows import Columns
+from node.api.client.client import quote
 
 commands = Commands()
 

@@ -6,7 +6,7 @@ import json
 from dataclasses import dataclass
 from typing import Any
 
-from cli.output import one_line
+from cli.terminal.output import one_line
 
 
 @dataclass(frozen=True)

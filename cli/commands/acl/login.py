@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag
-from cli.input.files import read_text
-from cli.output import echo, note, one_line
-from node.api_client.client import IDENTITY_PROVIDER_S
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.input.files import read_text
+from cli.terminal.output import echo, note, one_line
+from node.api.client.client import IDENTITY_PROVIDER_S
 from node.host.files import write_private
 
 DEFAULT_CALLBACK_ADDRESS = "localhost:8550"

@@ -7,8 +7,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from cli.changes import JSON_FLAG, AlreadyAbsent, reporting
-from cli.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.changes import JSON_FLAG, AlreadyAbsent, reporting
+from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.commands.acl.rows import (
     APPEND,
     DESCRIPTION,
@@ -26,12 +26,12 @@ from cli.commands.acl.rows import (
 )
 from cli.commands.acl.tokens import ID_CHARS
 from cli.errors import UsageError
-from cli.flags import Args, Command, Flag
-from cli.input.files import JSON, parse_text, resolve_text_argument
-from cli.rows import Columns
-from node.api_client.client import IDENTITY_PROVIDER_S, quote
-from raftstate.model.input_warnings import warn
-from raftstate.model.times import format_time
+from cli.terminal.flags import Args, Command, Flag
+from cli.terminal.input.files import JSON, parse_text, resolve_text_argument
+from cli.terminal.rows import Columns
+from node.api.client.client import IDENTITY_PROVIDER_S, quote
+from raftstate.model.values.input_warnings import warn
+from raftstate.model.values.times import format_time
 
 _ID_OR_NAME = (Flag("id", "id, or a unique prefix of it", "ID"), Flag("name", "name, instead of -id", "NAME"))
 _NAME = Flag("name", "name", "NAME", required=True)

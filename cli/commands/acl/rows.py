@@ -9,15 +9,15 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-from cli import rows
-from cli.changes import AlreadyAbsent
-from cli.client import API_FLAGS
+from cli.api.changes import AlreadyAbsent
+from cli.api.client import API_FLAGS
 from cli.commands.acl.consul_format import format_object, format_objects
 from cli.commands.acl.template_file import templated_policies
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Flag
-from cli.output import as_text, called_as_consul, echo, one_line
-from raftstate.model.input_warnings import warn
+from cli.terminal import rows
+from cli.terminal.flags import Args, Flag
+from cli.terminal.output import as_text, called_as_consul, echo, one_line
+from raftstate.model.values.input_warnings import warn
 
 
 def print_row(row: dict[str, Any], args: Args) -> None:

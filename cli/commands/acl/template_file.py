@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from cli.errors import UsageError
-from cli.input.files import read_text, source_name
-from node.input.json_text import BadText, parse_json
+from cli.terminal.input.files import read_text, source_name
+from node.config.input.json_text import BadText, parse_json
 from raftstate.acl.hcl import BadSyntax, parse_hcl
 
 _SECTION = "templatedpolicy"

@@ -5,8 +5,8 @@ from __future__ import annotations
 import uuid
 from typing import Any
 
-from cli.changes import JSON_FLAG, reporting
-from cli.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.changes import JSON_FLAG, reporting
+from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.commands.acl.rows import (
     APPEND,
     DESCRIPTION,
@@ -25,10 +25,10 @@ from cli.commands.acl.rows import (
     resolve_id_prefix,
 )
 from cli.errors import UsageError
-from cli.flags import Args, Commands, Flag
-from cli.rows import Columns
-from node.api_client.client import quote
-from raftstate.model.acl import ANONYMOUS_ID
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.rows import Columns
+from node.api.client.client import quote
+from raftstate.model.rows.acl import ANONYMOUS_ID
 
 ID_CHARS = 36
 COLUMNS: Columns = {

@@ -9,19 +9,19 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from cli.agent_flags import FLAG_KEYS
 from cli.commands.agent.output import json_log
 from cli.commands.agent.watching import Watching
 from cli.errors import CliError, UsageError
-from cli.flags import Args
-from cli.input.files import read_text
-from cli.output import note
+from cli.terminal.agent_flags import FLAG_KEYS
+from cli.terminal.flags import Args
+from cli.terminal.input.files import read_text
+from cli.terminal.output import note
 from node.config.node_name import default_node_name
 from node.config.resolve import Configuration, Rank, Source
 from node.config.state_ownership import load_config_of
 from node.host.directory import Author, HostDirectory
-from node.main import Hooks, run_agent
-from node.startup.installation import ClusterFile, Overlay
+from node.processes.startup.installation import ClusterFile, Overlay
+from node.processes.startup.main import Hooks, run_agent
 
 DEFAULT_DIR = "lictor-data"
 _PORTS = ("rpc-port", "http-port", "dns-port")
@@ -82,7 +82,7 @@ def _run(file: Path, name: str, additions: _Additions, overrides: list[Source]) 
     config = installation.local.cluster
     with json_log(enabled=config.log.json), ExitStack() as stack:
         if config.is_local and not config.tls_dir.exists() and HostDirectory(file.parent).author() is not Author.JOIN:
-            from node.tls.certificates import create_first_pki  # cryptography needs much memory
+            from node.security.tls.certificates import create_first_pki  # cryptography needs much memory
 
             create_first_pki(config)
         if config.workloads:
@@ -95,9 +95,9 @@ def _run(file: Path, name: str, additions: _Additions, overrides: list[Source]) 
 
 
 def _join(args: Args, name: str, overrides: list[Source]) -> None:
-    from node.rpc.join import server_addresses
-    from node.startup.token_join import before_join, join_cluster
-    from node.tls.join_tokens import parse_token
+    from node.backend.rpc.join import server_addresses
+    from node.processes.startup.token_join import before_join, join_cluster
+    from node.security.tls.join_tokens import parse_token
 
     servers = args.texts("join")
     if not all(server.rpartition(":")[2].isdigit() for server in servers):

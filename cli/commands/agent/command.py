@@ -6,11 +6,11 @@ import errno
 import os
 from pathlib import Path
 
-from cli.agent_flags import CONSUL_FLAGS, SET_FLAG, SUFFIXES
 from cli.commands.agent.output import json_log
 from cli.errors import PermanentError, UsageError
-from cli.flags import Args, Commands, Flag, whole_number
-from cli.input.files import is_cluster_toml, read_text
+from cli.terminal.agent_flags import CONSUL_FLAGS, SET_FLAG, SUFFIXES
+from cli.terminal.flags import Args, Commands, Flag, whole_number
+from cli.terminal.input.files import is_cluster_toml, read_text
 from proxy.logs.serving_output import serving_output
 
 FLAGS = (

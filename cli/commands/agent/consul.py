@@ -11,24 +11,24 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from cli.agent_flags import SUFFIXES, list_settings, override_settings
 from cli.commands.agent.auto_reload import auto_reload
 from cli.commands.agent.output import json_log, log_stream
 from cli.commands.agent.watches import parse_watches
 from cli.commands.agent.watching import Watching
 from cli.errors import CliError, UsageError, UserFacingError
-from cli.flags import Args
-from cli.input.files import files_in, read_object, skipped_files
-from cli.input.hcl_entry import hcl_to_dict
-from cli.output import called_as_consul, note
+from cli.terminal.agent_flags import SUFFIXES, list_settings, override_settings
+from cli.terminal.flags import Args
+from cli.terminal.input.files import files_in, read_object, skipped_files
+from cli.terminal.input.hcl_entry import hcl_to_dict
+from cli.terminal.output import called_as_consul, note
+from node.config.consul.this_host import this_host
 from node.config.resolve import Configuration, Source
-from node.consul_config.this_host import this_host
 from node.errors import NodeError
-from node.startup.installation import Overlay
-from raftstate.model.input_warnings import WarningsTo, lenient
+from node.processes.startup.installation import Overlay
+from raftstate.model.values.input_warnings import WarningsTo, lenient
 
 if TYPE_CHECKING:
-    from node.consul_config.agent import ConsulAgent, Definitions
+    from node.config.consul.agent import ConsulAgent, Definitions
 
 
 MEMORY = Path("/dev/shm")  # noqa: S108 - the directory created in it is private
@@ -57,8 +57,8 @@ def ignored_files(args: Args) -> list[Path]:
 
 def configuration(args: Args) -> dict[str, Any]:
     """Return the merged configuration of flags and files, in Consul's order. Raises :class:`UsageError`."""
-    from node.consul_config.merge import merge
-    from node.consul_config.translate import DEV
+    from node.config.consul.merge import merge
+    from node.config.consul.translate import DEV
     from raftstate.acl.hcl import BadSyntax
 
     if args.text("config-format", "hcl") not in ("hcl", "json"):
@@ -111,7 +111,7 @@ def _reread_settings(args: Args) -> _Settings:
 
 
 def _start(args: Args, initial: _Settings, overrides: Source) -> int:
-    from node.consul_config.translate import translate
+    from node.config.consul.translate import translate
 
     translation = partial(translate, host=this_host(), dev=args.boolean("dev"))
     agent = _translated(initial, translation)
@@ -122,8 +122,8 @@ def _start(args: Args, initial: _Settings, overrides: Source) -> int:
 
 
 def _join_only(agent: ConsulAgent, overrides: Source) -> int:
-    from node.startup.consul_start import ConsulStart
-    from node.tls.https import check_https_files
+    from node.processes.startup.consul_start import ConsulStart
+    from node.security.tls.https import check_https_files
 
     with log_stream(), _directory(agent) as directory:
         installation = ConsulStart(agent, directory, overrides=[overrides])
@@ -133,8 +133,8 @@ def _join_only(agent: ConsulAgent, overrides: Source) -> int:
 
 
 def _run(agent: ConsulAgent, directory: Path, reread: Callable[[], ConsulAgent], overrides: Source) -> int:
-    from node.main import Hooks, run_agent
-    from node.startup.consul_start import ConsulStart
+    from node.processes.startup.consul_start import ConsulStart
+    from node.processes.startup.main import Hooks, run_agent
 
     installation = ConsulStart(agent, directory, reread, [overrides])
     installation.prepare()
@@ -143,7 +143,7 @@ def _run(agent: ConsulAgent, directory: Path, reread: Callable[[], ConsulAgent],
 
 def read_overlay(args: Args, base: Configuration) -> Overlay:
     """Return what Consul's flags and files add to a ``cluster.toml``. Raises NodeError."""
-    from node.consul_config.overlay import translate_overlay
+    from node.config.consul.overlay import translate_overlay
 
     agent = _translated(_reread_settings(args), partial(translate_overlay, base=base, host=this_host()))
     _, chosen = agent.sources()

@@ -14,12 +14,12 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
+from cli.api.host_defaults import data_dir, is_host_agent
 from cli.commands.observe.monitor import log_lines
 from cli.errors import CliError, UsageError, UserFacingError
-from cli.flags import Args, Commands, Flag, duration
-from cli.host_defaults import data_dir, is_host_agent
-from cli.output import echo, note
+from cli.terminal.flags import Args, Commands, Flag, duration
+from cli.terminal.output import echo, note
 from node.host.host_tokens import DNS, read_token
 
 DURATION_S = 30.0

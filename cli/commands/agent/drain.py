@@ -9,15 +9,15 @@ from typing import NamedTuple
 
 import msgspec
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
 from cli.commands.agent.open_calls import describe_open_calls, fetch_open_calls, is_busy, set_maintenance
 from cli.errors import CliError, UsageError, UserFacingError
-from cli.flags import Args, Commands, Flag, duration
-from cli.output import echo, note, one_line, print_json
-from cli.progress import Progress
-from node.api_client.client import quote
-from raftstate.model.draining import DEFAULT_DRAIN_S, InstanceCalls, OpenCalls
-from raftstate.model.wording import join_names
+from cli.terminal.flags import Args, Commands, Flag, duration
+from cli.terminal.output import echo, note, one_line, print_json
+from cli.terminal.progress import Progress
+from node.api.client.client import quote
+from raftstate.model.proxy.draining import DEFAULT_DRAIN_S, InstanceCalls, OpenCalls
+from raftstate.model.values.wording import join_names
 
 POLL_S = 0.25
 QUIET_S = 1.0

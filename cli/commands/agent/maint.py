@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from cli.changes import JSON_FLAG, reporting_changes, stored
-from cli.client import API_FLAGS, Api
+from cli.api.changes import JSON_FLAG, reporting_changes, stored
+from cli.api.client import API_FLAGS, Api
 from cli.commands.agent.open_calls import describe_open_calls, fetch_open_calls, is_busy, set_maintenance
 from cli.errors import UsageError, UserFacingError
-from cli.flags import Args, Commands, Flag
-from cli.output import echo, note, one_line
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import echo, note, one_line
 
 NODE_CHECK = "_node_maintenance"
 SERVICE_CHECK = "_service_maintenance:"

@@ -6,12 +6,12 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.errors import CliError
-from cli.output import one_line
-from node.api_client.client import quote
-from raftstate.model.draining import OPEN_CALLS_PATH, InstanceCalls
-from raftstate.model.wording import join_names
+from cli.terminal.output import one_line
+from node.api.client.client import quote
+from raftstate.model.proxy.draining import OPEN_CALLS_PATH, InstanceCalls
+from raftstate.model.values.wording import join_names
 
 
 def set_maintenance(api: Api, instance: str, *, enable: bool, reason: str = "", recheck: bool = False) -> None:

@@ -9,9 +9,9 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, redi
 from typing import Any
 
 from cli.errors import EXIT_FAILED, PermanentError, UserFacingError, exit_code_of
-from cli.output import called_as_consul
+from cli.terminal.output import called_as_consul
 from proxy.logs.formats import use_json
-from raftstate.model.input_warnings import WarningsTo
+from raftstate.model.values.input_warnings import WarningsTo
 
 log = logging.getLogger("lictor.agent")
 

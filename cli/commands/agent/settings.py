@@ -6,9 +6,9 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from cli.client import API_FLAGS, Api
-from cli.flags import Args, Commands, Flag
-from cli.output import echo, print_json, print_table
+from cli.api.client import API_FLAGS, Api
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import echo, print_json, print_table
 
 _JSON = Flag("json", "print the API response as JSON", switch=True)
 

@@ -10,15 +10,15 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.kv.watch import Query, build_query, run_handler, watch_changes
 from cli.commands.kv.watch_http import HttpHandler, parse_http_handler
 from cli.errors import AgentDown, UsageError, UserFacingError
-from cli.flags import Args
+from cli.terminal.flags import Args
 
 if TYPE_CHECKING:
+    from node.config.consul.agent import Definitions
     from node.config.settings import NodeConfig
-    from node.consul_config.agent import Definitions
 
 log = logging.getLogger("lictor.watches")
 

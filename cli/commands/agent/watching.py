@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from cli.commands.agent.watches import Watchers
-    from node.startup.installation import Installation
+    from node.processes.startup.installation import Installation
 
 log = logging.getLogger("lictor.node")
 

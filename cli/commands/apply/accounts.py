@@ -6,10 +6,10 @@ from functools import cached_property
 
 import msgspec
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.errors import CliError
-from raftstate.model.kubernetes import KubernetesCluster, resolve_account
-from raftstate.model.pod_identity import own_identity
+from raftstate.model.rows.kubernetes import KubernetesCluster, resolve_account
+from raftstate.model.values.pod_identity import own_identity
 
 
 class Accounts:

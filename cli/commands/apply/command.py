@@ -9,23 +9,23 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from cli.client import API_FLAGS, QUERY_FLAGS, Api
+from cli.api.client import API_FLAGS, QUERY_FLAGS, Api
+from cli.api.entry_warnings import print_warnings
 from cli.commands.apply.accounts import Accounts
 from cli.commands.apply.entry_jwt import plan_with_entry_jwts
 from cli.commands.apply.formats import SUFFIXES, EmptyFile, read_documents, write_document
 from cli.commands.apply.secrets import changed_secrets
 from cli.commands.apply.state import EXPORTED, StoredRows, current_rows, export_rows
-from cli.entry_warnings import print_warnings
 from cli.errors import CliError, Rejected, UsageError, UserFacingError
-from cli.flags import Args, Commands, Flag
-from cli.input.files import HCL, expand_paths, source_name
-from cli.output import Styled, echo, note, output_name, print_json
-from node.desired_state.batches import separates_related, split_batches
-from node.desired_state.plan import Change, batch_body, diff_lines, merge_states, summary
-from node.desired_state.rows import KEY, POLICY, ROLE, DesiredState, IsStored, Row, parse_rows, to_document
-from node.input.account_references import Translate, translate_document
-from raftstate.chain.key_material import without_private_keys
-from raftstate.model.pod_identity import with_display_names
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.input.files import HCL, expand_paths, source_name
+from cli.terminal.output import Styled, echo, note, output_name, print_json
+from node.api.desired_state.batches import separates_related, split_batches
+from node.api.desired_state.plan import Change, batch_body, diff_lines, merge_states, summary
+from node.api.desired_state.rows import KEY, POLICY, ROLE, DesiredState, IsStored, Row, parse_rows, to_document
+from node.config.input.account_references import Translate, translate_document
+from raftstate.entries.key_material import without_private_keys
+from raftstate.model.values.pod_identity import with_display_names
 
 EXIT_DIFFERENT = 2
 _COLOURS = {"+": "green", "~": "yellow", "-": "red"}
@@ -179,9 +179,9 @@ def _json(change: Change) -> dict[str, Any]:
 
 def _reject_conflicts(api: Api, changes: list[Change], existing: list[Row]) -> None:
     """Reject conflicting entries. This runs on the client, so that it covers dry runs with read-only tokens."""
-    from raftstate.chain import combined_problem, stored_kinds
-    from raftstate.chain.permissive import permissive_problem
-    from raftstate.chain.plan_limits import size_problem
+    from raftstate.entries import combined_problem, stored_kinds
+    from raftstate.entries.permissive import permissive_problem
+    from raftstate.entries.plan_limits import size_problem
 
     after: dict[tuple[str, str], Mapping[str, Any] | None] = {
         (change.row.kind, change.row.name): None if change.after is None else change.after.fields

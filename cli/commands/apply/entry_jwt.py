@@ -10,11 +10,11 @@ import dataclasses
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from cli.client import Api
-from node.desired_state.plan import Change, plan
-from node.desired_state.rows import INTENTION, DesiredState, Row, entry_jwt_row
-from node.desired_state.shared_jwt import allows, by_destination, can_store_jwt, destination_of, shared_jwt_of
-from raftstate.chain import INTENTIONS
+from cli.api.client import Api
+from node.api.desired_state.plan import Change, plan
+from node.api.desired_state.rows import INTENTION, DesiredState, Row, entry_jwt_row
+from node.api.desired_state.shared_jwt import allows, by_destination, can_store_jwt, destination_of, shared_jwt_of
+from raftstate.entries import INTENTIONS
 
 Jwts = Mapping[str, Any]
 """Requirements by service; None where the entry has none."""

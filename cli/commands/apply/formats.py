@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from cli.errors import UsageError
-from cli.input.files import HCL, JSON, YAML, first_line, parse_text, read_text, source_name
-from node.desired_state.rows import SECTIONS
+from cli.terminal.input.files import HCL, JSON, YAML, first_line, parse_text, read_text, source_name
+from node.api.desired_state.rows import SECTIONS
 from proxy.logs.console import unicode_escaped
 from raftstate.user_errors import InvalidFile
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from node.desired_state.rows import Row
-from raftstate.model.input_warnings import warn
+from node.api.desired_state.rows import Row
+from raftstate.model.values.input_warnings import warn
 
 
 def warn_of_routing_differences(rows: Iterable[Row]) -> None:
     """Compare the ``http-route`` entries among valid rows."""
     if routes := {row.name: row.fields for row in rows if row.kind == "http-route"}:
-        from raftstate.chain.consul_differences import routing_differences  # the entry schemas are slow to import
+        from raftstate.entries.consul_differences import routing_differences  # the entry schemas are slow to import
 
         for text in routing_differences(routes):
             warn(text)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.errors import Rejected
-from cli.output import note
-from node.desired_state.rows import DesiredState, Row, batch_operation
-from raftstate.chain.key_material import SECRET_FIELDS, field_of
+from cli.terminal.output import note
+from node.api.desired_state.rows import DesiredState, Row, batch_operation
+from raftstate.entries.key_material import SECRET_FIELDS, field_of
 
 
 def changed_secrets(

@@ -8,14 +8,14 @@ import re
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.apply.entry_jwt import entry_jwts
 from cli.errors import Rejected, UserFacingError
-from cli.output import note
-from node.api_client.client import quote
-from node.desired_state.durations import warn_missing_units
-from node.desired_state.plan import folder_of
-from node.desired_state.rows import (
+from cli.terminal.output import note
+from node.api.client.client import quote
+from node.api.desired_state.durations import warn_missing_units
+from node.api.desired_state.plan import folder_of
+from node.api.desired_state.rows import (
     INTENTION,
     KEY,
     POLICY,
@@ -29,8 +29,8 @@ from node.desired_state.rows import (
     policy_from_api,
     role_from_api,
 )
-from raftstate.chain import INTENTIONS, stored_kinds
-from raftstate.chain.key_material import sanitized, without_private_keys
+from raftstate.entries import INTENTIONS, stored_kinds
+from raftstate.entries.key_material import sanitized, without_private_keys
 from raftstate.model.reason_codes import UNKNOWN_KIND
 
 

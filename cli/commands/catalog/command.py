@@ -5,12 +5,12 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from cli.client import READ_FLAGS, Api
-from cli.flags import Args, Commands, Flag
-from cli.input.files import resolve_text_argument
-from cli.output import echo, note, one_line
-from cli.rows import Columns, print_if_json, print_rows
-from node.api_client.client import quote
+from cli.api.client import READ_FLAGS, Api
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.input.files import resolve_text_argument
+from cli.terminal.output import echo, note, one_line
+from cli.terminal.rows import Columns, print_if_json, print_rows
+from node.api.client.client import quote
 
 _META = Flag("node-meta", "only nodes with this metadata; may be repeated", "KEY=VALUE", many=True)
 _FILTER = Flag("filter", "only rows that match this expression, such as 'Meta.rack == \"r1\"'", "EXPRESSION")

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from cli.changes import JSON_FLAG, reporting
-from cli.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.changes import JSON_FLAG, reporting
+from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag
-from cli.output import echo
-from cli.rows import Columns, print_rows
-from raftstate.model.peering import ROUTING_FIELD
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import echo
+from cli.terminal.rows import Columns, print_rows
+from raftstate.model.rows.peering import ROUTING_FIELD
 
 ENTRY_PATH = "/v1/config/exported-services/default"
 ATTEMPTS = 5

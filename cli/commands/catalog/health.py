@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from cli.client import READ_FLAGS, Api
+from cli.api.client import READ_FLAGS, Api
 from cli.commands.catalog.command import not_registered
-from cli.flags import Args, Commands, Flag
-from cli.output import Styled, print_table
-from cli.rows import Columns, print_if_json, print_rows
-from node.api_client.client import quote
-from raftstate.model.address import host_port
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import Styled, print_table
+from cli.terminal.rows import Columns, print_if_json, print_rows
+from node.api.client.client import quote
+from raftstate.model.values.address import host_port
 
 _COLOURS = {"passing": "green", "warning": "yellow", "critical": "red"}
 OUTPUT_CHARS = 60

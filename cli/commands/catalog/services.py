@@ -5,18 +5,18 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from cli.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.named_ports import ports_flag, warn_about_upstream_ports
 from cli.commands.catalog import exported_services
 from cli.commands.catalog.command import not_registered
 from cli.commands.catalog.health import INSTANCE_COLUMNS, instance_rows
 from cli.commands.observe.overview import problem_lines
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag, port
-from cli.input.files import read_object
-from cli.named_ports import ports_flag, warn_about_upstream_ports
-from cli.output import Styled, echo, note, one_line, print_json, print_table
-from cli.rows import print_if_json
-from node.api_client.client import quote
+from cli.terminal.flags import Args, Commands, Flag, port
+from cli.terminal.input.files import read_object
+from cli.terminal.output import Styled, echo, note, one_line, print_json, print_table
+from cli.terminal.rows import print_if_json
+from node.api.client.client import quote
 
 _DEFINITION_FLAGS = (
     Flag("name", "the service's name", "NAME"),
@@ -110,8 +110,8 @@ def register(args: Args) -> None:
         raise UsageError("lictor services register: give either -name NAME or definition files")
     if args.positional:
         args.reject(_DEFINITION_FLAGS, f"set this in {args.positional[0]}, or use -name without a file")
-    from node.agent.definition_files import duplicate_warnings, from_file
-    from node.agent.definitions import ServiceDefinition
+    from node.config.definitions.files import duplicate_warnings, from_file
+    from node.config.definitions.services_and_checks import ServiceDefinition
 
     from_files = [from_file(item, ServiceDefinition) for path in args.positional for item in read_definitions(path)]
     for warning in duplicate_warnings((f"service {service_id(item)!r}", item) for item, _ in from_files):

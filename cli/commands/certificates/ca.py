@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
-from cli.client import API_FLAGS, QUERY_FLAGS, READ_FLAGS, Api
+from cli.api.client import API_FLAGS, QUERY_FLAGS, READ_FLAGS, Api
 from cli.errors import CliError
-from cli.flags import Args, Commands, Flag
-from cli.input.files import read_bytes, read_object, source_name
-from cli.output import echo, note, one_line, print_json, print_table
-from cli.rows import print_if_json
-from node.api_client.client import IDENTITY_PROVIDER_S
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.input.files import read_bytes, read_object, source_name
+from cli.terminal.output import echo, note, one_line, print_json, print_table
+from cli.terminal.rows import print_if_json
+from node.api.client.client import IDENTITY_PROVIDER_S
 from node.errors import Refused
 
 ROOTS = "/v1/connect/ca/roots"
@@ -64,7 +64,7 @@ def csr(args: Args) -> None:
 
 def _read_certificates(source: str) -> str:
     """Return a file's certificates in PEM. Raises CliError."""
-    from node.ca.bundles import parse_bundle, to_pem
+    from node.security.ca.bundles import parse_bundle, to_pem
 
     try:
         return to_pem(parse_bundle(read_bytes(source)))

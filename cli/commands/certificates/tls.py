@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from cli.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.errors import CliError, UsageError, UserFacingError
-from cli.flags import Args, Commands, Flag
-from cli.output import echo, print_json
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import echo, print_json
 
 DEFAULT_DIR = "tls"
 
@@ -22,7 +22,7 @@ commands = Commands()
 @commands.add("tls ca create", _DIR, example="-dir tls")
 def create_ca(args: Args) -> None:
     """Create the node CA and the cluster key."""
-    from node.tls.certificates import create_cluster_key, create_node_ca
+    from node.security.tls.certificates import create_cluster_key, create_node_ca
 
     directory = Path(args.text("dir", DEFAULT_DIR))
     files = create_node_ca(directory)
@@ -74,8 +74,8 @@ def ca_status(args: Args) -> None:
 
 def create_https_cert(args: Args) -> None:
     """Issue the certificate for a node's HTTPS API."""
-    from node.tls.certificates import issue_https_cert
-    from node.tls.contexts import TlsFiles
+    from node.security.tls.certificates import issue_https_cert
+    from node.security.tls.contexts import TlsFiles
 
     directory = Path(args.text("dir", DEFAULT_DIR))
     node = args.text("node")
@@ -92,8 +92,8 @@ def _request_https_cert(args: Args, directory: Path, node: str, names: Sequence[
     """Have the servers sign the certificate, since they all have the CA's key."""
     from node.config.settings import CLIENT
     from node.host.files import write_public
-    from node.tls.certificates import create_csr, require_node, write_pair
-    from node.tls.contexts import TlsFiles
+    from node.security.tls.certificates import create_csr, require_node, write_pair
+    from node.security.tls.contexts import TlsFiles
 
     require_node(node, CLIENT)
     files = TlsFiles(directory)
@@ -134,7 +134,7 @@ def create_cert(args: Args) -> None:
         return
     if args.given("additional-dnsname") or args.given("additional-ipaddress"):
         raise UsageError("lictor tls cert create: additional names are only for HTTPS certificates: add -https")
-    from node.tls.certificates import issue_node_cert
+    from node.security.tls.certificates import issue_node_cert
 
     role = args.text("role")
     if args.boolean("server") or args.boolean("client"):

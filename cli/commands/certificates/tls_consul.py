@@ -9,8 +9,8 @@ import itertools
 from pathlib import Path
 
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag, whole_number
-from cli.output import echo
+from cli.terminal.flags import Args, Commands, Flag, whole_number
+from cli.terminal.output import echo
 from raftstate.clock import utc_now
 
 CA_DAYS = 1825
@@ -37,7 +37,7 @@ def create_ca(args: Args) -> None:
     """Create a CA in the current directory."""
     from node.host.files import write_private, write_public
     from node.host.x509 import key_pem
-    from node.tls.certificates import certificate_pem, generate_ca
+    from node.security.tls.certificates import certificate_pem, generate_ca
 
     domain = args.text("domain", "consul")
     cert = Path(f"{domain}-agent-ca.pem")
@@ -73,7 +73,7 @@ def create_cert(args: Args) -> None:
     Lictor nodes get their certificates for node-to-node traffic when they join.
     """
     from node.host.files import write_private, write_public
-    from node.tls.certificates import issue_named_cert
+    from node.security.tls.certificates import issue_named_cert
 
     roles = [role for role in ("server", "client", "cli") if args.boolean(role)]
     if len(roles) != 1:

@@ -6,12 +6,12 @@ import datetime
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
+from cli.api.member_versions import EARLY_RELEASES, UNKNOWN, by_version, display_version, mixed_versions
 from cli.commands.check.finding import FAILED, OK, WARNING, Finding, pluralize
-from cli.member_versions import EARLY_RELEASES, UNKNOWN, by_version, display_version, mixed_versions
-from cli.output import name_list
-from raftstate.model.address import host_port
-from raftstate.model.catalog import NODE_WARNING
-from raftstate.model.new_defaults import undecided
+from cli.terminal.output import name_list
+from raftstate.model.rows.catalog import NODE_WARNING
+from raftstate.model.rows.new_defaults import undecided
+from raftstate.model.values.address import host_port
 
 Rows = Sequence[Mapping[str, Any]]
 ALIVE = 1

@@ -9,15 +9,15 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
+from cli.api.connection import setting
+from cli.api.host_defaults import default_token_file
 from cli.commands.check import cluster, host
 from cli.commands.check.finding import FAILED, OK, SKIPPED, WARNING, Finding
 from cli.commands.check.transparent import transparent_proxy
-from cli.connection import setting
 from cli.errors import EXIT_FAILED, EXIT_NO_AGENT, NoAgent, NoLeader, Rejected, UsageError, UserFacingError
-from cli.flags import Args, Commands, Flag
-from cli.host_defaults import default_token_file
-from cli.output import Styled, echo, one_line, print_json
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import Styled, echo, one_line, print_json
 from node.config.file import load_config
 from node.config.node_name import short_hostname
 from node.config.placement import load_placed
@@ -26,8 +26,8 @@ from node.config.state_ownership import load_config_of
 from node.host.pipes import rereadable
 from node.version import LICTOR_VERSION
 from raftstate.clock import utc_now
-from raftstate.model.address import LOOPBACK
 from raftstate.model.reason_codes import PERMISSION_DENIED
+from raftstate.model.values.address import LOOPBACK
 
 _STYLES = {OK: "green", WARNING: "yellow", FAILED: "red", SKIPPED: "dim"}
 DNS_TIMEOUT_S = 3.0

@@ -17,11 +17,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from cli.cluster.ports import node_ports, owner_of
 from cli.commands.check.finding import FAILED, OK, SKIPPED, WARNING, Finding, pluralize
+from cli.local.cluster.ports import node_ports, owner_of
 from node.config.settings import ClusterConfig, NodeConfig
 from node.host.free_ports import bind_error, socket_types
-from raftstate.model.address import host_port
+from raftstate.model.values.address import host_port
 
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate
@@ -185,8 +185,8 @@ def certificates(config: ClusterConfig, node: NodeConfig, now: datetime.datetime
     from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
     from node.errors import PkiError
-    from node.tls.contexts import TlsFiles, require_private_file
-    from node.tls.expiry import datacenter_error
+    from node.security.tls.contexts import TlsFiles, require_private_file
+    from node.security.tls.expiry import datacenter_error
 
     files = TlsFiles(config.tls_dir)
     create_command = f"lictor tls cert create -node {node.name} -role {node.role} -dc {config.datacenter}"
@@ -223,7 +223,7 @@ def https_certificate(node: NodeConfig, now: datetime.datetime) -> Finding:
     from cryptography import x509
 
     from node.errors import PkiError
-    from node.tls.https import https_key_pair
+    from node.security.tls.https import https_key_pair
 
     cert_file, key_file = node.https_files
     if os.path.exists(key_file) and not os.access(key_file, os.R_OK):

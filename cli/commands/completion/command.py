@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from cli.command_table import TOP_LEVEL_COMMANDS as ALL
 from cli.command_table import load
 from cli.errors import UsageError
-from cli.flags import Args, Command, Commands, Flag
-from cli.output import echo
+from cli.terminal.flags import Args, Command, Commands, Flag
+from cli.terminal.output import echo
 
 Choice = tuple[str, str]
 """A completion candidate and its description."""

@@ -10,10 +10,10 @@ from itertools import pairwise
 from pathlib import Path
 from urllib.parse import quote
 
-from cli.client import Api
-from cli.connection import CONNECTION_FLAGS
+from cli.api.client import Api
+from cli.api.connection import CONNECTION_FLAGS
 from cli.errors import UserFacingError
-from cli.flags import Args
+from cli.terminal.flags import Args
 
 TIMEOUT_S = 1.0
 _PLAIN_NAME = re.compile(r"\w[\w.-]*", re.ASCII)
@@ -55,8 +55,8 @@ def _fetch(words: list[str]) -> list[str]:
 
 def _processes(directory: str) -> list[str]:
     """Return the names by which ``lictor cluster`` selects the processes in a directory."""
-    from cli.cluster.layout import Layout
-    from cli.local_nodes import default_directory
+    from cli.api.local_nodes import default_directory
+    from cli.local.cluster.layout import Layout
 
     layout = Layout(Path(directory or default_directory()))
     if datacenters := layout.datacenters:

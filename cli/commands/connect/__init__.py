@@ -1,1 +1,1 @@
-"""``lictor connect``, ``gateway`` and ``exec``: turn flags into the settings that `node.sidecar` runs."""
+"""``lictor connect``, ``gateway`` and ``exec``: turn flags into the settings that `node.processes.sidecar` runs."""

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
+from cli.api.named_ports import ports_flag, warn_about_upstream_ports
 from cli.commands.connect import envoy, expose, shared
 from cli.commands.connect import proxy as proxy_command
 from cli.commands.connect import redirect as redirect_command
@@ -21,25 +22,31 @@ from cli.commands.connect.proxyfile import MAX_WORKERS, read_proxy_file, select_
 from cli.commands.connect.serving import SERVING_FLAGS, apply_log_format, serving_options
 from cli.commands.connect.startup import retrying_api
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag, port
-from cli.named_ports import ports_flag, warn_about_upstream_ports
-from cli.output import echo, note
-from node.api_client.client import ApiClient, quote
-from node.sidecar.app_checks import APP_CHECK, app_check, register_check
-from node.sidecar.public_address import public_address
-from node.sidecar.registered import as_proxy_service, fetch_registration, fetch_sidecar, preserved_fields
-from node.sidecar.service import ProxyService
-from node.sidecar.startup import fetch_startup
-from node.sidecar.unregistered import await_registration
-from node.sidecar.upstreams import UpstreamSpec, address_for_app, environment, merge, parse_upstreams, shell_exports
-from node.wrapped.relay import survive_app_signals
+from cli.terminal.flags import Args, Commands, Flag, port
+from cli.terminal.output import echo, note
+from node.api.client.client import ApiClient, quote
+from node.processes.sidecar.app_checks import APP_CHECK, app_check, register_check
+from node.processes.sidecar.public_address import public_address
+from node.processes.sidecar.registered import as_proxy_service, fetch_registration, fetch_sidecar, preserved_fields
+from node.processes.sidecar.service import ProxyService
+from node.processes.sidecar.startup import fetch_startup
+from node.processes.sidecar.unregistered import await_registration
+from node.processes.sidecar.upstreams import (
+    UpstreamSpec,
+    address_for_app,
+    environment,
+    merge,
+    parse_upstreams,
+    shell_exports,
+)
+from node.processes.sidecar.wrapped.relay import survive_app_signals
 from proxy.logs.serving_output import serving_output
-from raftstate.model.address import LOOPBACK, is_ip
-from raftstate.model.catalog import SIDECAR_CHECK
-from raftstate.model.local_sidecars import PortClaim
+from raftstate.model.proxy.local_sidecars import PortClaim
+from raftstate.model.rows.catalog import SIDECAR_CHECK
+from raftstate.model.values.address import LOOPBACK, is_ip
 
 if TYPE_CHECKING:
-    from node.sidecar.plan import SidecarPlan
+    from node.processes.sidecar.plan import SidecarPlan
     from proxy.roles.options import SidecarOptions
 
 _DETAILS = """
@@ -265,7 +272,7 @@ def _connect(args: Args) -> int:
     api = retrying_api(args)
     plan = replace(_plan(args, api), wait_s=api.retry_for_s)
 
-    from node.sidecar.process import run_sidecar
+    from node.processes.sidecar.process import run_sidecar
 
     return run_sidecar(plan, Api.of(args), verbose=args.boolean("verbose"))
 
@@ -322,8 +329,8 @@ def _plan(args: Args, api: ApiClient, *, is_shared: bool = False) -> SidecarPlan
     if needs_ttl_check:
         register_check(api, instance)
 
-    from node.sidecar.plan import SidecarPlan
-    from node.sidecar.ports import require_unclaimed, sidecar_ports, standby_ports, upstream_claim
+    from node.processes.sidecar.plan import SidecarPlan
+    from node.processes.sidecar.ports import require_unclaimed, sidecar_ports, standby_ports, upstream_claim
 
     app, node_address = _fetch_instance(api, instance)
     host = args.text("public-addr") or entry.public_address or str(app.get("Address") or "")

@@ -10,24 +10,24 @@ from collections.abc import Container
 from pathlib import Path
 from typing import Any
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
+from cli.api.connection import setting
 from cli.commands.connect.host_token import with_host_token
 from cli.commands.connect.startup import retrying_api
-from cli.connection import setting
 from cli.errors import CliError, Rejected, UsageError, UserFacingError
-from cli.flags import Args, Command, Flag, duration, port
-from cli.output import note
-from node.api_client.client import ApiClient, quote
+from cli.terminal.flags import Args, Command, Flag, duration, port
+from cli.terminal.output import note
+from node.api.client.client import ApiClient, quote
 from node.host.installation import envoy_install_command
 from node.host.pipes import rereadable
-from node.sidecar.envoy_bootstrap import Admin, MetricsEndpoint, bootstrap, needs_admin_port
-from node.sidecar.public_address import public_address
-from node.sidecar.registered import fetch_registration, preserved_fields
-from node.sidecar.startup import Startup, fetch_startup, is_temporary, note_cached, with_short_timeout
-from node.sidecar.upstreams import UpstreamSpec, merge, parse_upstreams
-from raftstate.model.address import LOOPBACK, is_ip
-from raftstate.model.catalog import ALL_GATEWAYS, SIDECAR_SUFFIX
-from raftstate.model.sidecar import settings_of
+from node.processes.sidecar.envoy_bootstrap import Admin, MetricsEndpoint, bootstrap, needs_admin_port
+from node.processes.sidecar.public_address import public_address
+from node.processes.sidecar.registered import fetch_registration, preserved_fields
+from node.processes.sidecar.startup import Startup, fetch_startup, is_temporary, note_cached, with_short_timeout
+from node.processes.sidecar.upstreams import UpstreamSpec, merge, parse_upstreams
+from raftstate.model.proxy.sidecar import settings_of
+from raftstate.model.rows.catalog import ALL_GATEWAYS, SIDECAR_SUFFIX
+from raftstate.model.values.address import LOOPBACK, is_ip
 
 GRPC_PORT = 8502
 """The default port of an agent's xDS server, as in Consul."""
@@ -255,7 +255,7 @@ def central_config(
 def _upstreams(
     specs: tuple[UpstreamSpec, ...], app_port: int, startup: Startup, existing: dict[str, Any]
 ) -> list[dict[str, Any]]:
-    from node.sidecar.ports import (
+    from node.processes.sidecar.ports import (
         UPSTREAM,  # imports the proxy, which other commands do not need
         sidecar_ports,
     )
@@ -265,7 +265,7 @@ def _upstreams(
     avoided = choice.reserved | set(choice.previous.values())
     for spec in specs:
         calls_itself = not spec.service and spec.port and spec.port == app_port
-        first_port = SELF_UPSTREAM_PORT if calls_itself else UPSTREAM_PORT  # see node.sidecar.plan
+        first_port = SELF_UPSTREAM_PORT if calls_itself else UPSTREAM_PORT  # see node.processes.sidecar.plan
         if not (number := spec.bind_port):
             number = choice.previous.get((UPSTREAM, spec.name), 0)
             if not number or number in choice.reserved or not _reserve(LOOPBACK, number, was_own=True):
@@ -358,7 +358,7 @@ def envoy(args: Args) -> int:
     if print_only:
         print(json.dumps(envoy_config, indent=2))
         return 0
-    from node.sidecar.envoy_run import EnvoyPlan, run_envoy
+    from node.processes.sidecar.envoy_run import EnvoyPlan, run_envoy
 
     return run_envoy(
         EnvoyPlan(

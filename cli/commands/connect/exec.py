@@ -9,8 +9,8 @@ import sys
 from pathlib import Path
 
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag, whole_number
-from cli.output import note
+from cli.terminal.flags import Args, Commands, Flag, whole_number
+from cli.terminal.output import note
 from proxy.transparent.private import PrivateNamespaces
 from proxy.transparent.running import RunningApp, running_apps, select
 

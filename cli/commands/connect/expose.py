@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
 from cli.errors import CliError
-from cli.flags import Args, Commands, Flag, port
-from cli.output import echo
-from node.api_client.client import quote
-from raftstate.model.catalog import KIND_INGRESS_GATEWAY
+from cli.terminal.flags import Args, Commands, Flag, port
+from cli.terminal.output import echo
+from node.api.client.client import quote
+from raftstate.model.rows.catalog import KIND_INGRESS_GATEWAY
 
 commands = Commands()
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Flag
+from cli.terminal.flags import Args, Flag
 from node.host.pipes import rereadable
 from proxy.net.no_proxy import parse_no_proxy
 

@@ -7,7 +7,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
+from cli.api.connection import GATEWAY_NAME
 from cli.commands.connect.forward_proxy import FORWARD_PROXY_FLAGS, forward_proxy_from_args
 from cli.commands.connect.gateway_bootstrap import read_bootstrap, render_bootstrap
 from cli.commands.connect.host_token import with_host_token
@@ -21,24 +22,23 @@ from cli.commands.connect.mesh_gateway import (
 )
 from cli.commands.connect.serving import SERVING_FLAGS, apply_log_format, serving_options
 from cli.commands.connect.startup import retrying_api
-from cli.connection import GATEWAY_NAME
 from cli.errors import CliError, UsageError, UserFacingError
-from cli.flags import Args, Commands, Flag, port
-from cli.output import echo, note
-from node.api_client.client import ApiClient, quote
-from node.sidecar.app_checks import register_check
-from node.sidecar.registered import fetch_registration, fetch_sidecar, preserved_fields
-from node.sidecar.startup import fetch_startup, is_temporary, note_cached, with_short_timeout
+from cli.terminal.flags import Args, Commands, Flag, port
+from cli.terminal.output import echo, note
+from node.api.client.client import ApiClient, quote
+from node.processes.sidecar.app_checks import register_check
+from node.processes.sidecar.registered import fetch_registration, fetch_sidecar, preserved_fields
+from node.processes.sidecar.startup import fetch_startup, is_temporary, note_cached, with_short_timeout
 from proxy.logs.serving_output import serving_output
-from raftstate.model.address import is_ip
-from raftstate.model.catalog import (
+from raftstate.model.rows.catalog import (
     ALL_GATEWAYS,
     KIND_API_GATEWAY,
     KIND_INGRESS_GATEWAY,
     KIND_MESH_GATEWAY,
     KIND_TERMINATING_GATEWAY,
 )
-from raftstate.model.mesh_gateway import HostPort
+from raftstate.model.rows.mesh_gateway import HostPort
+from raftstate.model.values.address import is_ip
 
 commands = Commands()
 
@@ -147,10 +147,10 @@ def run_gateway(
     If ``kind`` is empty, the kind of the gateway's configuration entry is used. If ``registers`` is false, the
     instance must already be registered, and stays registered on exit.
     """
-    from node.sidecar.plan import SidecarPlan
-    from node.sidecar.ports import PortChoice, registered_ports
-    from node.sidecar.process import run_sidecar
-    from node.sidecar.public_address import PublicAddress, public_address
+    from node.processes.sidecar.plan import SidecarPlan
+    from node.processes.sidecar.ports import PortChoice, registered_ports
+    from node.processes.sidecar.process import run_sidecar
+    from node.processes.sidecar.public_address import PublicAddress, public_address
 
     args = with_host_token(args, instance, lambda reader: name)
     api = retrying_api(args)

@@ -12,15 +12,15 @@ from typing import Any
 
 import msgspec
 
+from cli.api.host_defaults import agent_address, is_host_agent
 from cli.errors import CliError
-from cli.flags import Args
-from cli.host_defaults import agent_address, is_host_agent
-from cli.output import note
-from node.api_client.client import ApiClient
+from cli.terminal.flags import Args
+from cli.terminal.output import note
+from node.api.client.client import ApiClient
 from node.host.pipes import rereadable
-from node.sidecar.registered import fetch_registration
-from raftstate.model.address import is_ip
-from raftstate.model.catalog import KIND_MESH_GATEWAY
+from node.processes.sidecar.registered import fetch_registration
+from raftstate.model.rows.catalog import KIND_MESH_GATEWAY
+from raftstate.model.values.address import is_ip
 
 BIND_ADDRESSES = "envoy_gateway_bind_addresses"
 NO_DEFAULT_BIND = "envoy_gateway_no_default_bind"

@@ -6,10 +6,10 @@ import os
 import shlex
 from collections.abc import Callable
 
-from cli.connection import setting
+from cli.api.connection import setting
+from cli.api.host_defaults import TOKEN_VARIABLE, data_dir, is_host_agent, proxy_token_file
 from cli.errors import CliError
-from cli.flags import Args
-from cli.host_defaults import TOKEN_VARIABLE, data_dir, is_host_agent, proxy_token_file
+from cli.terminal.flags import Args
 from node.host.directory import HostDirectory
 from node.host.host_tokens import DNS, service_token
 

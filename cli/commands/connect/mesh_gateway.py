@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 
 from cli.commands.connect.gateway_bootstrap import BIND_ADDRESSES, NO_DEFAULT_BIND, configured_binds
 from cli.errors import CliError, UsageError
-from raftstate.model.address import WILDCARD_ADDRESSES, is_ip, listen_address
-from raftstate.model.mesh_gateway import DEFAULT_PORT, HostPort
+from raftstate.model.rows.mesh_gateway import DEFAULT_PORT, HostPort
+from raftstate.model.values.address import WILDCARD_ADDRESSES, is_ip, listen_address
 
 BIND_TAGGED = "envoy_gateway_bind_tagged_addresses"
 EXPOSE_SERVERS_NOTE = (
@@ -40,8 +40,8 @@ def parse_address(text: str, flag: str) -> HostPort:
 
 
 def _expand(text: str, flag: str) -> str:
-    from node.consul_config.addresses import BadAddress, expand_templates
-    from node.consul_config.this_host import interfaces  # psutil is slow to import
+    from node.config.consul.addresses import BadAddress, expand_templates
+    from node.config.consul.this_host import interfaces  # psutil is slow to import
 
     try:
         return expand_templates(text, interfaces())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cli.errors import UsageError
-from cli.flags import Args, Flag
+from cli.terminal.flags import Args, Flag
 from proxy.transparent.settings import NamespaceSettings, parse_pass
 from proxy.transparent.targets import ENGINES
 

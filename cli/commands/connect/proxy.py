@@ -9,16 +9,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
 from cli.commands.connect.serving import apply_log_format
 from cli.errors import UsageError, UserFacingError
-from cli.flags import Args, port
-from cli.output import note
-from node.api_client.client import quote
-from node.sidecar.registered import fetch_registration
-from node.sidecar.startup import RetryingApi
-from raftstate.model.address import LOOPBACK
-from raftstate.model.catalog import SIDECAR_SUFFIX
+from cli.terminal.flags import Args, port
+from cli.terminal.output import note
+from node.api.client.client import quote
+from node.processes.sidecar.registered import fetch_registration
+from node.processes.sidecar.startup import RetryingApi
+from raftstate.model.rows.catalog import SIDECAR_SUFFIX
+from raftstate.model.values.address import LOOPBACK
 
 
 def entry_from_flags(args: Args) -> dict[str, Any]:

@@ -14,13 +14,13 @@ import json
 from typing import Any
 
 from cli.errors import UsageError
-from cli.flags import suggest
-from cli.input.files import JSON, parse_text
+from cli.terminal.flags import suggest
+from cli.terminal.input.files import JSON, parse_text
 from node.host.text_files import NotText, read_text
-from node.sidecar.service import ProxyService
-from node.sidecar.upstreams import UpstreamSpec, parse_upstream
-from raftstate.model.address import LOOPBACK, is_loopback
-from raftstate.model.ports import ServicePort, default_port, port_name_problem, ports_from_pairs, ports_problem
+from node.processes.sidecar.service import ProxyService
+from node.processes.sidecar.upstreams import UpstreamSpec, parse_upstream
+from raftstate.model.rows.ports import ServicePort, default_port, port_name_problem, ports_from_pairs, ports_problem
+from raftstate.model.values.address import LOOPBACK, is_loopback
 
 PROTOCOLS = ("tcp", "http", "http2", "grpc")
 _SERVICE_KEYS = (

@@ -5,17 +5,17 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from cli.client import API_FLAGS
+from cli.api.client import API_FLAGS
 from cli.commands.connect.redirect_ports import WAIT_S, RegisteredPorts
 from cli.commands.connect.startup import retrying_api
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag, port
-from cli.output import echo, note
+from cli.terminal.flags import Args, Commands, Flag, port
+from cli.terminal.output import echo, note
 from proxy.redirect import installed, values
 from proxy.redirect.registration import SidecarPorts
 from proxy.redirect.rules import Dns, Inbound, Range, Redirection, render, table_name
-from raftstate.model.catalog import SIDECAR_SUFFIX
-from raftstate.model.transparent import DEFAULT_OUTBOUND_PORT
+from raftstate.model.proxy.transparent import DEFAULT_OUTBOUND_PORT
+from raftstate.model.rows.catalog import SIDECAR_SUFFIX
 
 CGROUP_ROOT = Path("/sys/fs/cgroup")
 _WHERE = "lictor connect redirect-traffic"

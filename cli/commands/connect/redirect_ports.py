@@ -14,13 +14,13 @@ from typing import Any
 
 import msgspec
 
+from cli.api.host_defaults import agent_address, is_host_agent
 from cli.errors import CliError, NoAgent, Rejected, UserFacingError
-from cli.host_defaults import agent_address, is_host_agent
-from cli.output import note
-from node.api_client.client import VERSION_PATH, ApiClient, quote
-from node.sidecar.startup import RetryingApi, fetch_startup, is_temporary, note_cached
+from cli.terminal.output import note
+from node.api.client.client import VERSION_PATH, ApiClient, quote
+from node.processes.sidecar.startup import RetryingApi, fetch_startup, is_temporary, note_cached
 from proxy.redirect.registration import SidecarPorts, ports_of
-from raftstate.model.catalog import SIDECAR_SUFFIX
+from raftstate.model.rows.catalog import SIDECAR_SUFFIX
 
 WAIT_S = 60.0
 """The default of ``-wait``."""

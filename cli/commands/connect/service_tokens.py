@@ -9,11 +9,11 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from cli.client import Api
-from cli.connection import setting
+from cli.api.client import Api
+from cli.api.connection import setting
+from cli.api.host_defaults import data_dir, is_host_agent, proxy_token_file
 from cli.errors import CliError, UserFacingError
-from cli.flags import Args
-from cli.host_defaults import data_dir, is_host_agent, proxy_token_file
+from cli.terminal.flags import Args
 from node.host.directory import HostDirectory
 from node.host.host_tokens import DNS, instance_token, service_token
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from cli.errors import UsageError
-from cli.flags import Args, Flag, duration, port, ratio, whole_number
+from cli.terminal.flags import Args, Flag, duration, port, ratio, whole_number
 from proxy.logs.formats import use_json
 
 if TYPE_CHECKING:

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from cli.client import API_FLAGS
+from cli.api.client import API_FLAGS
 from cli.commands.connect.serving import SERVING_FLAGS
 from cli.errors import UsageError
-from cli.flags import Args, Flag
-from node.api_client.client import ApiClient
+from cli.terminal.flags import Args, Flag
+from node.api.client.client import ApiClient
 
 if TYPE_CHECKING:
-    from node.sidecar.plan import SidecarPlan
+    from node.processes.sidecar.plan import SidecarPlan
     from proxy.roles.options import SidecarOptions
 
 FLAGS = (
@@ -53,8 +53,8 @@ def is_shared(args: Args) -> bool:
 def run(args: Args, options: SidecarOptions, plan_of: Callable[[Args, ApiClient], SidecarPlan]) -> int:
     """Run the shared proxy. ``plan_of`` returns the plan for the flags of one sidecar."""
     from cli.commands.connect.service_tokens import ServiceTokens
-    from node.sidecar.shared.process import run_shared_proxy
-    from node.sidecar.shared.settings import SharedSettings
+    from node.processes.sidecar.shared.process import run_shared_proxy
+    from node.processes.sidecar.shared.settings import SharedSettings
 
     settings = SharedSettings(
         tokens=ServiceTokens(args),

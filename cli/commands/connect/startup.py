@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import math
 
-from cli.client import Api
-from cli.flags import Args
-from node.sidecar.startup import RetryingApi
+from cli.api.client import Api
+from cli.terminal.flags import Args
+from node.processes.sidecar.startup import RetryingApi
 
 
 def retrying_api(args: Args, default_wait_s: float = math.inf) -> RetryingApi:

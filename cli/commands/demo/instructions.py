@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from cli.commands.demo.stage import BackgroundProcess
-from cli.output import Styled, echo
+from cli.terminal.output import Styled, echo
 
 
 def print_instructions(

@@ -19,11 +19,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import ClassVar, TypeVar
 
-from cli.cluster.layout import HOST, Plan
-from cli.cluster.processes import LICTOR
 from cli.errors import CliError
-from cli.output import Styled, echo, note
-from node.sidecar.ready_line import ready_lines
+from cli.local.cluster.layout import HOST, Plan
+from cli.local.cluster.processes import LICTOR
+from cli.terminal.output import Styled, echo, note
+from node.processes.sidecar.ready_line import ready_lines
 
 COMMAND_TIMEOUT_S = 60.0
 POLL_S = 0.02

@@ -8,7 +8,8 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
+from cli.api.connection import resolve_token
 from cli.commands.apply.route_warnings import warn_of_routing_differences
 from cli.commands.from_consul.scope import (
     require_distinct,
@@ -17,18 +18,17 @@ from cli.commands.from_consul.scope import (
     without_fallback,
 )
 from cli.commands.from_consul.services_back import copy_services_back
-from cli.connection import resolve_token
 from cli.errors import Rejected, UsageError, UserFacingError
-from cli.flags import Args, Commands, Flag, duration
-from cli.output import Styled, echo, note, one_line, print_json, print_table
-from node.api_client.client import DEFAULT_WAIT_S
-from node.api_client.tls_settings import TlsSettings
-from node.desired_state.plan import Change
-from node.importing.archive import is_snapshot, read_snapshot
-from node.importing.hidden import HIDDEN_REASON
-from node.importing.importer import Importer, require_lictor
-from node.importing.read import Source, read_unsupported
-from node.importing.rows import Content, Skipped
+from cli.terminal.flags import Args, Commands, Flag, duration
+from cli.terminal.output import Styled, echo, note, one_line, print_json, print_table
+from node.api.client.client import DEFAULT_WAIT_S
+from node.api.client.tls_settings import TlsSettings
+from node.api.desired_state.plan import Change
+from node.migration.importing.archive import is_snapshot, read_snapshot
+from node.migration.importing.hidden import HIDDEN_REASON
+from node.migration.importing.importer import Importer, require_lictor
+from node.migration.importing.read import Source, read_unsupported
+from node.migration.importing.rows import Content, Skipped
 
 DEFAULT_INTERVAL_S = 10.0
 _ACTIONS = {"+": "new", "~": "changed", "-": "deleted"}

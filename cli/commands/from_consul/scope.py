@@ -7,12 +7,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.operator.federation import replication_source
 from cli.errors import CliError, Rejected, UsageError, UserFacingError
-from node.consul_fallback import FORWARDED_HEADER
-from node.importing.importer import require_lictor
-from node.importing.read import Source
+from node.migration.importing.importer import require_lictor
+from node.migration.importing.read import Source
+from node.multicluster.consul_fallback import FORWARDED_HEADER
 
 
 def without_fallback(new: Api) -> Api:

@@ -10,16 +10,16 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.errors import CliError, Rejected
-from node.api_client.client import quote
-from node.desired_state.plan import Change
-from node.desired_state.rows import Row
-from node.importing.hidden import PROBE_NAME, Presence, Visibility
-from node.importing.importer import require_lictor
-from node.importing.rows import COPY_META, NODE, Skipped, agent_nodes, node_writes
-from node.queries.wan_addresses import with_current_defaults
-from raftstate.model.catalog import NODE_WARNING
+from node.api.client.client import quote
+from node.api.desired_state.plan import Change
+from node.api.desired_state.rows import Row
+from node.backend.selection.wan_addresses import with_current_defaults
+from node.migration.importing.hidden import PROBE_NAME, Presence, Visibility
+from node.migration.importing.importer import require_lictor
+from node.migration.importing.rows import COPY_META, NODE, Skipped, agent_nodes, node_writes
+from raftstate.model.rows.catalog import NODE_WARNING
 
 NODE_SUFFIX = "-lictor"
 CHECK_PREFIX = "lictor:"

@@ -11,19 +11,19 @@ import re
 import shlex
 from typing import Any
 
-from cli.changes import JSON_FLAG, AlreadyAbsent, reporting, reporting_changes, stored
-from cli.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.changes import JSON_FLAG, AlreadyAbsent, reporting, reporting_changes, stored
+from cli.api.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.entry_warnings import print_warnings
 from cli.commands.intentions import observed as intentions_seen
-from cli.entry_warnings import print_warnings
 from cli.errors import EXIT_USAGE, CliError, Rejected, UsageError, UserFacingError
-from cli.flags import Args, Commands, Flag
-from cli.input.files import lower_keys, read_object
-from cli.output import Styled, called_as_consul, echo, note, print_table
-from cli.rows import print_if_json
-from node.api_client.client import quote
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.input.files import lower_keys, read_object
+from cli.terminal.output import Styled, called_as_consul, echo, note, print_table
+from cli.terminal.rows import print_if_json
+from node.api.client.client import quote
 from raftstate.model import reason_codes as reasons
-from raftstate.model.pod_identity import account_of, display_name, mesh_name, with_display_names
-from raftstate.model.wording import describe_ports
+from raftstate.model.values.pod_identity import account_of, display_name, mesh_name, with_display_names
+from raftstate.model.values.wording import describe_ports
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 INTENTIONS = "/v1/connect/intentions"
@@ -90,7 +90,7 @@ def body_from_flags(args: Args) -> dict[str, Any]:
             )
         import msgspec
 
-        from raftstate.model.verb_flag import verbs_to_permissions
+        from raftstate.model.rows.verb_flag import verbs_to_permissions
 
         try:
             permissions = verbs_to_permissions(args.text("verb"))

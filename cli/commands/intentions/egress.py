@@ -7,13 +7,19 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.errors import UsageError
-from cli.output import name_list
-from node.desired_state.rows import Row, entry_from_api
-from node.traffic.egress import CHAIN_KINDS, EGRESS_KINDS, catalog_services, learned_egress, narrow_callers
-from node.traffic.merge import time_text
-from raftstate.model.catalog import KIND_TERMINATING_GATEWAY
+from cli.terminal.output import name_list
+from node.api.desired_state.rows import Row, entry_from_api
+from node.observability.traffic.egress import (
+    CHAIN_KINDS,
+    EGRESS_KINDS,
+    catalog_services,
+    learned_egress,
+    narrow_callers,
+)
+from node.observability.traffic.merge import time_text
+from raftstate.model.rows.catalog import KIND_TERMINATING_GATEWAY
 
 DEFAULT_GATEWAY = "egress"
 

@@ -6,14 +6,14 @@ import time
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag, duration
-from cli.output import Styled, echo, name_list, note, print_json, print_table
-from raftstate.model.address import host_port
+from cli.terminal.flags import Args, Commands, Flag, duration
+from cli.terminal.output import Styled, echo, name_list, note, print_json, print_table
+from raftstate.model.values.address import host_port
 
 if TYPE_CHECKING:  # a slow import that the other intentions commands do not need
-    from node.desired_state.rows import Row
+    from node.api.desired_state.rows import Row
 
 DEFAULT_SINCE_S = 3600.0
 REPORT_WAIT_S = 3.0
@@ -56,11 +56,11 @@ def learn(args: Args) -> None:
     from cli.commands.apply.command import print_changes, write
     from cli.commands.apply.formats import SUFFIXES, write_document
     from cli.commands.intentions.egress import plan_egress
-    from cli.input.files import JSON
-    from node.desired_state.plan import plan
-    from node.desired_state.rows import INTENTION, DesiredState, intention_from_api, to_document
-    from node.traffic.learn import learned_intentions
-    from raftstate.model.intention import Intention
+    from cli.terminal.input.files import JSON
+    from node.api.desired_state.plan import plan
+    from node.api.desired_state.rows import INTENTION, DesiredState, intention_from_api, to_document
+    from node.observability.traffic.learn import learned_intentions
+    from raftstate.model.rows.intention import Intention
 
     kind = JSON if args.boolean("json") else args.text("format")
     if kind and kind not in SUFFIXES.values():
@@ -146,8 +146,8 @@ def _action(row: Row) -> str:
 def _notes(
     observed: Mapping[str, Any], since: float, rows: list[Row], stored_rows: list[Row], *, pruned: bool
 ) -> Iterator[str]:
-    from node.traffic.ledger import KEEP_S
-    from node.traffic.merge import time_text
+    from node.observability.traffic.ledger import KEEP_S
+    from node.observability.traffic.merge import time_text
 
     since_text = time_text(since)
     if since < time.time() - KEEP_S - 1:
@@ -202,9 +202,9 @@ def simulate(args: Args) -> int:
     """
     from cli.commands.apply.command import read_desired_state
     from cli.commands.apply.state import intentions
-    from node.desired_state.plan import plan
-    from node.desired_state.rows import INTENTION, batch_operation
-    from node.traffic.egress import EGRESS_KINDS
+    from node.api.desired_state.plan import plan
+    from node.api.desired_state.rows import INTENTION, batch_operation
+    from node.observability.traffic.egress import EGRESS_KINDS
 
     default = args.text("default")
     if default not in ("", "allow", "deny"):

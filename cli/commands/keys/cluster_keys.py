@@ -6,13 +6,13 @@ import time
 from pathlib import Path
 from typing import Any
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
 from cli.commands.keys.recovery import CHANGE_S, KEYS_PATH, ensure_recovery_file, import_keys
 from cli.errors import CliError, NoAgent, NoLeader, Rejected, UsageError
-from cli.flags import Args, Commands, Flag
-from cli.output import echo, note, print_table
-from cli.progress import Progress
-from cli.rows import print_if_json
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import echo, note, print_table
+from cli.terminal.progress import Progress
+from cli.terminal.rows import print_if_json
 from raftstate.model.reason_codes import NOT_FOUND, UNSUPPORTED
 
 POLL_S = 0.5

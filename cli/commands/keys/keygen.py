@@ -5,8 +5,8 @@ from __future__ import annotations
 import base64
 import os
 
-from cli.flags import Args, Commands
-from cli.output import echo, make_stdout_private
+from cli.terminal.flags import Args, Commands
+from cli.terminal.output import echo, make_stdout_private
 
 KEY_BYTES = 32
 

@@ -9,17 +9,17 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.errors import CliError, Rejected, UsageError
-from cli.input.snapshot_files import read_snapshot
-from cli.output import note
+from cli.terminal.input.snapshot_files import read_snapshot
+from cli.terminal.output import note
 from node.host.pipes import rereadable
 
 if TYPE_CHECKING:
-    from node.ca.key_ring import KeyRing
-    from node.ca.recovery import RecoveryKey
-    from raftstate.model.acl import Token
-    from raftstate.model.cluster_keys import KeyState
+    from node.security.ca.key_ring import KeyRing
+    from node.security.ca.recovery import RecoveryKey
+    from raftstate.model.rows.acl import Token
+    from raftstate.model.rows.cluster_keys import KeyState
 
 KEYS_PATH = "/v1/operator/keys"
 STATUS_PATH = "/v1/snapshot/status"
@@ -30,7 +30,7 @@ CHANGE_S = 35.0
 
 def read_recovery_file(path: Path) -> RecoveryKey:
     """Raises :class:`UsageError`."""
-    from node.ca.recovery import RecoveryError, RecoveryKey
+    from node.security.ca.recovery import RecoveryError, RecoveryKey
 
     try:
         with rereadable(path, FILE_BYTES_MAX).open("rb") as file:
@@ -48,7 +48,7 @@ def ensure_recovery_file(api: Api, path: Path, *, replace: bool = False) -> bool
     The file is on disk before the cluster uses its key. Raises UserFacingError, also if the cluster has another
     recovery file and ``replace`` is not set.
     """
-    from node.ca.recovery import RecoveryKey
+    from node.security.ca.recovery import RecoveryKey
 
     is_new = not os.path.exists(path)
     key = RecoveryKey() if is_new else read_recovery_file(path)
@@ -70,7 +70,7 @@ def recovery_key_of(api: Api) -> bytes:
 
 def escrowed_keys(escrow: bytes, key: RecoveryKey) -> bytes:
     """Return the content of a key file at the time of a snapshot; empty if the snapshot does not have it."""
-    from node.ca.recovery import RecoveryError
+    from node.security.ca.recovery import RecoveryError
 
     try:
         return b"".join(key.decrypt(io.BytesIO(escrow))) if escrow else b""
@@ -85,7 +85,7 @@ def import_keys(api: Api, keys: bytes) -> None:
 
 def import_missing_keys(api: Api, keys: bytes) -> None:
     """Like `import_keys`, which needs every server, unless they have these keys."""
-    from node.ca.key_ring import split_keys
+    from node.security.ca.key_ring import split_keys
 
     if split_keys(keys).keys() - {key["ID"] for key in api.get(KEYS_PATH).json()["Keys"]}:
         import_keys(api, keys)
@@ -94,12 +94,12 @@ def import_missing_keys(api: Api, keys: bytes) -> None:
 
 def extract_keys(backup: Path, key: RecoveryKey, directory: Path, token_file: Path | None = None) -> list[Path]:
     """Write a backup's key ring and node CA to a TLS directory, and a management token. Return the files."""
-    from node.ca.key_ring import KeyRing
     from node.errors import NodeError
-    from node.tls.contexts import TlsFiles
-    from node.tls.node_ca import NodeCa
-    from raftstate.model.acl import MANAGEMENT_ID
-    from raftstate.model.cluster_keys import NODE_CA_KEY
+    from node.security.ca.key_ring import KeyRing
+    from node.security.tls.contexts import TlsFiles
+    from node.security.tls.node_ca import NodeCa
+    from raftstate.model.rows.acl import MANAGEMENT_ID
+    from raftstate.model.rows.cluster_keys import NODE_CA_KEY
     from raftstate.state.snapshot import entries_in, key_states_in, tokens_in
 
     states: list[KeyState] = []
@@ -134,7 +134,7 @@ def extract_keys(backup: Path, key: RecoveryKey, directory: Path, token_file: Pa
 
 
 def _management_secret(tokens: list[Token], ring: KeyRing) -> str:
-    from node.server.token_secrets import TokenSecrets
+    from node.server.backend.token_secrets import TokenSecrets
 
     for token in sorted(tokens, key=lambda row: row.create_index):
         with suppress(ValueError):

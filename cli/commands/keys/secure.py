@@ -6,13 +6,13 @@ import time
 from pathlib import Path
 from typing import Any
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
 from cli.commands.keys.cluster_keys import KEEP_RECOVERY_FILE, POLL_S, poll_status, read_status
 from cli.commands.keys.recovery import CHANGE_S, KEYS_PATH, ensure_recovery_file
-from cli.flags import Args, Commands, Flag
-from cli.output import echo, note, one_line
-from cli.progress import Progress
-from raftstate.model.cluster_keys import CLUSTER_KEY, DONE, MESH_CA, NODE_CA, SECURE_STEPS
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import echo, note, one_line
+from cli.terminal.progress import Progress
+from raftstate.model.rows.cluster_keys import CLUSTER_KEY, DONE, MESH_CA, NODE_CA, SECURE_STEPS
 
 DEFAULT_FILE = "lictor-recovery.key"
 SHOWN_MAX = 10

@@ -1,1 +1,1 @@
-"""``lictor kubernetes``: prepares a cluster, and starts the processes of `node.kubernetes`."""
+"""``lictor kubernetes``: prepares a cluster, and starts the processes of `node.processes.kubernetes`."""

@@ -11,16 +11,16 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from cli.agent_flags import SET_FLAG
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag
-from cli.input.files import read_text
-from cli.output import echo, note
+from cli.terminal.agent_flags import SET_FLAG
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.input.files import read_text
+from cli.terminal.output import echo, note
 from proxy.logs.serving_output import serving_output
 
 if TYPE_CHECKING:
-    from node.kubernetes.pod_settings import PodSettings
+    from node.processes.kubernetes.pod_settings import PodSettings
 
 NAMESPACE = "lictor"
 _CLUSTER = Flag("cluster", "the Kubernetes cluster's name, unique in this datacenter", "NAME", required=True)
@@ -88,7 +88,7 @@ def setup(args: Args) -> None:
 @serving_output()
 def agent(args: Args) -> int:
     """Run a node's agent, which follows the life cycle of its pods. The chart runs this."""
-    from node.kubernetes.agent import run_node_agent
+    from node.processes.kubernetes.agent import run_node_agent
 
     directory = Path(args.text("data-dir"))
     _exit_on_sigterm()
@@ -110,10 +110,10 @@ def agent(args: Args) -> int:
 @serving_output()
 def sync(args: Args) -> None:
     """Sync Services to the catalog, and services to Kubernetes. The chart runs this."""
-    from node.kubernetes.enrollment import enroll
-    from node.kubernetes.pod_settings import pod_variable
-    from node.kubernetes.sync.instances import Selection
-    from node.kubernetes.sync.process import Export, definition_of, run_sync
+    from node.processes.kubernetes.enrollment import enroll
+    from node.processes.kubernetes.pod_settings import pod_variable
+    from node.processes.kubernetes.sync.instances import Selection
+    from node.processes.kubernetes.sync.process import Export, definition_of, run_sync
 
     cluster = args.text("cluster")
     selection = Selection(
@@ -141,8 +141,8 @@ def sync(args: Args) -> None:
 @serving_output()
 def injector(args: Args) -> None:
     """Serve the admission webhook that adds sidecars to pods. The chart runs this."""
-    from node.kubernetes.injector import run_injector
-    from node.kubernetes.mutation import Injection
+    from node.processes.kubernetes.injector import run_injector
+    from node.processes.kubernetes.mutation import Injection
 
     try:
         resources = dict(json.loads(args.text("resources", "{}")))
@@ -162,7 +162,7 @@ def injector(args: Args) -> None:
 @commands.add("kubernetes init")
 def init(args: Args) -> None:
     """Redirect a pod's traffic to its sidecar. The injector adds this."""
-    from node.kubernetes.redirection import rules_for
+    from node.processes.kubernetes.redirection import rules_for
     from proxy.redirect.installed import install
 
     for warning in install(rules_for(_pod_settings())):
@@ -177,7 +177,7 @@ def sidecar(args: Args) -> int:
     from cli.commands.connect.serving import serving_options
 
     serving = serving_options(args, "lictor kubernetes sidecar")
-    from node.kubernetes.sidecar import run_pod_sidecar
+    from node.processes.kubernetes.sidecar import run_pod_sidecar
 
     _exit_on_sigterm()
     return run_pod_sidecar(_pod_settings(), serving)
@@ -186,7 +186,7 @@ def sidecar(args: Args) -> int:
 def _pod_settings() -> PodSettings:
     import msgspec
 
-    from node.kubernetes.pod_settings import VARIABLE, PodSettings, pod_variable
+    from node.processes.kubernetes.pod_settings import VARIABLE, PodSettings, pod_variable
 
     try:
         return msgspec.json.decode(pod_variable(VARIABLE), type=PodSettings)

@@ -9,10 +9,10 @@ from typing import NamedTuple
 
 from cli.errors import CliError
 from proxy.authz import Decision, compile_policy
-from raftstate.model.clusters import cluster_of
-from raftstate.model.identity import Identity
-from raftstate.model.intention import WILDCARD, Intention, peer_reference
-from raftstate.model.pod_identity import Account
+from raftstate.model.rows.intention import WILDCARD, Intention, peer_reference
+from raftstate.model.values.clusters import cluster_of
+from raftstate.model.values.identity import Identity
+from raftstate.model.values.pod_identity import Account
 
 Names = Mapping[Account, str]
 _ANY_OTHER = "(any other)"

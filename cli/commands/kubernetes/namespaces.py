@@ -7,15 +7,15 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.kubernetes.identities import Names, Rename, decide_names, lost_denials
 from cli.commands.kubernetes.kubectl import Json, Kubectl
 from cli.errors import CliError, UsageError
-from cli.output import name_list, note
-from node.kubernetes.annotations import PREFIX, SERVICE_ANNOTATION
-from raftstate.model.intention import Intention
-from raftstate.model.kubernetes import PodSummary
-from raftstate.model.pod_identity import Account, Pins, parse_account, pin_problem
+from cli.terminal.output import name_list, note
+from node.processes.kubernetes.annotations import PREFIX, SERVICE_ANNOTATION
+from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.kubernetes import PodSummary
+from raftstate.model.values.pod_identity import Account, Pins, parse_account, pin_problem
 
 _FIRST_RELEASE = (0, 6)
 _ALIVE = 1

@@ -6,8 +6,8 @@ import json
 from collections.abc import Iterable
 
 from cli.commands.kubernetes.kubectl import Kubectl
-from node.kubernetes.annotations import PREFIX
-from node.kubernetes.pod_security import ENFORCE_LABEL, forbids_sidecars, rejection_advice
+from node.processes.kubernetes.annotations import PREFIX
+from node.processes.kubernetes.pod_security import ENFORCE_LABEL, forbids_sidecars, rejection_advice
 from raftstate.user_errors import UserFacingError
 
 _CONTAINER = {"name": "check", "image": "lictor", "securityContext": {"capabilities": {"add": ["NET_ADMIN"]}}}

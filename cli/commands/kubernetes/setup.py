@@ -8,13 +8,13 @@ import time
 from collections.abc import Container, Sequence
 from typing import Any
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.kubernetes.kubectl import Json, Kubectl
 from cli.commands.kubernetes.namespaces import Choices, Namespaces
 from cli.errors import CliError, UsageError
-from node.api_client.client import quote
-from node.kubernetes.pod_settings import AUDIENCE
-from raftstate.model.pods import SYNC_PREFIX, auth_method_of
+from node.api.client.client import quote
+from node.processes.kubernetes.pod_settings import AUDIENCE
+from raftstate.model.values.pods import SYNC_PREFIX, auth_method_of
 
 REVIEWER = "lictor-reviewer"
 JOIN_SECRET = "lictor-join-token"  # noqa: S105 - a name
@@ -138,7 +138,8 @@ def _create_reviewer(kubectl: Kubectl, namespace: str) -> tuple[str, str]:
 
 
 def _put_sync_policy(api: Api, cluster: str, *, is_upgraded: bool) -> None:
-    """See `node.access.catalog_sync`. Agents and servers of 0.5.0 require write access to all services instead."""
+    """See `node.backend.acl.catalog_sync`. Agents and servers of 0.5.0 require write access to all services
+    instead."""
     own = SYNC_PREFIX + cluster
     name = auth_method_of(cluster)
     existing = api.get(f"/v1/acl/policy/name/{name}", allow_404=True)

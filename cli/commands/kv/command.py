@@ -7,16 +7,16 @@ import binascii
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
-from cli.changes import JSON_FLAG, reporting_changes, stored
-from cli.check_and_set import cas_flags, cas_params, require_cas_success
-from cli.client import API_FLAGS, QUERY_FLAGS, READ_FLAGS, Api
+from cli.api.changes import JSON_FLAG, reporting_changes, stored
+from cli.api.check_and_set import cas_flags, cas_params, require_cas_success
+from cli.api.client import API_FLAGS, QUERY_FLAGS, READ_FLAGS, Api
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag, whole_number
-from cli.input.files import JSON, lower_keys, parse_text, read_bytes, resolve_text_argument
-from cli.output import called_as_consul, echo, note, one_line, print_json, print_value
-from cli.rows import print_if_json
-from node.api_client.client import key_path
-from raftstate.model.input_warnings import warn
+from cli.terminal.flags import Args, Commands, Flag, whole_number
+from cli.terminal.input.files import JSON, lower_keys, parse_text, read_bytes, resolve_text_argument
+from cli.terminal.output import called_as_consul, echo, note, one_line, print_json, print_value
+from cli.terminal.rows import print_if_json
+from node.api.client.client import key_path
+from raftstate.model.values.input_warnings import warn
 
 _CAS = cas_flags("key")
 _BASE64 = Flag("base64", "the value is base64", switch=True)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
 from cli.errors import UsageError
-from cli.flags import Args, Commands, Flag
-from cli.output import echo
-from node.api_client.client import quote
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import echo
+from node.api.client.client import quote
 
 commands = Commands()
 

@@ -11,12 +11,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
 from cli.commands.kv.lock_protocol import Lock, Semaphore, SessionLock
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag, duration, whole_number
-from cli.output import called_as_consul, note
-from node.wrapped.relay import IGNORED_SIGNALS, RelayedProcess, survive_app_signals
+from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
+from cli.terminal.output import called_as_consul, note
+from node.processes.sidecar.wrapped.relay import IGNORED_SIGNALS, RelayedProcess, survive_app_signals
 
 TTL_S = 15.0
 TTL_S_MIN = 10.0

@@ -20,10 +20,10 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown, Rejected, UserFacingError
-from cli.output import note
-from node.api_client.client import key_path
+from cli.terminal.output import note
+from node.api.client.client import key_path
 
 LOCK_FLAGS = 0x2DDCCBC058A50C18
 SEMAPHORE_FLAGS = 0xE0F69A2BAA414DE0

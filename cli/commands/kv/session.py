@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from cli.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.errors import CliError
-from cli.flags import Args, Commands, Flag
-from cli.output import echo
-from cli.rows import Columns, print_if_json, print_rows
-from node.api_client.client import quote
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import echo
+from cli.terminal.rows import Columns, print_if_json, print_rows
+from node.api.client.client import quote
 
 _ID = "9fa8c1b6-4c24-1a4f-bd1f-4a9f1d8a2f07"
 

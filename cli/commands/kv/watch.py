@@ -10,14 +10,14 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from cli.client import QUERY_FLAGS, Api
+from cli.api.client import QUERY_FLAGS, Api
 from cli.commands.kv.lock import program
 from cli.errors import CliError, Rejected, UsageError
-from cli.flags import Args, Commands, Flag, go_bool
-from cli.output import note, print_json
-from node.api_client.client import quote
-from node.api_client.errors import ApiError
-from node.wrapped.relay import RelayedProcess, survive_app_signals
+from cli.terminal.flags import Args, Commands, Flag, go_bool
+from cli.terminal.output import note, print_json
+from node.api.client.client import quote
+from node.api.client.errors import ApiError
+from node.processes.sidecar.wrapped.relay import RelayedProcess, survive_app_signals
 from raftstate.backoff import Backoff
 
 WAIT_S = 50.0

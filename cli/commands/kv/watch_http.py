@@ -20,7 +20,7 @@ from proxy.http_client.errors import (
 )
 from proxy.http_client.policy import Policy
 from proxy.net.tls_client import context_without_cas
-from raftstate.model.durations import input_duration_s
+from raftstate.model.values.durations import input_duration_s
 
 TIMEOUT_S = 10.0
 _FIELDS = ("path", "method", "timeout", "header", "tls_skip_verify")

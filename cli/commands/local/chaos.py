@@ -9,16 +9,16 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from cli.chaos.history import READ, SLOW_S
-from cli.cluster.ports import port_offset
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag, duration, whole_number
-from cli.output import echo
+from cli.local.chaos.history import READ, SLOW_S
+from cli.local.cluster.ports import port_offset
+from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
+from cli.terminal.output import echo
 
 if TYPE_CHECKING:
-    from cli.chaos.runner import Options
-    from cli.chaos.topology import Topology
-    from cli.cluster.layout import Layout
+    from cli.local.chaos.runner import Options
+    from cli.local.chaos.topology import Topology
+    from cli.local.cluster.layout import Layout
 
 DEFAULT_FAULTS = "kill,pause,partition,one-way,kill-all,disk-full"
 RESULTS = ("history.json", "report.txt", "timeline.svg", "timeline.html")
@@ -65,8 +65,8 @@ def _minutes(text: str) -> float:
 )
 def run(args: Args) -> int:
     """Run clients and faults, then check the history for linearizability."""
-    from cli.chaos.topology import Topology
-    from cli.cluster.layout import Layout
+    from cli.local.chaos.topology import Topology
+    from cli.local.cluster.layout import Layout
 
     flags = [flag for flag in ("dir", "servers", "datacenters") if args.given(flag)]
     if args.given("dir") and args.given("datacenters"):
@@ -98,8 +98,8 @@ def _prepare_output(out: Path) -> None:
 
 
 def _options(args: Args, *, is_federated: bool) -> Options:
-    from cli.chaos.runner import FAULT_KINDS, Options
-    from cli.chaos.system_faults import clock_skew_prefix
+    from cli.local.chaos.runner import FAULT_KINDS, Options
+    from cli.local.chaos.system_faults import clock_skew_prefix
 
     kinds = tuple(args.text("faults", f"{DEFAULT_FAULTS},link" if is_federated else DEFAULT_FAULTS).split(","))
     if unknown := [kind for kind in kinds if kind not in FAULT_KINDS]:
@@ -119,11 +119,11 @@ def _options(args: Args, *, is_federated: bool) -> Options:
 
 
 def _run_on_new_cluster(args: Args, directory: Path, options: Options, out: Path) -> int:
-    from cli.chaos.system_faults import SmallDisks
-    from cli.chaos.topology import Topology
-    from cli.cluster.layout import Layout
-    from cli.cluster.mesh import Mesh
-    from cli.cluster.ownership import remove
+    from cli.local.chaos.system_faults import SmallDisks
+    from cli.local.chaos.topology import Topology
+    from cli.local.cluster.layout import Layout
+    from cli.local.cluster.mesh import Mesh
+    from cli.local.cluster.ownership import remove
 
     layout = Layout(directory)
     if args.given("config"):
@@ -159,9 +159,9 @@ def _run_on_new_cluster(args: Args, directory: Path, options: Options, out: Path
 
 
 def _generate_files(layout: Layout, args: Args) -> None:
-    from cli.cluster.layout import Plan, write_plan
-    from cli.cluster.ports import free_offset
     from cli.commands.local.datacenters import create
+    from cli.local.cluster.layout import Plan, write_plan
+    from cli.local.cluster.ports import free_offset
 
     servers = args.number("servers", 3)
     datacenters = args.number("datacenters", 1)
@@ -177,10 +177,10 @@ def _generate_files(layout: Layout, args: Args) -> None:
 
 def _use_config_file(layout: Layout, args: Args, options: Options) -> None:
     """Use the user's file for a temporary cluster, unless the run would fail or touch existing data."""
-    from cli.cluster.layout import Plan
-    from cli.cluster.placement import Placement
-    from cli.cluster.ports import free_block
-    from cli.cluster.user_config import adopt
+    from cli.local.cluster.layout import Plan
+    from cli.local.cluster.placement import Placement
+    from cli.local.cluster.ports import free_block
+    from cli.local.cluster.user_config import adopt
 
     file = Path(args.text("config"))
     offset = args.value("port-offset") if args.given("port-offset") else 0
@@ -213,9 +213,9 @@ def _with_services(args: Args, topology: Topology, options: Options) -> Options:
     """Add the calls and the faults of the cluster's services. Raises UserFacingError."""
     from msgspec.structs import replace
 
-    from cli.chaos.calls import routes_of
-    from cli.chaos.service_faults import SERVICE_FAULTS, apps_of
-    from cli.cluster.settling import settle
+    from cli.local.chaos.calls import routes_of
+    from cli.local.chaos.service_faults import SERVICE_FAULTS, apps_of
+    from cli.local.cluster.settling import settle
 
     cluster = next(iter(topology.clusters.values()))
     has_apps = all(map(apps_of, topology.clusters.values()))
@@ -235,11 +235,11 @@ def _with_services(args: Args, topology: Topology, options: Options) -> Options:
 def _run_and_check(args: Args, topology: Topology, options: Options, out: Path) -> int:
     import msgspec
 
-    from cli.chaos import report as text
-    from cli.chaos.call_report import call_lines, unrecovered_routes
-    from cli.chaos.runner import run as run_chaos
-    from cli.chaos.timeline import draw, page
-    from cli.cluster.mesh import Mesh
+    from cli.local.chaos import report as text
+    from cli.local.chaos.call_report import call_lines, unrecovered_routes
+    from cli.local.chaos.runner import run as run_chaos
+    from cli.local.chaos.timeline import draw, page
+    from cli.local.cluster.mesh import Mesh
 
     report = asyncio.run(run_chaos(topology, _with_services(args, topology, options), echo))
     slow_s = args.seconds("slow", SLOW_S)

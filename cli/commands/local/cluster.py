@@ -8,15 +8,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
 
-from cli.cluster.call_faults import CallFaults
-from cli.cluster.datacenters import Datacenters, full_name, remove_all
-from cli.cluster.layout import Layout, Plan, tables_of, write_plan
-from cli.cluster.mesh import Mesh, WorkloadStatus
-from cli.cluster.ownership import remove
-from cli.cluster.ports import PortsInUse, free_offset, port_offset, require_free_ports
-from cli.cluster.processes import DEAD, PAUSED, forget_children, stop_all
-from cli.cluster.settling import settle
-from cli.cluster.supervisor import READY_TIMEOUT_S, STOP_TIMEOUT_S, Supervisor
+from cli.api.connection import setting
+from cli.api.local_nodes import DIR_VARIABLE
 from cli.commands.local import datacenters as datacenter_commands
 from cli.commands.local import faults
 from cli.commands.local.selection import (
@@ -29,11 +22,18 @@ from cli.commands.local.selection import (
     supervisor_of,
     targets_of,
 )
-from cli.connection import setting
 from cli.errors import UsageError, UserFacingError
-from cli.flags import Args, Commands, Flag, duration, whole_number
-from cli.local_nodes import DIR_VARIABLE
-from cli.output import echo, has_colours, note, print_json, print_table
+from cli.local.cluster.call_faults import CallFaults
+from cli.local.cluster.datacenters import Datacenters, full_name, remove_all
+from cli.local.cluster.layout import Layout, Plan, tables_of, write_plan
+from cli.local.cluster.mesh import Mesh, WorkloadStatus
+from cli.local.cluster.ownership import remove
+from cli.local.cluster.ports import PortsInUse, free_offset, port_offset, require_free_ports
+from cli.local.cluster.processes import DEAD, PAUSED, forget_children, stop_all
+from cli.local.cluster.settling import settle
+from cli.local.cluster.supervisor import READY_TIMEOUT_S, STOP_TIMEOUT_S, Supervisor
+from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
+from cli.terminal.output import echo, has_colours, note, print_json, print_table
 from proxy.logs.console import escape_controls
 
 DEFAULT_SERVERS = 3
@@ -123,7 +123,7 @@ def _node_counts(args: Args) -> tuple[int, int]:
 
 
 def _from_file(args: Args) -> Supervisor:
-    from cli.cluster.user_config import adopt, new_placement
+    from cli.local.cluster.user_config import adopt, new_placement
 
     layout = layout_of(args)
     file = Path(args.text("config"))
@@ -345,7 +345,7 @@ def restart(args: Args) -> None:
 @commands.add("cluster add", *DIR_AND_TOKEN_FLAGS, arguments="FILE", example="worker.toml")
 def add(args: Args) -> None:
     """Start the [services.NAME] of another file in the running cluster."""
-    from cli.cluster.user_config import add_services
+    from cli.local.cluster.user_config import add_services
 
     services = add_services(layout_of(args), Path(args.positional[0]), has_token=_has_token(args))
     supervisor = supervisor_of(args)

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import asdict, replace
 
-from cli.cluster.datacenters import PORT_STEP, Datacenters, Target, full_name, plans_of, remove_all, write_plans
-from cli.cluster.layout import FEDERATION_KEY, Layout, Plan
-from cli.cluster.ports import PortsInUse, free_offset, require_free_ports
-from cli.cluster.processes import DEAD, PAUSED, forget_children
 from cli.errors import CliError, UserFacingError
-from cli.output import echo, note, print_json, print_table
+from cli.local.cluster.datacenters import PORT_STEP, Datacenters, Target, full_name, plans_of, remove_all, write_plans
+from cli.local.cluster.layout import FEDERATION_KEY, Layout, Plan
+from cli.local.cluster.ports import PortsInUse, free_offset, require_free_ports
+from cli.local.cluster.processes import DEAD, PAUSED, forget_children
+from cli.terminal.output import echo, note, print_json, print_table
 
 
 def create(layout: Layout, plan: Plan, count: int, *, auto_ports: bool) -> None:

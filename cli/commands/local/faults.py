@@ -4,10 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from cli.cluster.call_faults import CallFault, CallFaults, isolation
-from cli.cluster.datacenters import full_name
-from cli.cluster.processes import DEAD, PAUSED
-from cli.cluster.supervisor import STOP_TIMEOUT_S, Supervisor
 from cli.commands.local.selection import (
     DIR_AND_TOKEN_FLAGS,
     TOKEN_FLAGS,
@@ -17,9 +13,13 @@ from cli.commands.local.selection import (
     targets_of,
 )
 from cli.errors import UsageError
-from cli.flags import Args, Commands, Flag, duration, whole_number
-from cli.output import echo, note
-from raftstate.model.request_tests import BLACKHOLE, RESET
+from cli.local.cluster.call_faults import CallFault, CallFaults, isolation
+from cli.local.cluster.datacenters import full_name
+from cli.local.cluster.processes import DEAD, PAUSED
+from cli.local.cluster.supervisor import STOP_TIMEOUT_S, Supervisor
+from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
+from cli.terminal.output import echo, note
+from raftstate.model.proxy.request_tests import BLACKHOLE, RESET
 
 commands = Commands()
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from cli.cluster.datacenters import Datacenters, Target, full_name
-from cli.cluster.layout import Layout
-from cli.cluster.supervisor import Supervisor
-from cli.connection import CONNECTION_FLAGS, given_token
-from cli.flags import Args, Flag
-from cli.local_nodes import DEFAULT_DIR, DIR_VARIABLE, default_directory
+from cli.api.connection import CONNECTION_FLAGS, given_token
+from cli.api.local_nodes import DEFAULT_DIR, DIR_VARIABLE, default_directory
+from cli.local.cluster.datacenters import Datacenters, Target, full_name
+from cli.local.cluster.layout import Layout
+from cli.local.cluster.supervisor import Supervisor
+from cli.terminal.flags import Args, Flag
 
 TOKEN_FLAGS = tuple(flag for flag in CONNECTION_FLAGS if flag.name in ("token", "token-file"))
 cluster_dir_flag = Flag("dir", f"the cluster's directory (default: {DIR_VARIABLE}, or ./{DEFAULT_DIR})", "DIR")

@@ -8,18 +8,18 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
-from cli.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.host_defaults import is_host_agent
+from cli.api.member_versions import mixed_versions, version_of
 from cli.commands.members.removed_hosts import warn_of_remaining_tokens
 from cli.errors import EXIT_USAGE, CliError, Rejected, UsageError
-from cli.flags import Args, Commands, Flag
-from cli.host_defaults import is_host_agent
-from cli.input.files import read_text
-from cli.member_versions import mixed_versions, version_of
-from cli.output import called_as_consul, echo, note, print_table
-from cli.rows import print_if_json
-from node.api_client.client import FEDERATION_CHANGE_S, quote
-from node.api_client.errors import ApiError
-from raftstate.model.address import host_port
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.input.files import read_text
+from cli.terminal.output import called_as_consul, echo, note, print_table
+from cli.terminal.rows import print_if_json
+from node.api.client.client import FEDERATION_CHANGE_S, quote
+from node.api.client.errors import ApiError
+from raftstate.model.values.address import host_port
 
 SEARCH_WAIT_S = 30.0
 LEADER_POLL_S = 0.5

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from cli.client import API_FLAGS, Api
-from cli.flags import Args, Commands, Flag
-from cli.member_versions import mixed_versions
-from cli.output import echo, note
-from cli.rows import print_if_json
-from node.api_client.client import quote
+from cli.api.client import API_FLAGS, Api
+from cli.api.member_versions import mixed_versions
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import echo, note
+from cli.terminal.rows import print_if_json
+from node.api.client.client import quote
 
 commands = Commands()
 

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.errors import Rejected
 from raftstate.model.reason_codes import UNSUPPORTED
 
 
 def token_owners(api: Api) -> dict[str, str]:
     """Return the node of each host's token, by accessor ID. Raises UserFacingError."""
-    from raftstate.model.hosts import described_owner
+    from raftstate.model.rows.hosts import described_owner
 
     try:
         return dict(api.get("/v1/operator/host-tokens").json())

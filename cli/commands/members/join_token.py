@@ -6,13 +6,13 @@ import os
 import re
 from typing import Any
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
+from cli.api.host_defaults import is_host_agent
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag, whole_number
-from cli.host_defaults import is_host_agent
-from cli.output import echo, make_stdout_private, note, print_table
-from cli.rows import print_if_json
-from node.api_client.client import quote
+from cli.terminal.flags import Args, Commands, Flag, whole_number
+from cli.terminal.output import echo, make_stdout_private, note, print_table
+from cli.terminal.rows import print_if_json
+from node.api.client.client import quote
 
 _HOST_PORT = re.compile(r"([\w.-]+|\[[0-9a-fA-F:]+\]):(?P<port>\d{1,5})", re.ASCII)
 _LIMITS = (

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.members.host_tokens import token_owners
 from cli.errors import UserFacingError
-from cli.output import note, one_line
+from cli.terminal.output import note, one_line
 
 
 def warn_of_remaining_tokens(api: Api, node: str) -> None:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from cli.client import QUERY_FLAGS, Api
+from cli.api.client import QUERY_FLAGS, Api
 from cli.errors import CliError
-from cli.flags import Args, Commands, Flag
-from cli.output import echo
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import echo
 
 UNMEASURED = 1.5
 """The error value of a coordinate that has never been measured."""

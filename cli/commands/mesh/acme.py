@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from cli.client import API_FLAGS, Api
-from cli.flags import Args, Commands
-from cli.output import echo
-from node.api_client.client import quote
+from cli.api.client import API_FLAGS, Api
+from cli.terminal.flags import Args, Commands
+from cli.terminal.output import echo
+from node.api.client.client import quote
 
 commands = Commands()
 

@@ -9,11 +9,11 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
 from cli.errors import EXIT_FAILED, CliError, NoAgent, NoLeader, UsageError
-from cli.flags import Args, Commands, Flag, duration, whole_number
-from cli.output import Styled, echo, note, one_line, print_json, print_table
-from node.api_client.client import quote
+from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
+from cli.terminal.output import Styled, echo, note, one_line, print_json, print_table
+from node.api.client.client import quote
 
 POLL_INTERVAL_S = 1.0
 REPEAT_INTERVAL_S = 30.0

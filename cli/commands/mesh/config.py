@@ -6,16 +6,16 @@ import json
 from contextlib import AbstractContextManager
 from typing import Any
 
-from cli.changes import JSON_FLAG, reporting_changes, stored
-from cli.check_and_set import cas_flags, cas_params, require_cas_success
-from cli.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.changes import JSON_FLAG, reporting_changes, stored
+from cli.api.check_and_set import cas_flags, cas_params, require_cas_success
+from cli.api.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.entry_warnings import warning_of
 from cli.commands.mesh.config_chain import format_chain
-from cli.entry_warnings import warning_of
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag
-from cli.input.files import read_object
-from cli.output import echo, print_json, print_table
-from node.api_client.client import quote
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.input.files import read_object
+from cli.terminal.output import echo, print_json, print_table
+from node.api.client.client import quote
 
 _KIND = Flag("kind", "service-defaults, service-resolver, service-splitter, service-router, …", "KIND")
 _NAME = Flag("name", "entry name: the service, or global for proxy-defaults", "NAME")
@@ -83,7 +83,7 @@ def list_names(args: Args) -> None:
     if kind:
         entries = api.rows(_path(kind))
     else:
-        from raftstate.chain import stored_kinds  # takes a moment to load
+        from raftstate.entries import stored_kinds  # takes a moment to load
 
         entries = [entry for kind in stored_kinds() for entry in api.rows(_path(kind))]
     if args.boolean("json"):

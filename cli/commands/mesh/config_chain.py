@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from raftstate.model.clusters import cluster_of, describe_service
+from raftstate.model.values.clusters import cluster_of, describe_service
 
 _WIDTH = 40
 

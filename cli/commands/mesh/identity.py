@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import json
 
-from cli.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag
-from cli.output import echo, note
-from cli.rows import print_rows
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import echo, note
+from cli.terminal.rows import print_rows
 
 REVOCATIONS = "/v1/connect/revocations"
 MATCHED_HEADER = "X-Lictor-Matched"

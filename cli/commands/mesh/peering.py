@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from cli.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.errors import CliError
-from cli.flags import Args, Commands, Flag
-from cli.input.files import resolve_text_argument
-from cli.output import Styled, echo, make_stdout_private, note, one_line
-from cli.rows import Columns, print_if_json, print_rows
-from node.api_client.client import quote
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.input.files import resolve_text_argument
+from cli.terminal.output import Styled, echo, make_stdout_private, note, one_line
+from cli.terminal.rows import Columns, print_if_json, print_rows
+from node.api.client.client import quote
 
 _NAME = Flag("name", "this cluster's name for the peer", "NAME", required=True)
 _META = Flag("meta", "metadata of the peering; may be repeated", "KEY=VALUE", many=True)

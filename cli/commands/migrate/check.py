@@ -10,23 +10,23 @@ from typing import Any
 
 from cli.commands.apply.route_warnings import warn_of_routing_differences
 from cli.errors import CliError
-from node.api_client.client import ApiClient
-from node.api_client.idle_connections import IdleConnections
-from node.desired_state.plan import DELETE
-from node.importing.importer import Importer
-from node.importing.read import read_settings, read_unsupported
-from node.importing.rows import KINDS_WITH_IDS, RowKey
+from node.api.client.client import ApiClient
+from node.api.client.idle_connections import IdleConnections
+from node.api.desired_state.plan import DELETE
+from node.backend.protocol.migration_rpcs import MigrationStatus
 from node.migration.clusters import Consul, Lictor
 from node.migration.connection_limit import limit_warnings
 from node.migration.consul_files import service_definition
 from node.migration.handover import programs_on_servers
+from node.migration.importing.importer import Importer
+from node.migration.importing.read import read_settings, read_unsupported
+from node.migration.importing.rows import KINDS_WITH_IDS, RowKey
 from node.migration.mirror.catalog import ConsulCatalog
 from node.migration.mirror.nodes import Origin, shared_servers
 from node.migration.mirror.trust import ROOTS_PATH, read_roots
 from node.migration.rehearsal import rehearse
-from node.protocol.migration_rpcs import MigrationStatus
-from raftstate.model.acl import MANAGEMENT_ID
-from raftstate.model.catalog import ALL_GATEWAYS, GATEWAYS, SERF_HEALTH
+from raftstate.model.rows.acl import MANAGEMENT_ID
+from raftstate.model.rows.catalog import ALL_GATEWAYS, GATEWAYS, SERF_HEALTH
 from raftstate.state.kv import VALUE_MAX
 
 VERSION_MIN = (1, 7)

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
+from cli.api.connection import given_token, resolve_token
 from cli.commands.from_consul.command import SOURCE_FLAGS, source_api
 from cli.commands.migrate import finish as finishing
 from cli.commands.migrate.check import check_migration, has_mesh
@@ -22,10 +23,9 @@ from cli.commands.migrate.units import shared_token
 from cli.commands.migrate.units.client import ClientUnits
 from cli.commands.migrate.units.follower import Follower
 from cli.commands.setup.backups import RECOVERY_FILE
-from cli.connection import given_token, resolve_token
 from cli.errors import EXIT_FAILED, CliError, UsageError
-from cli.flags import Args, Commands, Flag, duration
-from cli.output import echo
+from cli.terminal.flags import Args, Commands, Flag, duration
+from cli.terminal.output import echo
 from node.errors import NodeError
 from node.migration import handover
 from node.migration.clusters import Consul, Lictor, StatusSource

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from cli.cluster.processes import LICTOR
 from cli.errors import CliError, UsageError
-from cli.output import note
+from cli.local.cluster.processes import LICTOR
+from cli.terminal.output import note
 
 
 def parse_flags(text: str) -> list[str]:

@@ -12,12 +12,12 @@ from typing import Protocol
 
 from cli.commands.migrate.hooks import Hook
 from cli.errors import CliError, NoAgent, NoLeader, Rejected, UserFacingError
-from cli.output import echo, note
+from cli.terminal.output import echo, note
+from node.backend.protocol.migration_rpcs import MigrationStatus
 from node.migration import handover
 from node.migration.clusters import POLL_S, Consul, Lictor, wait_for
 from node.migration.conclusion import EXIT_WAIT_S
-from node.protocol.migration_rpcs import MigrationStatus
-from raftstate.model.migration import Handover, Phase, Stage
+from raftstate.model.rows.migration import Handover, Phase, Stage
 from raftstate.state.commands import AdvanceHandover, EndMigration, RequestHandover
 
 END_WAIT_S = 3 * EXIT_WAIT_S

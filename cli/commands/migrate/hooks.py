@@ -6,7 +6,7 @@ import subprocess
 from dataclasses import dataclass
 
 from cli.errors import CliError
-from cli.output import note
+from cli.terminal.output import note
 
 
 @dataclass(frozen=True)

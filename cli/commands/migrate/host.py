@@ -10,7 +10,7 @@ from dataclasses import dataclass
 import msgspec
 from msgspec.structs import replace
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.migrate import connection_hold
 from cli.commands.migrate.host_state import (
     DRAIN_REASON,
@@ -25,17 +25,17 @@ from cli.commands.migrate.host_state import (
 from cli.commands.migrate.programs import Programs, Side
 from cli.commands.migrate.replay import adopted_node, forget_registrations, replay_registrations
 from cli.errors import CliError, Rejected, UserFacingError
-from cli.output import echo, note, one_line
-from node.api_client.client import quote
-from node.api_client.errors import AgentDown
+from cli.terminal.output import echo, note, one_line
+from node.api.client.client import quote
+from node.api.client.errors import AgentDown
+from node.backend.protocol.migration_rpcs import Part
 from node.errors import NodeError
 from node.host.files import read_json_file, remove, write_private
 from node.migration.clusters import StatusSource, wait_for
 from node.migration.consul_files import read_consul_registrations
 from node.migration.errors import NotJoined
-from node.protocol.migration_rpcs import Part
-from raftstate.model.catalog import PASSING, SERF_HEALTH
-from raftstate.model.migration import Phase
+from raftstate.model.rows.catalog import PASSING, SERF_HEALTH
+from raftstate.model.rows.migration import Phase
 
 IN_FLIGHT_S = 1.0
 """The time for calls that began just before the hold."""

@@ -7,11 +7,11 @@ from typing import Any
 
 import msgspec
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.migrate.connection_hold import listening_ports
 from cli.errors import CliError
-from node.api_client.client import quote
-from raftstate.model.catalog import CRITICAL, KIND_CONNECT_PROXY
+from node.api.client.client import quote
+from raftstate.model.rows.catalog import CRITICAL, KIND_CONNECT_PROXY
 
 MAINTENANCE = "_node_maintenance"
 DRAIN_REASON = "lictor migrate host is moving this host"

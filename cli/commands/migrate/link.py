@@ -5,7 +5,7 @@ from __future__ import annotations
 from cli.commands.migrate.check import Findings, check_migration, has_mesh
 from cli.commands.migrate.mirror import KEY_NOTICE
 from cli.errors import CliError
-from cli.output import Styled, echo, note, one_line
+from cli.terminal.output import Styled, echo, note, one_line
 from node.migration.clusters import Consul, Lictor
 from node.migration.mirror.trust import read_roots, trust_command
 from raftstate.state.commands import StartMigration

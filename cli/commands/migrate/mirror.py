@@ -8,12 +8,12 @@ import uuid
 import msgspec
 
 from cli.errors import CliError, UserFacingError
-from cli.output import note, one_line
+from cli.terminal.output import note, one_line
+from node.backend.protocol.migration_rpcs import MigrationAccess, MigrationStatus, Part
 from node.errors import PkiError
 from node.migration.clusters import Consul, Lictor
 from node.migration.mirror.rounds import PAUSE_S, describe, run_mirror
-from node.protocol.migration_rpcs import MigrationAccess, MigrationStatus, Part
-from node.tls.pem_files import KeyPair, read_key_pair
+from node.security.tls.pem_files import KeyPair, read_key_pair
 from raftstate.state.commands import DelegateMigration
 
 KEY_NOTICE = (

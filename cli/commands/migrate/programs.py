@@ -9,11 +9,11 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Protocol
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.migrate.early_join import join_early
 from cli.commands.migrate.hooks import Hook
 from cli.errors import UserFacingError
-from cli.output import note
+from cli.terminal.output import note
 
 
 class Side(StrEnum):

@@ -10,20 +10,20 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.migrate.users import User
 from node.agent.checks.ttl_states import TtlState
-from node.agent.definitions import CheckDefinition, ServiceDefinition
 from node.agent.store import AgentStore, SavedCheck, SavedService
-from node.api_client.client import quote
+from node.api.client.client import quote
+from node.config.definitions.services_and_checks import CheckDefinition, ServiceDefinition
 from node.host.directory import HostDirectory
 from node.host.files import read_json_file
 from node.migration.adoption import MARKER, TTL_FILE
 from node.migration.consul_files import DURATIONS, SavedRegistrations, read_consul_registrations, set_fields
-from node.startup.configured import Registered, read_registered
-from raftstate.model.address import host_port
-from raftstate.model.catalog import SIDECAR_SUFFIX
-from raftstate.model.durations import format_duration
+from node.processes.startup.configured import Registered, read_registered
+from raftstate.model.rows.catalog import SIDECAR_SUFFIX
+from raftstate.model.values.address import host_port
+from raftstate.model.values.durations import format_duration
 
 
 def replay_registrations(consul: Api, data_dir: Path, lictor_dir: Path, node: str) -> None:

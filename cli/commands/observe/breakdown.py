@@ -6,12 +6,12 @@ import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.observe.screen import live_table, plain_text
 from cli.errors import CliError
-from cli.output import Styled, echo, one_line, print_table
-from node.api_client.client import quote
-from raftstate.model.pod_identity import display_name, mesh_name, parse_account
+from cli.terminal.output import Styled, echo, one_line, print_table
+from node.api.client.client import quote
+from raftstate.model.values.pod_identity import display_name, mesh_name, parse_account
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

@@ -7,9 +7,9 @@ from typing import Any
 
 import msgspec
 
-from cli.output import one_line
-from node.protocol.migration_rpcs import MigrationStatus, Part
-from raftstate.model.migration import Phase
+from cli.terminal.output import one_line
+from node.backend.protocol.migration_rpcs import MigrationStatus, Part
+from raftstate.model.rows.migration import Phase
 
 
 def progress_lines(fields: Any) -> Iterator[str]:

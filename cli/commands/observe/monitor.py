@@ -5,10 +5,10 @@ from __future__ import annotations
 import codecs
 from collections.abc import Iterable, Iterator
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
 from cli.errors import CliError
-from cli.flags import Args, Commands, Flag, whole_number
-from cli.output import echo
+from cli.terminal.flags import Args, Commands, Flag, whole_number
+from cli.terminal.output import echo
 
 LEVELS = ("trace", "debug", "info", "warn", "err")
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from cli.client import Api
+from cli.api.client import Api
+from cli.api.member_versions import EARLY_RELEASES, UNKNOWN, by_version
 from cli.commands.mesh.peering import styled_state
 from cli.errors import UserFacingError
-from cli.member_versions import EARLY_RELEASES, UNKNOWN, by_version
-from cli.output import Styled, echo, name_list, one_line, print_table
-from node.api_client.client import Params, Response
-from node.diagnosis.findings import FailingCalls, is_cluster_cause
-from raftstate.model.pod_identity import display_name
+from cli.terminal.output import Styled, echo, name_list, one_line, print_table
+from node.api.client.client import Params, Response
+from node.observability.diagnosis.findings import FailingCalls, is_cluster_cause
+from raftstate.model.values.pod_identity import display_name
 
 PROBLEMS_MAX = 8
 """How many problems are printed. Those of the cluster and its links are all printed, and so are this many problems

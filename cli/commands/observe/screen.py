@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, TypeVar
 
 from cli.errors import NoAgent, NoLeader
-from cli.output import Styled, has_colours, one_line
+from cli.terminal.output import Styled, has_colours, one_line
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

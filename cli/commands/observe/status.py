@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from cli.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.commands.observe.overview import (
     HIDDEN_SIDECARS,
     NO_SIDECARS,
@@ -17,10 +17,10 @@ from cli.commands.observe.overview import (
     status_lines,
 )
 from cli.errors import EXIT_FAILED, EXIT_NO_LEADER
-from cli.flags import Args, Commands, Flag
-from cli.output import Styled, as_text, called_as_consul, echo, note, one_line, print_json, print_table
-from cli.rows import Columns, print_if_json, print_rows
-from raftstate.model.clusters import describe_cluster
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import Styled, as_text, called_as_consul, echo, note, one_line, print_json, print_table
+from cli.terminal.rows import Columns, print_if_json, print_rows
+from raftstate.model.values.clusters import describe_cluster
 
 commands = Commands()
 

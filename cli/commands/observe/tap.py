@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
 from cli.commands.observe.monitor import split_lines
 from cli.errors import CliError
-from cli.flags import Args, Commands, Flag
-from cli.output import Styled, echo, note, one_line
-from node.api_client.client import quote
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import Styled, echo, note, one_line
+from node.api.client.client import quote
 
 commands = Commands()
 

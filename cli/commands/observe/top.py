@@ -8,17 +8,17 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
 from cli.commands.observe import breakdown
 from cli.commands.observe.breakdown import figure_cells, latency_cell, rate_cell
 from cli.commands.observe.overview import HIDDEN_SIDECARS, NO_SIDECARS
 from cli.commands.observe.screen import live_table, plain_text, show_live
-from cli.flags import Args, Commands, Flag
-from cli.output import Styled, echo, note, one_line, print_json, print_table
-from node.traffic.plaintext import permissive_services
-from raftstate.model.address import host_port
-from raftstate.model.catalog import GATEWAYS
-from raftstate.model.pod_identity import display_name, with_display_names
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import Styled, echo, note, one_line, print_json, print_table
+from node.observability.traffic.plaintext import permissive_services
+from raftstate.model.rows.catalog import GATEWAYS
+from raftstate.model.values.address import host_port
+from raftstate.model.values.pod_identity import display_name, with_display_names
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

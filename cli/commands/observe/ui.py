@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 import webbrowser
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
+from cli.api.host_defaults import agent_address, is_host_agent
 from cli.errors import UsageError
-from cli.flags import Args, Commands, Flag
-from cli.host_defaults import agent_address, is_host_agent
-from cli.output import echo, note
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import echo, note
 
 _DISPLAY_VARIABLES = ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")
 """If one of these environment variables is set, a browser can open a window."""

@@ -7,15 +7,15 @@ import textwrap
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
 from cli.commands.observe.overview import get_diagnosis, print_datacenter_note
 from cli.errors import UsageError
-from cli.flags import Args, Commands, Flag
-from cli.output import Styled, echo, one_line, print_table
-from cli.rows import print_if_json
-from node.api_client.client import quote
-from node.diagnosis.findings import CAUSES, NOTHING
-from raftstate.model.catalog import GATEWAYS
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import Styled, echo, one_line, print_table
+from cli.terminal.rows import print_if_json
+from node.api.client.client import quote
+from node.observability.diagnosis.findings import CAUSES, NOTHING
+from raftstate.model.rows.catalog import GATEWAYS
 
 _CODES = textwrap.fill(
     "The exit code identifies the cause: " + "; ".join(f"{code} {cause}" for cause, code in CAUSES.items()) + ".", 100
@@ -99,7 +99,7 @@ def _explain_ingress(args: Args, service: str) -> int:
     if print_if_json(args, routes):
         return status
     if is_hidden:
-        from node.diagnosis.catalog.paths import HIDDEN  # imported late: other commands need no catalog
+        from node.observability.diagnosis.catalog.paths import HIDDEN  # imported late: other commands need no catalog
 
         reason = HIDDEN(what=f"a gateway that routes to {service}", permission="service:read on the gateway")
         echo(Styled(one_line(reason.text), "red"))
@@ -155,7 +155,7 @@ def _explain_certificate(api: Api, name: str, *, only_failed: bool) -> int | Non
     for condition in entry.get("Status", {}).get("Conditions", ()):
         text = one_line(f"the certificate {name}: {condition['Message']}")
         if condition["Reason"] == "OrderFailed":
-            from raftstate.chain.certificate_status import remedy_for  # loads every kind of entry
+            from raftstate.entries.certificate_status import remedy_for  # loads every kind of entry
 
             echo(Styled(text, "red"))
             echo(f"To fix it: {remedy_for(name, entry, condition['Message'])}")

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from cli.client import READ_FLAGS, Api
-from cli.flags import Args, Commands, Flag, whole_number
-from cli.output import note
-from cli.rows import Columns, print_if_json, print_rows
+from cli.api.client import READ_FLAGS, Api
+from cli.terminal.flags import Args, Commands, Flag, whole_number
+from cli.terminal.output import note
+from cli.terminal.rows import Columns, print_if_json, print_rows
 
 _COLUMNS: Columns = {
     "Node": "Node",

@@ -5,16 +5,16 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
-from cli.changes import JSON_FLAG, reporting_changes, stored
-from cli.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.changes import JSON_FLAG, reporting_changes, stored
+from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.commands.keys import cluster_keys
 from cli.commands.members.removed_hosts import warn_of_remaining_tokens
 from cli.commands.operator import callers
 from cli.commands.operator import federation as replication
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag, go_bool, whole_number
-from cli.output import echo, note, one_line, print_json, print_table
-from cli.rows import Columns, print_if_json, print_rows
+from cli.terminal.flags import Args, Commands, Flag, go_bool, whole_number
+from cli.terminal.output import echo, note, one_line, print_json, print_table
+from cli.terminal.rows import Columns, print_if_json, print_rows
 
 if TYPE_CHECKING:
     from node.config.settings import ClusterConfig, NodeConfig
@@ -110,7 +110,7 @@ def add_peer(args: Args) -> None:
 def recover(args: Args) -> None:
     """Let a stopped server whose Raft data is damaged or lost rejoin its peers."""
     from node.config.placement import load_placed
-    from node.server.rejoin import recover as prepare
+    from node.server.membership.rejoin import recover as prepare
 
     config = load_placed(args.text("config"), args.text("node")).cluster
     node = config.node(args.text("node"))
@@ -126,8 +126,8 @@ def recover(args: Args) -> None:
 
 def _force_members(config: ClusterConfig, node: NodeConfig, peers: str) -> None:
     from node.config.state_ownership import certified_name
-    from node.server.forced_recovery import force_members, parse_peers
-    from node.server.remembered_members import last_known_servers
+    from node.server.membership.forced_recovery import force_members, parse_peers
+    from node.server.membership.remembered_members import last_known_servers
     from raftstate.state.links import Links
 
     result = force_members(config, node, parse_peers(peers, config, last_known_servers(config, node)))

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
 from cli.errors import CliError, Rejected, UserFacingError
-from cli.flags import Args, Commands, Flag
-from cli.output import echo, note, one_line, print_table
-from cli.rows import Columns, print_if_json, print_rows
-from node.api_client.client import FEDERATION_CHANGE_S
-from node.protocol.replication_rpcs import BLOCKED, FAILING, ReplicationStatus
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import echo, note, one_line, print_table
+from cli.terminal.rows import Columns, print_if_json, print_rows
+from node.api.client.client import FEDERATION_CHANGE_S
+from node.backend.protocol.replication_rpcs import BLOCKED, FAILING, ReplicationStatus
 from raftstate.model.reason_codes import PROMOTION_PENDING
 
 _PATH = "/v1/operator/federation"
@@ -68,8 +68,8 @@ def _print_replication(datacenter: str, replication: ReplicationStatus) -> None:
 
 def _conflicts(datacenter: str, replication: ReplicationStatus) -> str:
     """Return the objects that block replication, and the ways to unblock it."""
-    from node.diagnosis.catalog.cluster import UNBLOCK
-    from node.diagnosis.rules.cluster import blocked_replication  # loads every rule
+    from node.observability.diagnosis.catalog.cluster import UNBLOCK
+    from node.observability.diagnosis.rules.cluster import blocked_replication  # loads every rule
 
     names = [one_line(name) for name in replication["Conflicts"]]
     if omitted := replication["ConflictCount"] - len(names):

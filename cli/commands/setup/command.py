@@ -10,8 +10,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from cli.changes import JSON_FLAG, reporting_changes
-from cli.client import Api
+from cli.api.changes import JSON_FLAG, reporting_changes
+from cli.api.client import Api
+from cli.api.host_defaults import DATA_DIR, DATA_DIR_VARIABLE, agent_address, trusted_address
 from cli.commands.setup import backups, https, install, lockout
 from cli.commands.setup.backups import RECOVERY_FILE
 from cli.commands.setup.directory import DATA_DIR_FLAG, as_owner, directory_of
@@ -31,31 +32,30 @@ from cli.commands.setup.units import (
     supervisor_of,
 )
 from cli.errors import CliError, Rejected, UsageError, UserFacingError
-from cli.flags import Args, Commands, Flag, port
-from cli.host_defaults import DATA_DIR, DATA_DIR_VARIABLE, agent_address, trusted_address
-from cli.input.files import read_text
-from cli.output import echo, note, print_json
-from node.auto_join.lookup import look_up
-from node.auto_join.sources import describe, is_source, parse_source
+from cli.terminal.flags import Args, Commands, Flag, port
+from cli.terminal.input.files import read_text
+from cli.terminal.output import echo, note, print_json
+from node.backend.rpc.join import server_addresses
+from node.config.auto_join.lookup import look_up
+from node.config.auto_join.sources import describe, is_source, parse_source
+from node.config.consul.host import Interfaces, host_addresses
+from node.config.consul.this_host import interfaces
 from node.config.file import load_config, parse_config
 from node.config.placement import detect_address, load_placed
 from node.config.settings import RPC_PORT, SERVER, ClusterConfig, NodeConfig
 from node.config.state_ownership import load_config_of, states_in
 from node.config.toml_text import toml_of
-from node.consul_config.host import Interfaces, host_addresses
-from node.consul_config.this_host import interfaces
 from node.errors import ClonedHost, PkiError
 from node.host.addresses import split_address
 from node.host.directory import Author, HostDirectory
 from node.host.files import update_private, write_public
 from node.host.host_tokens import DNS, MANAGEMENT, read_token, save_tokens, token_path
 from node.host.join_addresses import save_join_addresses
-from node.rpc.join import server_addresses
-from node.startup.token_join import join_cluster
-from node.tls.certificates import ensure_local_pki, require_node
-from node.tls.join_tokens import parse_token
-from raftstate.model.address import host_port
+from node.processes.startup.token_join import join_cluster
+from node.security.tls.certificates import ensure_local_pki, require_node
+from node.security.tls.join_tokens import parse_token
 from raftstate.model.reason_codes import TOKEN_NOT_FOUND
+from raftstate.model.values.address import host_port
 
 SERVERS_MIN = 3
 _PORTS = ("rpc-port", "http-port", "dns-port")

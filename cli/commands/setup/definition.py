@@ -13,19 +13,19 @@ from msgspec.structs import replace
 
 from cli.commands.catalog.services import read_definitions
 from cli.errors import UsageError
-from cli.flags import Args
-from node.agent.definition_files import from_file
-from node.agent.definitions import CheckDefinition, ConnectDefinition, ServiceDefinition
-from node.agent.proxy_definition import ProxyDefinition, UpstreamDefinition
+from cli.terminal.flags import Args
 from node.agent.store import AgentStore, SavedService
+from node.config.definitions.files import from_file
+from node.config.definitions.proxy import ProxyDefinition, UpstreamDefinition
+from node.config.definitions.services_and_checks import CheckDefinition, ConnectDefinition, ServiceDefinition
+from node.config.input.consul_json import convert
 from node.config.state_ownership import states_in
 from node.host.directory import HostDirectory
-from node.input.consul_json import convert
-from node.sidecar.app_checks import APP_CHECK, app_check
-from raftstate.model.address import LOOPBACK, host_port
-from raftstate.model.catalog import SIDECAR_SUFFIX
-from raftstate.model.durations import format_duration
-from raftstate.model.ports import default_port
+from node.processes.sidecar.app_checks import APP_CHECK, app_check
+from raftstate.model.rows.catalog import SIDECAR_SUFFIX
+from raftstate.model.rows.ports import default_port
+from raftstate.model.values.address import LOOPBACK, host_port
+from raftstate.model.values.durations import format_duration
 
 CHECK_KINDS = ("http", "grpc", "tcp")
 CHECK_INTERVAL_S = 10.0

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from cli.api.host_defaults import DATA_DIR, DATA_DIR_VARIABLE, data_dir
 from cli.errors import CliError
-from cli.flags import Args, Flag
-from cli.host_defaults import DATA_DIR, DATA_DIR_VARIABLE, data_dir
+from cli.terminal.flags import Args, Flag
 
 DATA_DIR_FLAG = Flag("data-dir", f"the host's data directory (default: ${DATA_DIR_VARIABLE}, or {DATA_DIR})", "DIR")
 

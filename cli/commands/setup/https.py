@@ -8,13 +8,13 @@ from pathlib import Path
 from typing import Any
 
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Flag, port
+from cli.terminal.flags import Args, Flag, port
 from node.config.file import parse_config
 from node.config.settings import ANY_ADDRESS, ClusterConfig, NodeConfig
 from node.config.toml_text import with_node_keys
 from node.host.directory import Author, HostDirectory
 from node.host.files import write_public
-from node.tls.contexts import TlsFiles
+from node.security.tls.contexts import TlsFiles
 
 DEFAULT_PORT = 8501
 FLAGS = (

@@ -7,10 +7,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+from cli.api.host_defaults import DATA_DIR
 from cli.errors import CliError
-from cli.flags import Args, Commands, Flag
-from cli.host_defaults import DATA_DIR
-from cli.output import echo, note
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import echo, note
 from node.host.bundle import bundle_directory
 from node.version import LICTOR_VERSION
 

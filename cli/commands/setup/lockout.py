@@ -10,18 +10,18 @@ from pathlib import Path
 from cli.commands.setup.directory import as_owner
 from cli.commands.setup.services import SHARED_DIRECTORY, sidecar_units
 from cli.commands.setup.units import AGENT_UNIT, BACKUP_UNIT, LockedOut, Supervisor, Unit
-from cli.output import note
-from node.client.clone_guard import reject_known_copy
-from node.client.known_servers import KnownServers
+from cli.terminal.output import note
+from node.agent.servers.clone_guard import reject_known_copy
+from node.agent.servers.known_servers import KnownServers
+from node.backend.rpc.client import dial
+from node.backend.rpc.join import server_addresses
 from node.config.settings import ClusterConfig, NodeConfig
 from node.config.state_ownership import states_in
 from node.errors import NodeError, TimedOut, UnknownMethod, UntrustedServer
 from node.host.directory import HostDirectory, StateDirectory
 from node.host.join_addresses import read_join_addresses
-from node.rpc.client import dial
-from node.rpc.join import server_addresses
-from node.server.remembered_members import last_known_servers
-from node.tls.contexts import ALPN_RPC, TlsFiles, client_context
+from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context
+from node.server.membership.remembered_members import last_known_servers
 
 REJECTED = (
     "the servers reject this host's certificate. It was probably expelled, or another host has taken over its name: "

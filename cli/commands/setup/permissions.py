@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
 from cli.commands.members.host_tokens import token_owners
 from cli.commands.setup.tokens import issue_token, service_grant
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag
-from cli.output import echo, print_json
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import echo, print_json
 from node.host.host_tokens import file_name_problem, service_token
-from raftstate.model.hosts import host_id_in, is_described_as
+from raftstate.model.rows.hosts import host_id_in, is_described_as
 
 _FLAGS = (
     Flag("node", "the host's node name", "NODE", required=True),

@@ -9,8 +9,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from cli.changes import JSON_FLAG, AlreadyAbsent, reporting, reporting_changes
-from cli.client import API_FLAGS, Api
+from cli.api.changes import JSON_FLAG, AlreadyAbsent, reporting, reporting_changes
+from cli.api.client import API_FLAGS, Api
+from cli.api.host_defaults import DATA_DIR_VARIABLE, TOKEN_VARIABLE, agent_address, proxy_token_file
 from cli.commands.catalog import services
 from cli.commands.setup import permissions
 from cli.commands.setup.directory import DATA_DIR_FLAG, as_owner, directory_of
@@ -23,10 +24,9 @@ from cli.commands.setup.tokens import (
 )
 from cli.commands.setup.units import StartFailed, Systemd, Unit, await_ready, is_started, supervisor_of
 from cli.errors import CliError, Rejected, UsageError, UserFacingError
-from cli.flags import Args, Commands, Flag, duration, port
-from cli.host_defaults import DATA_DIR_VARIABLE, TOKEN_VARIABLE, agent_address, proxy_token_file
-from cli.output import echo, note
-from node.api_client.client import quote
+from cli.terminal.flags import Args, Commands, Flag, duration, port
+from cli.terminal.output import echo, note
+from node.api.client.client import quote
 from node.host.directory import HostDirectory
 from node.host.files import update_private
 from node.host.host_tokens import MANAGEMENT, file_name_problem, instance_token, read_token, service_token, token_path
@@ -47,7 +47,7 @@ commands = Commands()
 
 def _upstream(text: str) -> dict[str, Any]:
     """Parse ``-upstream``. An empty value stands for none."""
-    from raftstate.model.clusters import federated_datacenter, peer_of, split_qualified_name
+    from raftstate.model.values.clusters import federated_datacenter, peer_of, split_qualified_name
 
     if not text:
         return {}
@@ -156,8 +156,8 @@ def _is_file(directory: Path, argument: str) -> bool:
 
 
 def _add(args: Args, definition: Definition) -> None:
-    from node.sidecar.registered import as_proxy_service, fetch_registration
-    from node.sidecar.upstreams import merge
+    from node.processes.sidecar.registered import as_proxy_service, fetch_registration
+    from node.processes.sidecar.upstreams import merge
 
     name = definition.app.name
     instance = definition.app.service_id()
@@ -194,9 +194,9 @@ def _add(args: Args, definition: Definition) -> None:
 
 def _choose_ports(api: Api, definition: Definition, sidecar_port: int, held: set[int]) -> int:
     """Return the sidecar's port, choosing one for 0. Raises UserFacingError unless all of its ports are available."""
-    from node.sidecar.ports import require_unclaimed, standby_ports, upstream_claim
-    from node.sidecar.startup import fetch_startup
-    from raftstate.model.local_sidecars import PortClaim
+    from node.processes.sidecar.ports import require_unclaimed, standby_ports, upstream_claim
+    from node.processes.sidecar.startup import fetch_startup
+    from raftstate.model.proxy.local_sidecars import PortClaim
 
     name = definition.app.name
     instance = definition.app.service_id()
@@ -233,7 +233,7 @@ def remove(args: Args) -> None:
 
 
 def _remove(args: Args, instance: str) -> None:
-    from node.sidecar.registered import fetch_registration
+    from node.processes.sidecar.registered import fetch_registration
 
     directory, api = _host(args, instance)
     shared_file = _shared_file(directory, instance)
@@ -408,7 +408,7 @@ def _free_port(api: Api, taken: set[int]) -> int:
 
 def _settings(sidecar: dict[str, Any] | None) -> object:
     """Return the part of a sidecar's registration that it reads only when it starts."""
-    from node.sidecar.registered import as_proxy_service
+    from node.processes.sidecar.registered import as_proxy_service
 
     try:
         return sidecar and as_proxy_service(sidecar)
@@ -432,9 +432,9 @@ def _sidecar_problem(api: Api, sidecar_id: str) -> str:
 
 
 def _reports_failed_start(row: dict[str, Any]) -> bool:
-    from node.traffic import older  # imported late: the other subcommands do not need the stored types
-    from raftstate.model.catalog import Check
-    from raftstate.model.sidecar_facts import DownReason, facts_in
+    from node.observability.traffic import older  # imported late: the other subcommands do not need the stored types
+    from raftstate.model.proxy.sidecar_facts import DownReason, facts_in
+    from raftstate.model.rows.catalog import Check
 
     check = Check(node="", check_id=row["CheckID"], output=row["Output"], definition=row.get("Definition") or {})
     facts = facts_in(check) or older.sidecar_facts(check)

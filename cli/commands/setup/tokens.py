@@ -6,14 +6,14 @@ import os
 from pathlib import Path
 from typing import Any
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.members.host_tokens import token_owners
 from cli.commands.setup.directory import as_owner
 from cli.errors import Rejected
 from node.host.directory import HostDirectory
 from node.host.host_tokens import DNS, MANAGEMENT, read_token, save_tokens, service_token, token_path
-from raftstate.model.acl import MANAGEMENT_ID
-from raftstate.model.hosts import accessor_id_for, host_id_in, token_description
+from raftstate.model.rows.acl import MANAGEMENT_ID
+from raftstate.model.rows.hosts import accessor_id_for, host_id_in, token_description
 
 _MANAGEMENT_GRANT = {"Policies": [{"ID": MANAGEMENT_ID}]}
 
@@ -34,8 +34,8 @@ def node_name(directory: Path) -> str:
 def _identity(directory: Path) -> tuple[str, str]:
     """Return this host's ID and name."""
     from node.config.state_ownership import certified_name, states_in
-    from node.tls.certificates import host_id_of_file  # cryptography is slow to import
-    from node.tls.contexts import TlsFiles
+    from node.security.tls.certificates import host_id_of_file  # cryptography is slow to import
+    from node.security.tls.contexts import TlsFiles
 
     with as_owner(directory):
         state = states_in(HostDirectory(directory).states)[0]

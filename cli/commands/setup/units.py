@@ -14,10 +14,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
 
+from cli.api.host_defaults import DATA_DIR
 from cli.commands.setup.directory import as_owner
 from cli.commands.setup.systemctl import run_systemctl
 from cli.errors import CliError, UserFacingError
-from cli.host_defaults import DATA_DIR
 
 DEFAULTS_FILE = Path("/etc/default/lictor")
 AGENT_UNIT = "lictor-agent"
@@ -105,7 +105,9 @@ class Background:
         with self._open(unit, "pid") as pid_file, self._open(unit, "log") as log:
             if not _try_lock(pid_file):
                 return
-            from cli.cluster.processes import LICTOR  # imported late: every `lictor services` command loads this file
+            from cli.local.cluster.processes import (
+                LICTOR,  # imported late: every `lictor services` command loads this file
+            )
 
             owner = self._directory.stat()
             is_root = os.geteuid() == 0

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.certificates.ca import EXTERNAL, ROOTS
 from cli.errors import UserFacingError
-from raftstate.model.certificates import CARoot, ExternalCaState
-from raftstate.model.external_signer import external_signer, restore_warning
+from raftstate.model.rows.certificates import CARoot, ExternalCaState
+from raftstate.model.rows.external_signer import external_signer, restore_warning
 
 
 def external_ca_warning(api: Api, saved: list[CARoot | ExternalCaState]) -> str:

@@ -14,7 +14,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
 from cli.commands.keys.recovery import (
     STATUS_PATH,
     escrowed_keys,
@@ -30,16 +30,16 @@ from cli.commands.snapshot.requirements import requirement_of_cluster, requireme
 from cli.commands.snapshot.tokens import warn_of_lost_tokens
 from cli.commands.snapshot.transfer import BLOCK_BYTES, NOT_RESTORED, download, require_agent, stating_outcome, upload
 from cli.errors import CliError, UsageError, UserFacingError
-from cli.flags import Args, Commands, Flag, duration, whole_number
-from cli.input.snapshot_files import read_snapshot, snapshot_blocks, write_snapshot
-from cli.output import called_as_consul, echo, note, print_json, print_table
-from cli.progress import Progress
+from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
+from cli.terminal.input.snapshot_files import read_snapshot, snapshot_blocks, write_snapshot
+from cli.terminal.output import called_as_consul, echo, note, print_json, print_table
+from cli.terminal.progress import Progress
 from node.host.pipes import rereadable
 from proxy.logs.serving_output import serving_output
 from raftstate.model.reason_codes import UNSUPPORTED
 
 if TYPE_CHECKING:
-    from node.ca.recovery import RecoveryKey
+    from node.security.ca.recovery import RecoveryKey
 
 
 _SNAPSHOT_NAME = re.compile(r"lictor-\d{8}T\d{6}\.\d{6}Z\.snap")
@@ -84,7 +84,7 @@ def save(args: Args) -> None:
     path = Path(args.positional[0])
     with Progress("Saving the snapshot") as progress:
         if args.text("data-dir"):
-            from node.server.forced_recovery import load_stored_state
+            from node.server.membership.forced_recovery import load_stored_state
             from raftstate.state.cluster_keys import key_state
 
             stored = load_stored_state(Path(args.text("data-dir")))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from cli.output import echo, one_line, print_json
+from cli.terminal.output import echo, one_line, print_json
 
 if TYPE_CHECKING:
     from raftstate.storage.snapshot_format import SnapshotHeader

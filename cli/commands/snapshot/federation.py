@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.operator.federation import replication_source
 from cli.errors import UserFacingError
-from cli.output import note, one_line
+from cli.terminal.output import note, one_line
 
 
 def warn_after_restore(api: Api, source_before: str | None, *, has_links: bool) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.keys.recovery import STATUS_PATH
 from cli.errors import UserFacingError
 
@@ -38,7 +38,7 @@ def requirement_of_cluster(api: Api, *, encrypted: bool) -> str:
 
 def requirement_of_state(recovery_key: bytes) -> str:
     """Return the message for a state with this public recovery key, whatever the servers' configuration."""
-    from node.ca.key_ring import key_id
+    from node.security.ca.key_ring import key_id
 
     if not recovery_key:
         return _MAY_NEED_KEYS

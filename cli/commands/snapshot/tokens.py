@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.members.host_tokens import token_owners
 from cli.errors import UserFacingError
-from cli.output import note, one_line
+from cli.terminal.output import note, one_line
 
 if TYPE_CHECKING:
-    from raftstate.model.acl import Token
+    from raftstate.model.rows.acl import Token
 
 _EFFECTS = {
     "command": "this command's own token will stop working",
@@ -32,7 +32,7 @@ _REMEDY = (
 
 def warn_of_lost_tokens(api: Api, saved: Collection[Token]) -> None:
     """Print the warning, if there is one. Call this before the restore, which can delete the caller's token."""
-    from raftstate.model.acl import ANONYMOUS_ID
+    from raftstate.model.rows.acl import ANONYMOUS_ID
 
     try:
         current = msgspec.convert(api.get("/v1/acl/tokens").json(), list[dict[str, Any]])

@@ -15,13 +15,13 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Self
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown, UserFacingError
-from cli.output import note
-from cli.progress import Progress
-from node.api_client.client import Response, error_for
+from cli.terminal.output import note
+from cli.terminal.progress import Progress
+from node.api.client.client import Response, error_for
 from raftstate.model.reason_codes import NO_PATH, OUTCOME_HEADER, REASON_HEADER
-from raftstate.model.transfer_limit import TRANSFER_LIMIT_S
+from raftstate.model.values.transfer_limit import TRANSFER_LIMIT_S
 
 STALL_S = 15.0
 """The timeout of a probe, unless ``-wait`` is longer."""

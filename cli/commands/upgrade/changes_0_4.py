@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from cli.commands.upgrade.inventory import Inventory
 from cli.commands.upgrade.rules import Affected, Rule, entries_with, values
-from node.diagnosis.rules import configuration as rules
+from node.observability.diagnosis.rules import configuration as rules
 
 
 def _routers_at_gateways(inventory: Inventory) -> Iterator[Affected]:

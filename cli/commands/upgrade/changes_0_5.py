@@ -7,16 +7,16 @@ from collections.abc import Iterator
 
 from cli.commands.upgrade.inventory import Inventory
 from cli.commands.upgrade.rules import Affected, Rule, entries_with, values
-from node.diagnosis.rules.configuration import denied
-from raftstate.chain.destination import stored_destination
-from raftstate.chain.protocols import declared_protocol
-from raftstate.chain.transparent import transparent_proxy_of
-from raftstate.model.address import host_port, is_ip
-from raftstate.model.catalog import InstanceHealth
-from raftstate.model.clusters import peer_of, qualified_name, split_qualified_name
-from raftstate.model.dns_name import CONNECT, QUERY, SERVICE, parse_in_any_domain
-from raftstate.model.plan import HTTP_PROTOCOLS
-from raftstate.model.transparent import REGISTERED_ADDRESS, TRANSPARENT
+from node.observability.diagnosis.rules.configuration import denied
+from raftstate.entries.destination import stored_destination
+from raftstate.entries.protocols import declared_protocol
+from raftstate.entries.transparent import transparent_proxy_of
+from raftstate.model.proxy.plan import HTTP_PROTOCOLS
+from raftstate.model.proxy.transparent import REGISTERED_ADDRESS, TRANSPARENT
+from raftstate.model.rows.catalog import InstanceHealth
+from raftstate.model.rows.dns_name import CONNECT, QUERY, SERVICE, parse_in_any_domain
+from raftstate.model.values.address import host_port, is_ip
+from raftstate.model.values.clusters import peer_of, qualified_name, split_qualified_name
 
 _FORWARDED_HOST = "have the load balancer set or remove X-Forwarded-Host, so that clients cannot choose the hostname"
 

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 from cli.commands.upgrade.inventory import Inventory
 from cli.commands.upgrade.rules import Affected, Rule, values
-from raftstate.model.catalog import SIDECAR_SUFFIX
-from raftstate.model.pod_identity import IDENTITY_PREFIX, is_pod_identity
-from raftstate.model.pods import SYNC_PREFIX
-from raftstate.model.port_table import PortTable
+from raftstate.model.rows.catalog import SIDECAR_SUFFIX
+from raftstate.model.rows.port_table import PortTable
+from raftstate.model.values.pod_identity import IDENTITY_PREFIX, is_pod_identity
+from raftstate.model.values.pods import SYNC_PREFIX
 
 
 def _port_tables(inventory: Inventory) -> dict[str, PortTable]:

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 from cli.commands.upgrade.inventory import Inventory
 from cli.commands.upgrade.rules import Affected, Rule
-from raftstate.model.catalog import KIND_TERMINATING_GATEWAY
-from raftstate.model.sidecar import drains_after_deregistration
+from raftstate.model.proxy.sidecar import drains_after_deregistration
+from raftstate.model.rows.catalog import KIND_TERMINATING_GATEWAY
 
 
 def _nomad_gateways(inventory: Inventory) -> Iterator[Affected]:

@@ -11,16 +11,16 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from cli.client import API_FLAGS, Api
+from cli.api.client import API_FLAGS, Api
+from cli.api.member_versions import mixed_versions, version_of
 from cli.commands.kv.lock import program
 from cli.commands.upgrade.inventory import Inventory
 from cli.commands.upgrade.preview import Preview, preview, release
 from cli.commands.upgrade.progress import ClusterIdentity, Progress
 from cli.errors import CliError, Rejected, UsageError, UserFacingError
-from cli.flags import Args, Commands, Flag, duration
-from cli.member_versions import mixed_versions, version_of
-from cli.output import echo, note, one_line, print_json, print_table
-from node.api_client.client import quote
+from cli.terminal.flags import Args, Commands, Flag, duration
+from cli.terminal.output import echo, note, one_line, print_json, print_table
+from node.api.client.client import quote
 from node.version import LICTOR_VERSION
 
 PROGRESS_FILE = "lictor-upgrade.json"

@@ -8,16 +8,16 @@ from typing import Any
 
 import msgspec
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.errors import Rejected
-from cli.output import note
-from node.api_client.client import quote
-from node.diagnosis.evidence import Evidence
-from node.traffic.snapshot import decode_traffic
-from raftstate.chain import stored_kinds
-from raftstate.model.catalog import InstanceHealth, ServiceProxy
-from raftstate.model.intention import Intention
-from raftstate.model.new_defaults import NewDefault, undecided
+from cli.terminal.output import note
+from node.api.client.client import quote
+from node.observability.diagnosis.evidence import Evidence
+from node.observability.traffic.snapshot import decode_traffic
+from raftstate.entries import stored_kinds
+from raftstate.model.rows.catalog import InstanceHealth, ServiceProxy
+from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.new_defaults import NewDefault, undecided
 
 _UNKNOWN_TO_RELEASE = (400, 401, 404, 405, 501)
 """The statuses for a kind or an endpoint that the release does not have, or for ACL objects if ACLs are disabled."""

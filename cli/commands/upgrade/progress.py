@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 
 from cli.errors import CliError
-from cli.output import note
+from cli.terminal.output import note
 
 
 class ClusterIdentity(msgspec.Struct, frozen=True, rename="pascal"):

@@ -13,22 +13,22 @@ from typing import Any
 from cli.commands.agent.consul import config_messages
 from cli.commands.agent.watches import parse_watches
 from cli.errors import UserFacingError
-from cli.input.files import parse_object
-from cli.output import echo
-from node.agent.definitions import SCRIPTS_DISABLED
+from cli.terminal.input.files import parse_object
+from cli.terminal.output import echo
+from node.config.consul.agent import ConsulAgent
+from node.config.consul.merge import merge
+from node.config.consul.this_host import this_host
+from node.config.consul.translate import InvalidConsulConfig, translate
+from node.config.definitions.services_and_checks import SCRIPTS_DISABLED
 from node.config.settings import name_problem
 from node.config.state_ownership import reject_consul_directory
-from node.consul_config.agent import ConsulAgent
-from node.consul_config.merge import merge
-from node.consul_config.this_host import this_host
-from node.consul_config.translate import InvalidConsulConfig, translate
 from node.errors import ConfigErrors, NodeError
 from node.host.directory import HostDirectory
 from node.host.installation import envoy_install_command, xds_available
-from node.startup.consul_start import ConsulStart
-from node.startup.join_certificates import usable_certificates
-from node.tls.https import check_https_files
-from raftstate.model.input_warnings import lenient, warn
+from node.processes.startup.consul_start import ConsulStart
+from node.processes.startup.join_certificates import usable_certificates
+from node.security.tls.https import check_https_files
+from raftstate.model.values.input_warnings import lenient, warn
 
 
 def agent_config_problems(texts: Mapping[str, str], check_entry: Callable[[dict[str, Any]], object]) -> list[str]:

@@ -10,15 +10,15 @@ from cli.commands.apply.formats import parse_documents
 from cli.commands.apply.route_warnings import warn_of_routing_differences
 from cli.commands.catalog.services import service_name
 from cli.errors import EXIT_FAILED, CliError, UsageError, UserFacingError
-from cli.flags import Args, Commands, Flag
-from cli.input.files import expand_paths, first_line, is_cluster_toml, parse_object, read_text
-from cli.output import echo, note
-from node.desired_state.plan import merge_states
-from node.desired_state.rows import SECTIONS, Row, parse_rows
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.input.files import expand_paths, first_line, is_cluster_toml, parse_object, read_text
+from cli.terminal.output import echo, note
+from node.api.desired_state.plan import merge_states
+from node.api.desired_state.rows import SECTIONS, Row, parse_rows
+from node.config.input.account_references import translate_document, translate_entry
 from node.host.pipes import is_pipe
-from node.input.account_references import translate_document, translate_entry
-from raftstate.model.input_warnings import WarningsTo, lenient, warn
-from raftstate.model.pod_identity import own_identity
+from raftstate.model.values.input_warnings import WarningsTo, lenient, warn
+from raftstate.model.values.pod_identity import own_identity
 from raftstate.user_errors import InvalidFile
 
 SUFFIXES = (".toml", ".json", ".hcl")
@@ -40,7 +40,7 @@ def file_type(path: str, text: str) -> str:
     ``mesh`` is a file for ``lictor apply``. ``agent`` is Consul agent configuration that contains more than services.
     Raises UserFacingError if the file cannot be parsed as JSON or HCL.
     """
-    from node.consul_config.keys import KEYS, OLD_NAMES, TABLES
+    from node.config.consul.keys import KEYS, OLD_NAMES, TABLES
 
     if Path(path).suffix in (".yaml", ".yml"):
         return "mesh"
@@ -118,10 +118,10 @@ def _looks_like_acl_rules(content: dict[str, Any]) -> bool:
 
 
 def _cluster_problems(path: str) -> Iterator[str]:
-    from cli.cluster.layout import Plan
+    from cli.local.cluster.layout import Plan
     from node.config.file import load_tables, read_tables
     from node.errors import ConfigErrors, NodeError
-    from node.tls.https import check_https_files
+    from node.security.tls.https import check_https_files
 
     try:
         tables = load_tables(Path(path))
@@ -135,9 +135,9 @@ def _cluster_problems(path: str) -> Iterator[str]:
 
 
 def _validate_entry(entry: dict[str, Any]) -> Row:
-    from node.input.config_entries import stored_entry
-    from raftstate.chain.entry_limits import limit_problem
-    from raftstate.chain.kinds import KINDS, unknown_kind
+    from node.config.input.config_entries import stored_entry
+    from raftstate.entries.entry_limits import limit_problem
+    from raftstate.entries.kinds import KINDS, unknown_kind
 
     try:
         kind, name, fields = stored_entry(translate_entry(entry, own_identity))
@@ -152,9 +152,9 @@ def _validate_entry(entry: dict[str, Any]) -> Row:
 
 def _service_problems(content: dict[str, Any]) -> Iterator[str]:
     """Yield the problems that an agent would find in service and check definitions."""
-    from node.consul_config.definitions import read_checks, read_services
-    from node.consul_config.merge import merge
-    from node.consul_config.parsed_config import classify_keys
+    from node.config.consul.definitions import read_checks, read_services
+    from node.config.consul.merge import merge
+    from node.config.consul.parsed_config import classify_keys
 
     has_blocks = not {"service", "services", "check", "checks"}.isdisjoint(key.lower() for key in content)
     parsed = classify_keys(merge([content if has_blocks and not service_name(content) else {"service": content}]))

@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from contextlib import aclosing
 from typing import Any
 
+from node.api.http.requests.errors import HttpError
 from node.errors import NodeError
-from node.http.errors import HttpError
-from node.server.scratch import ScratchBackend, ScratchCluster
-from node.startup.configured import entry_command
-from raftstate.model.input_warnings import WarningsTo, lenient
+from node.processes.startup.configured import entry_command
+from node.server.migration.scratch import ScratchBackend, ScratchCluster
+from raftstate.model.values.input_warnings import WarningsTo, lenient
 
 
 async def rejected_entries(datacenter: str, entries: Mapping[str, Mapping[str, Any]]) -> list[str]:

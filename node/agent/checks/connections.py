@@ -11,7 +11,7 @@ from contextvars import ContextVar
 from functools import cache
 
 from node.agent.checks.resolving import Resolve, connect_first, family_of
-from node.agent.definitions import CheckDefinition
+from node.config.definitions.services_and_checks import CheckDefinition
 from proxy.net.adoption import adopt_streams
 from proxy.net.happy_eyeballs import open_socket
 from proxy.net.reachable import SocketFactory

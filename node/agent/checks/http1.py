@@ -16,11 +16,11 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 from urllib.parse import unquote, urljoin
 
-from node.agent.check_targets import Target, parse_url
 from node.agent.checks.connections import open_connection
 from node.agent.checks.resolving import Resolve, all_addresses
 from node.agent.checks.tail import Tail
-from raftstate.model.address import host_port
+from node.config.definitions.check_targets import Target, parse_url
+from raftstate.model.values.address import host_port
 
 HEAD_BYTES_MAX = 10 * 1024 * 1024
 LINE_BYTES_MAX = 1024 * 1024

@@ -15,13 +15,13 @@ import h2.connection
 import h2.events
 import h2.exceptions
 
-from node.agent.check_targets import split_host_port
 from node.agent.checks.connections import open_connection, tls_context
 from node.agent.checks.resolving import Resolve, all_addresses
 from node.agent.checks.runner import CheckResult, Probe
-from node.agent.definitions import CheckDefinition
-from raftstate.model.address import host_port
-from raftstate.model.catalog import CRITICAL, PASSING
+from node.config.definitions.check_targets import split_host_port
+from node.config.definitions.services_and_checks import CheckDefinition
+from raftstate.model.rows.catalog import CRITICAL, PASSING
+from raftstate.model.values.address import host_port
 
 SERVING = 1
 _STATUS_NAMES = {0: "UNKNOWN", 1: "SERVING", 2: "NOT_SERVING", 3: "SERVICE_UNKNOWN"}

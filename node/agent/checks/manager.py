@@ -13,15 +13,15 @@ from typing import Any
 from node.agent.checks.probes import probe_for
 from node.agent.checks.runner import Probe, run_check, run_probe, truncate, truncate_with_total
 from node.agent.checks.ttl_states import TtlStates
-from node.agent.definitions import SCRIPTS_DISABLED, CheckDefinition
 from node.agent.local import Item, LocalCheck, LocalState, worst
+from node.backend.state_reads.live_views import Views, ViewSet
 from node.config.agent_options import AgentOptions
+from node.config.definitions.services_and_checks import SCRIPTS_DISABLED, CheckDefinition
 from node.jobs import AgentJob
-from node.reads.live_views import Views, ViewSet
 from node.tasks import Tasks
 from proxy.net.jobs import rounds
-from raftstate.model.catalog import CRITICAL, PASSING, TYPE_MAINTENANCE, Check, is_maintenance
-from raftstate.model.pods import READY_CHECK
+from raftstate.model.rows.catalog import CRITICAL, PASSING, TYPE_MAINTENANCE, Check, is_maintenance
+from raftstate.model.values.pods import READY_CHECK
 
 log = logging.getLogger("lictor.agent.checks")
 

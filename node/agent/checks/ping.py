@@ -15,7 +15,7 @@ from functools import cache
 from node.agent.checks.resolving import Resolve, connect_first
 from node.agent.checks.runner import CheckResult, Probe
 from node.errors import reason_of
-from raftstate.model.catalog import CRITICAL, PASSING
+from raftstate.model.rows.catalog import CRITICAL, PASSING
 
 ALIVE_OUTPUT, UNREACHABLE_OUTPUT = "Node alive or reachable", "Node not live or unreachable"
 """The same output as consul-esm."""

@@ -14,17 +14,17 @@ from collections.abc import AsyncIterator
 from http import HTTPMethod
 from typing import BinaryIO
 
-from node.agent.check_targets import split_host_port
 from node.agent.checks.connections import SOCKET_FACTORY, open_connection, tls_context
 from node.agent.checks.http1 import request
 from node.agent.checks.resolving import Resolve, all_addresses, connect_first
 from node.agent.checks.runner import OUTPUT_BYTES_MAX, SCRIPT_TIMEOUT_S, CheckResult, Probe
 from node.agent.checks.tail import Tail
-from node.agent.definitions import CheckDefinition
+from node.config.definitions.check_targets import split_host_port
+from node.config.definitions.services_and_checks import CheckDefinition
 from node.host.datagrams import connect_udp
 from proxy.net.reachable import probe_port
-from raftstate.model.catalog import CRITICAL, PASSING, WARNING
-from raftstate.model.durations import format_duration
+from raftstate.model.rows.catalog import CRITICAL, PASSING, WARNING
+from raftstate.model.values.durations import format_duration
 
 _WARNING_STATUS = 429
 USER_AGENT = "Lictor Health Check"

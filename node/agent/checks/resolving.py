@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
 from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, interleave, race
-from raftstate.model.address import is_ip
-from raftstate.model.internal_address import internal_address_kind
+from raftstate.model.values.address import is_ip
+from raftstate.model.values.internal_address import internal_address_kind
 
 T = TypeVar("T")
 

@@ -8,11 +8,11 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from node.agent.definitions import MIN_INTERVAL_S, CheckDefinition
+from node.config.definitions.services_and_checks import MIN_INTERVAL_S, CheckDefinition
 from node.errors import reason_of
 from proxy.net.jobs import rounds
 from raftstate.metrics import counter
-from raftstate.model.catalog import CRITICAL, WARNING
+from raftstate.model.rows.catalog import CRITICAL, WARNING
 
 OUTPUT_BYTES_MAX = 4096
 """Limit on a script's output or an HTTP response body."""

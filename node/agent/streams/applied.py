@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from node.proxycfg.feed import SentConfig
-from raftstate.model.applied_config import AppliedConfig, AppliedUpstream
-from raftstate.model.sidecar import Endpoint, SidecarUpstream
+from node.agent.proxy_config.feed import SentConfig
+from raftstate.model.proxy.applied_config import AppliedConfig, AppliedUpstream
+from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 
 
 def summary(sent: SentConfig) -> AppliedConfig:

@@ -7,17 +7,17 @@ from collections.abc import Mapping
 
 import msgspec
 
-from node.agent.definitions import ServiceDefinition
-from node.proxycfg.feed import SidecarFeed
-from node.traffic.breakdown_ledger import BreakdownWindow
-from node.traffic.route_traffic import RouteWindow
-from raftstate.model.external import ExternalState
-from raftstate.model.intention import ENFORCE
-from raftstate.model.observations import ProxyObservations
-from raftstate.model.permissive import PlaintextReport
-from raftstate.model.request_limits import Demand
-from raftstate.model.request_tests import MirrorCounts
-from raftstate.model.traffic import EjectedInstance
+from node.agent.proxy_config.feed import SidecarFeed
+from node.config.definitions.services_and_checks import ServiceDefinition
+from node.observability.traffic.breakdown_ledger import BreakdownWindow
+from node.observability.traffic.route_traffic import RouteWindow
+from raftstate.model.proxy.external import ExternalState
+from raftstate.model.proxy.observations import ProxyObservations
+from raftstate.model.proxy.permissive import PlaintextReport
+from raftstate.model.proxy.request_limits import Demand
+from raftstate.model.proxy.request_tests import MirrorCounts
+from raftstate.model.proxy.traffic import EjectedInstance
+from raftstate.model.rows.intention import ENFORCE
 
 ENVOY_PID = "of Envoy"
 """A placeholder for an Envoy's unknown process ID. Messages then read "pid of Envoy"."""

@@ -11,15 +11,15 @@ import socket
 
 import msgspec
 
-from node.agent.check_targets import parse_url, split_host_port
 from node.agent.checks.runner import CheckResult, Probe
-from node.agent.definitions import CheckDefinition
 from node.agent.local import LocalState
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars, for_instance
 from node.agent.streams.health import StreamHealth
 from node.agent.streams.probes import SidecarProbes
-from raftstate.model.address import is_loopback
-from raftstate.model.catalog import CRITICAL, PASSING, SIDECAR_SUFFIX, WARNING
+from node.config.definitions.check_targets import parse_url, split_host_port
+from node.config.definitions.services_and_checks import CheckDefinition
+from raftstate.model.rows.catalog import CRITICAL, PASSING, SIDECAR_SUFFIX, WARNING
+from raftstate.model.values.address import is_loopback
 
 POLL_S = 0.1
 

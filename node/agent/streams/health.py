@@ -9,17 +9,17 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from node.agent.definitions import CheckDefinition
 from node.agent.local import LocalState
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
 from node.config.agent_options import AgentOptions
+from node.config.definitions.services_and_checks import CheckDefinition
 from node.tasks import next_tick
 from proxy.net.jobs import rounds
-from raftstate.model.catalog import CRITICAL, PASSING, TOKEN_CHECK_SUFFIX, WARNING
-from raftstate.model.intention import AUDIT
-from raftstate.model.sidecar import SidecarAck
-from raftstate.model.sidecar_facts import DownReason
-from raftstate.model.wording import HUNG
+from raftstate.model.proxy.sidecar import SidecarAck
+from raftstate.model.proxy.sidecar_facts import DownReason
+from raftstate.model.rows.catalog import CRITICAL, PASSING, TOKEN_CHECK_SUFFIX, WARNING
+from raftstate.model.rows.intention import AUDIT
+from raftstate.model.values.wording import HUNG
 
 log = logging.getLogger("lictor.agent")
 

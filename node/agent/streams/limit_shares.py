@@ -8,13 +8,13 @@ import logging
 import msgspec
 
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
-from node.backend import Backend
+from node.backend.interface import Backend
+from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.operator_rpcs import ProxyDemands, ShareLimits
 from node.errors import BadRequest, NodeError, Refused
-from node.protocol.declarations import call_operator
-from node.protocol.operator_rpcs import ProxyDemands, ShareLimits
 from proxy.net.jobs import rounds
-from raftstate.model.request_limits import LimitShare, limit_ids, merge_demands
-from raftstate.model.sidecar import SidecarAck
+from raftstate.model.proxy.request_limits import LimitShare, limit_ids, merge_demands
+from raftstate.model.proxy.sidecar import SidecarAck
 
 Shares = dict[str, tuple[LimitShare, ...]]
 log = logging.getLogger("lictor.agent")

@@ -11,8 +11,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from node.agent.definitions import ServiceDefinition
 from node.agent.local import LocalState, SidecarOrigin
+from node.agent.proxy_config.feed import SidecarFeed
 from node.agent.streams.connected import ConnectedSidecar, StreamOwner, for_instance
 from node.agent.streams.exposed_checks import ExposedChecks
 from node.agent.streams.health import StreamHealth
@@ -23,19 +23,19 @@ from node.agent.streams.proxy_logs import ProxyLogs
 from node.agent.streams.registration import SidecarDefinitions, UnknownTarget
 from node.agent.streams.traffic import TrafficReports
 from node.config.agent_options import AgentOptions
+from node.config.definitions.services_and_checks import ServiceDefinition
 from node.errors import NodeError
 from node.jobs import AgentJob
-from node.proxycfg.feed import SidecarFeed
 from node.tasks import Tasks
 from raftstate.acl import Authorizer
-from raftstate.model.catalog import ENVOY_NOTE, ServiceInstance
-from raftstate.model.draining import OpenCalls
-from raftstate.model.local_sidecars import SHARED_NOTE
+from raftstate.model.proxy.draining import OpenCalls
+from raftstate.model.proxy.local_sidecars import SHARED_NOTE
+from raftstate.model.proxy.sidecar import LogLine, SidecarAck
+from raftstate.model.proxy.sidecar_facts import DownReason, SidecarFacts, split_flags
+from raftstate.model.proxy.sidecar_headers import Capabilities
+from raftstate.model.proxy.transparent import NAMESPACE_NOTE, DnsMessage
 from raftstate.model.reason_codes import STREAM_IN_USE
-from raftstate.model.sidecar import LogLine, SidecarAck
-from raftstate.model.sidecar_facts import DownReason, SidecarFacts, split_flags
-from raftstate.model.sidecar_headers import Capabilities
-from raftstate.model.transparent import NAMESPACE_NOTE, DnsMessage
+from raftstate.model.rows.catalog import ENVOY_NOTE, ServiceInstance
 
 RETURN_DELAY_S = 1.0
 """How long a sidecar that was deregistered without its instance waits to register again. The instance may be next."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from node.proxycfg.feed import SidecarFeed
-from raftstate.model.draining import OpenCalls, merged_open_calls
+from node.agent.proxy_config.feed import SidecarFeed
+from raftstate.model.proxy.draining import OpenCalls, merged_open_calls
 
 TIMEOUT_S = 3.0
 

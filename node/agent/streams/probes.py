@@ -10,8 +10,15 @@ from node.agent.listener_probes import probe_listener
 from node.agent.streams.applied import summary
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars, for_instance
 from node.agent.upstream_probes import probe_upstreams
-from raftstate.model.applied_config import AppliedConfig
-from raftstate.model.sidecar import CALLER_HUNG, Endpoint, ProbeRequest, ProbeResult, SidecarAck, SidecarUpstream
+from raftstate.model.proxy.applied_config import AppliedConfig
+from raftstate.model.proxy.sidecar import (
+    CALLER_HUNG,
+    Endpoint,
+    ProbeRequest,
+    ProbeResult,
+    SidecarAck,
+    SidecarUpstream,
+)
 
 PROBE_WAIT_S = 5.0
 """How long a sidecar may take to report; its probes time out sooner."""

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from raftstate.model.sidecar import LOG_CHARS_MAX, LOG_LINES_MAX, LogLine
+from raftstate.model.proxy.sidecar import LOG_CHARS_MAX, LOG_LINES_MAX, LogLine
 
 PROXIES_MAX = 256
 """Maximum number of proxies whose logs are kept. The least recently updated log is dropped first."""

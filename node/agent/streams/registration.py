@@ -8,14 +8,21 @@ import shlex
 import msgspec
 from msgspec.structs import replace
 
-from node.agent.definitions import BadDefinition, CheckDefinition, ServiceDefinition
 from node.agent.local import LocalState, SidecarOrigin
 from node.agent.streams.connected import ConnectedSidecars, for_instance
 from node.agent.streams.health import stream_check_id
+from node.config.definitions.services_and_checks import BadDefinition, CheckDefinition, ServiceDefinition
 from node.errors import NodeError
-from raftstate.model.catalog import KIND_CONNECT_PROXY, PASSING, SIDECAR_SUFFIX, STREAM_CHECK, ServiceProxy, Upstream
-from raftstate.model.expose import Expose
-from raftstate.model.ports import default_port
+from raftstate.model.proxy.expose import Expose
+from raftstate.model.rows.catalog import (
+    KIND_CONNECT_PROXY,
+    PASSING,
+    SIDECAR_SUFFIX,
+    STREAM_CHECK,
+    ServiceProxy,
+    Upstream,
+)
+from raftstate.model.rows.ports import default_port
 
 
 class UnknownTarget(NodeError):

@@ -8,21 +8,21 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
-from node.protocol.reports import EJECTED_MAX, MESSAGE_CHARS_MAX, EgressTraffic, PairTraffic, SidecarState
-from node.traffic.breakdown_ledger import SubsetTotals
-from node.traffic.egress_ledger import EgressLedger
-from node.traffic.ledger import Ledger
-from node.traffic.uncounted import ENVOY, NOT_REPORTING, OLDER
+from node.backend.protocol.reports import EJECTED_MAX, MESSAGE_CHARS_MAX, EgressTraffic, PairTraffic, SidecarState
+from node.observability.traffic.breakdown_ledger import SubsetTotals
+from node.observability.traffic.egress_ledger import EgressLedger
+from node.observability.traffic.ledger import Ledger
+from node.observability.traffic.uncounted import ENVOY, NOT_REPORTING, OLDER
 from raftstate.acl import READ
-from raftstate.model.external import STATES_MAX
-from raftstate.model.intention import AUDIT, ENFORCE
-from raftstate.model.observations import ProxyObservations, merged_observations
-from raftstate.model.permissive import PlaintextReport, merged_plaintext
-from raftstate.model.plan import HTTP_PROTOCOLS
-from raftstate.model.redirection import LOOP, MISSING, UNVERIFIED, VERIFIED
-from raftstate.model.route_traffic import BY_DESTINATION
-from raftstate.model.sidecar import SidecarAck, Watch
-from raftstate.model.traffic import TappedCall
+from raftstate.model.proxy.external import STATES_MAX
+from raftstate.model.proxy.observations import ProxyObservations, merged_observations
+from raftstate.model.proxy.permissive import PlaintextReport, merged_plaintext
+from raftstate.model.proxy.plan import HTTP_PROTOCOLS
+from raftstate.model.proxy.redirection import LOOP, MISSING, UNVERIFIED, VERIFIED
+from raftstate.model.proxy.route_traffic import BY_DESTINATION
+from raftstate.model.proxy.sidecar import SidecarAck, Watch
+from raftstate.model.proxy.traffic import TappedCall
+from raftstate.model.rows.intention import AUDIT, ENFORCE
 
 REPORT_INTERVAL_S = 15.0
 """How often sidecars report their traffic while nobody is watching."""

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import msgspec
 
-from node.api_client.client import ApiClient, quote
-from node.api_client.errors import Rejected
-from node.importing.rows import node_writes
+from node.api.client.client import ApiClient, quote
+from node.api.client.errors import Rejected
 from node.migration.clusters import Lictor
 from node.migration.errors import MigrationError
+from node.migration.importing.rows import node_writes
 from node.migration.mirror.nodes import (
     Origin,
     as_shared,
@@ -20,8 +20,8 @@ from node.migration.mirror.nodes import (
     shared_servers,
     without_rejected_services,
 )
-from raftstate.model.catalog import PASSING, SERF_HEALTH
-from raftstate.model.migration import LICTOR_HEALTH, WholeNode, copy_name
+from raftstate.model.rows.catalog import PASSING, SERF_HEALTH
+from raftstate.model.rows.migration import LICTOR_HEALTH, WholeNode, copy_name
 from raftstate.state.commands import MirrorNode
 
 CATALOG_PATH = "/v1/internal/ui/nodes"

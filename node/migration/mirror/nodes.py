@@ -9,11 +9,11 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from node.desired_state.rows import Row
-from node.importing.rows import NODE
+from node.api.desired_state.rows import Row
+from node.backend.selection.server_names import SERVER_SERVICE
 from node.migration.consul_files import set_fields
-from node.queries.server_names import SERVER_SERVICE
-from raftstate.model.catalog import (
+from node.migration.importing.rows import NODE
+from raftstate.model.rows.catalog import (
     ALL_GATEWAYS,
     KIND_CONNECT_PROXY,
     NODE_WARNING,
@@ -22,7 +22,7 @@ from raftstate.model.catalog import (
     Node,
     ServiceInstance,
 )
-from raftstate.model.migration import CONSUL_HEALTH, COPY_OF_META, LICTOR_HEALTH, WholeNode
+from raftstate.model.rows.migration import CONSUL_HEALTH, COPY_OF_META, LICTOR_HEALTH, WholeNode
 from raftstate.state.catalog_rules import catalog_problem
 
 _AGENT_META = "consul-network-segment"

@@ -11,14 +11,14 @@ from contextlib import closing, suppress
 
 from msgspec.structs import replace
 
-from node.api_client.idle_connections import IdleConnections
+from node.api.client.idle_connections import IdleConnections
+from node.backend.protocol.migration_rpcs import MigrationStatus, MirrorReport, Part
 from node.migration.clusters import Consul, Lictor
 from node.migration.mirror.catalog import CatalogMirror, ConsulCatalog
 from node.migration.mirror.nodes import Origin, incomplete_copies
 from node.migration.mirror.settings import SettingsMirror
-from node.protocol.migration_rpcs import MigrationStatus, MirrorReport, Part
 from proxy.logs.console import one_line
-from raftstate.model.migration import Migration, Phase
+from raftstate.model.rows.migration import Migration, Phase
 from raftstate.user_errors import UserFacingError
 
 PAUSE_S = 0.5

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from node.api_client.client import ApiClient
-from node.api_client.errors import Rejected
-from node.importing.importer import Importer
-from node.importing.plan import History
-from node.importing.read import read_settings, read_unsupported_entries
+from node.api.client.client import ApiClient
+from node.api.client.errors import Rejected
+from node.backend.protocol.migration_rpcs import MigrationStatus
 from node.migration.clusters import Lictor
 from node.migration.errors import MigrationError
+from node.migration.importing.importer import Importer
+from node.migration.importing.plan import History
+from node.migration.importing.read import read_settings, read_unsupported_entries
 from node.migration.mirror.tokens import TOKENS_PATH, copy_tokens
 from node.migration.mirror.trust import read_roots, trust_command
-from node.protocol.migration_rpcs import MigrationStatus
 from raftstate.model import reason_codes as reasons
-from raftstate.model.migration import Migration
+from raftstate.model.rows.migration import Migration
 
 _INTENTIONS_PATH = "/v1/connect/intentions"
 _PATHS = ("/v1/query", "/v1/config/proxy-defaults")

@@ -9,14 +9,14 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from node.access.tokens import lookup_key
-from node.api_client.client import ApiClient
-from node.api_client.errors import Rejected
-from node.importing.rows import HIDDEN
+from node.api.client.client import ApiClient
+from node.api.client.errors import Rejected
+from node.backend.acl.tokens import lookup_key
 from node.migration.clusters import Lictor
 from node.migration.consul_files import set_fields
-from raftstate.model.acl import Token
-from raftstate.model.migration import TOKEN_VERSION
+from node.migration.importing.rows import HIDDEN
+from raftstate.model.rows.acl import Token
+from raftstate.model.rows.migration import TOKEN_VERSION
 from raftstate.state.commands import MirrorToken
 
 TOKENS_PATH = "/v1/acl/tokens"

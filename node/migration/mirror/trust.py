@@ -10,12 +10,12 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
-from node.api_client.client import ApiClient
-from node.ca.signing import rfc3339
+from node.api.client.client import ApiClient
 from node.migration.clusters import Lictor
 from node.migration.errors import MigrationError
 from node.migration.snapshot import take_snapshot
-from raftstate.model.certificates import CARoot
+from node.security.ca.signing import rfc3339
+from raftstate.model.rows.certificates import CARoot
 from raftstate.state.commands import MirrorRoots
 
 ROOTS_PATH = "/v1/connect/ca/roots"

@@ -15,7 +15,7 @@ from proxy.net.reachable import probe_port
 from proxy.net.resolver import NameNotFound, resolve_with_ttl
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import Address, numeric_address
-from raftstate.model.internal_address import Ip, internal_address_kind
+from raftstate.model.values.internal_address import Ip, internal_address_kind
 
 log = logging.getLogger("lictor.proxy.outside")
 

@@ -23,9 +23,9 @@ from proxy.logs.limited_log import LimitedLog
 from proxy.net.happy_eyeballs import race
 from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
-from raftstate.model.address import host_port
-from raftstate.model.external import ExternalService
-from raftstate.model.sidecar import Key
+from raftstate.model.proxy.external import ExternalService
+from raftstate.model.proxy.sidecar import Key
+from raftstate.model.values.address import host_port
 
 log = logging.getLogger("lictor.proxy.outside")
 

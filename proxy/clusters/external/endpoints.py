@@ -9,10 +9,10 @@ from ipaddress import ip_address
 from proxy.clusters.balancer import ROUND_ROBIN, Balancer, BalancerOptions, Instance
 from proxy.clusters.external.host import Host, HostFactory
 from proxy.net.resolved_names import is_hostname
-from raftstate.model.address import host_port, is_ip
-from raftstate.model.dns_name import SERVICE, VIRTUAL, parse_in_any_domain
-from raftstate.model.external import ExternalEndpoint, ExternalService
-from raftstate.model.sidecar import Endpoint, Key, key_of
+from raftstate.model.proxy.external import ExternalEndpoint, ExternalService
+from raftstate.model.proxy.sidecar import Endpoint, Key, key_of
+from raftstate.model.rows.dns_name import SERVICE, VIRTUAL, parse_in_any_domain
+from raftstate.model.values.address import host_port, is_ip
 
 NO_ENDPOINTS = (
     "it has no instance in the catalog that is out of maintenance, and no Destination in its service-defaults"

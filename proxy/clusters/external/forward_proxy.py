@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from urllib.parse import unquote, urlsplit
 
 from proxy.net.no_proxy import LOOPBACK, parse_no_proxy
-from raftstate.model.address import host_port
+from raftstate.model.values.address import host_port
 
 DEFAULT_PORT = 80
 

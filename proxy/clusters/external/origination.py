@@ -10,7 +10,7 @@ from collections.abc import Callable
 from proxy.clusters.external.resumption import TlsSessions
 from proxy.clusters.external.tls import TlsConfigError, alpn_protocols, client_context, file_stamps
 from proxy.net.tasks import Tasks
-from raftstate.model.external import ExternalTls
+from raftstate.model.proxy.external import ExternalTls
 
 log = logging.getLogger("lictor.proxy.outside")
 

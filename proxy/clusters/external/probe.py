@@ -12,7 +12,7 @@ from proxy.clusters.external.tls import describe_certificate, explain_failure, n
 from proxy.net.poller import Poller
 from proxy.net.protocol import TransportProtocol
 from proxy.net.tls import TlsTransport
-from raftstate.model.address import host_port
+from raftstate.model.values.address import host_port
 
 ALERT_TIMEOUT_S = 0.5
 """How long a probe waits for the server to reject it after the handshake."""

@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
-from raftstate.model.address import host_port
-from raftstate.model.external import ExternalEndpoint, ExternalState
+from raftstate.model.proxy.external import ExternalEndpoint, ExternalState
+from raftstate.model.values.address import host_port
 
 PROBE_INTERVAL_S = 600.0
 """How often the certificate of a service with TLS is inspected."""

@@ -9,8 +9,8 @@ from typing import Any
 
 from proxy.identity.certificate_files import file_stamp, no_password
 from proxy.net.tls_client import context_without_cas, tls_client_context
-from raftstate.model.external import ExternalTls
-from raftstate.model.plan import HTTP_PROTOCOLS
+from raftstate.model.proxy.external import ExternalTls
+from raftstate.model.proxy.plan import HTTP_PROTOCOLS
 
 _EXPIRED, _NOT_YET_VALID = 10, 9
 _UNKNOWN_CA = (2, 18, 19, 20, 21)

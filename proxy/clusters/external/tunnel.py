@@ -13,7 +13,7 @@ from proxy.clusters.external.addresses import HostAddresses, MeshAddresses
 from proxy.clusters.external.forward_proxy import ForwardProxy
 from proxy.clusters.external.host import ConnectedSocket, Host
 from proxy.net.tasks import Tasks
-from raftstate.model.address import host_port, is_ip
+from raftstate.model.values.address import host_port, is_ip
 
 RESPONSE_BYTES_MAX = 16384
 CREDENTIALS_BYTES_MAX = 4096

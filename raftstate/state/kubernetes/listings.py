@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
-from raftstate.model.kubernetes import ROUTING_LEVEL, KubernetesCluster, KubernetesService, PodSummary, ServiceSummary
-from raftstate.model.pods import auth_method_of
+from raftstate.model.rows.kubernetes import (
+    ROUTING_LEVEL,
+    KubernetesCluster,
+    KubernetesService,
+    PodSummary,
+    ServiceSummary,
+)
+from raftstate.model.values.pods import auth_method_of
 from raftstate.state.auth_methods import METHODS, AuthMethods
 from raftstate.state.kubernetes.selection import Selection
 from raftstate.state.kubernetes.tables import ANY_CHANGE, BY_NODE, KubernetesPods

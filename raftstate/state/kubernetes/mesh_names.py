@@ -7,11 +7,11 @@ from collections.abc import Iterable, Iterator
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from raftstate.model.catalog import InstanceHealth, ServiceInstance
-from raftstate.model.kubernetes import KubernetesPod, KubernetesService
-from raftstate.model.port_table import PortTable
-from raftstate.model.ports import Ports, ports_from_pairs
-from raftstate.model.transparent import MeshService, candidate_addresses
+from raftstate.model.proxy.transparent import MeshService, candidate_addresses
+from raftstate.model.rows.catalog import InstanceHealth, ServiceInstance
+from raftstate.model.rows.kubernetes import KubernetesPod, KubernetesService
+from raftstate.model.rows.port_table import PortTable
+from raftstate.model.rows.ports import Ports, ports_from_pairs
 from raftstate.state.kubernetes.selection import Selection, targets_of
 from raftstate.state.store import Store
 

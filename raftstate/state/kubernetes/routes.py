@@ -9,11 +9,11 @@ from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace
 
-from raftstate.chain.compiler import DEFAULTS, RESOLVER, ROUTER, SPLITTER
-from raftstate.model.kubernetes import KubernetesPod, KubernetesService, RoutedPod, TargetPort
-from raftstate.model.pod_identity import is_pod_identity
-from raftstate.model.ports import OTHER_PORTS, ServicePort
-from raftstate.model.transparent import ClusterIpRoute, MeshService, PodAddress
+from raftstate.entries.compiler import DEFAULTS, RESOLVER, ROUTER, SPLITTER
+from raftstate.model.proxy.transparent import ClusterIpRoute, MeshService, PodAddress
+from raftstate.model.rows.kubernetes import KubernetesPod, KubernetesService, RoutedPod, TargetPort
+from raftstate.model.rows.ports import OTHER_PORTS, ServicePort
+from raftstate.model.values.pod_identity import is_pod_identity
 from raftstate.state.kubernetes.selection import Selection, targets_of
 from raftstate.state.kubernetes.tables import ANY_CHANGE, BY_NODE
 from raftstate.state.result import ReadResult

@@ -8,12 +8,12 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from raftstate.chain.kinds.service_defaults import port_protocols
-from raftstate.model.catalog import CRITICAL, SERF_HEALTH, SIDECAR_SUFFIX, InstanceHealth, ServiceInstance
-from raftstate.model.kubernetes import KubernetesPod, KubernetesService, PortMapping, Scope
-from raftstate.model.new_defaults import KUBERNETES_SERVICE_ROUTING
-from raftstate.model.pods import SYNC_PREFIX, auth_method_of
-from raftstate.model.ports import PORTS_MAX, default_port_name, numbered_port, port_name_problem
+from raftstate.entries.kinds.service_defaults import port_protocols
+from raftstate.model.rows.catalog import CRITICAL, SERF_HEALTH, SIDECAR_SUFFIX, InstanceHealth, ServiceInstance
+from raftstate.model.rows.kubernetes import KubernetesPod, KubernetesService, PortMapping, Scope
+from raftstate.model.rows.new_defaults import KUBERNETES_SERVICE_ROUTING
+from raftstate.model.rows.ports import PORTS_MAX, default_port_name, numbered_port, port_name_problem
+from raftstate.model.values.pods import SYNC_PREFIX, auth_method_of
 from raftstate.state import new_defaults
 from raftstate.state.auth_methods import METHODS, AuthMethods
 from raftstate.state.catalog_tables import destination_of

@@ -6,11 +6,11 @@ from collections import Counter
 from collections.abc import Iterable
 from ipaddress import ip_address
 
-from raftstate.model.kubernetes import ROUTING_LEVEL, KubernetesPod, KubernetesService, Scope
-from raftstate.model.pod_identity import parse_account
-from raftstate.model.pods import SYNC_PREFIX
-from raftstate.model.ports import PORTS_MAX, port_name_problem
-from raftstate.model.transparent import extra_address_problem
+from raftstate.model.proxy.transparent import extra_address_problem
+from raftstate.model.rows.kubernetes import ROUTING_LEVEL, KubernetesPod, KubernetesService, Scope
+from raftstate.model.rows.ports import PORTS_MAX, port_name_problem
+from raftstate.model.values.pod_identity import parse_account
+from raftstate.model.values.pods import SYNC_PREFIX
 from raftstate.state.changes import WatchKey
 from raftstate.state.commands import SetKubernetesPods, SetKubernetesServices
 from raftstate.state.names import require_name, require_service_name

@@ -19,12 +19,12 @@ SERVING = (
     "yaml",
     "lark",
     "re2",
-    "cli.cluster.supervisor",
-    "node.sidecar.run",
+    "cli.local.cluster.supervisor",
+    "node.processes.sidecar.run",
     "node.agent.agent",
-    "node.diagnosis.rules",
+    "node.observability.diagnosis.rules",
     "proxy.authz",
-    "raftstate.chain",
+    "raftstate.entries",
     "raftstate.state",
 )
 """What only agents, proxies and a few commands need. Each takes 10 to 100 ms."""
@@ -55,9 +55,9 @@ NOT_IN_A_SIDECAR = (
     "aiohttp.web",
     "jwt",
     "grpc",
-    "cli.cluster.supervisor",
+    "cli.local.cluster.supervisor",
     "node.agent.agent",
-    "raftstate.chain",
+    "raftstate.entries",
     "raftstate.state",
 )
 
@@ -79,6 +79,6 @@ def test_an_everyday_command_imports_only_what_it_uses(command: str, tmp_path: P
 
 
 def test_a_sidecar_starts_without_the_control_plane(tmp_path: Path) -> None:
-    loaded, _ = _run("from cli.main import load; load('connect'); import node.sidecar.run", tmp_path)
+    loaded, _ = _run("from cli.main import load; load('connect'); import node.processes.sidecar.run", tmp_path)
     assert "proxy.runtime.proxy" in loaded
     assert not loaded.intersection(NOT_IN_A_SIDECAR)

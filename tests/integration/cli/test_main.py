@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from cli.command_table import GROUPS, TOP_LEVEL_COMMANDS, load
-from cli.flags import parse
 from cli.main import find, main
+from cli.terminal.flags import parse
 from tests.support.fake_agent import agent
 
 

@@ -11,13 +11,13 @@ import pytest
 from msgspec.structs import replace
 
 from cli.commands.migrate.check import check_migration
-from node.api_client.client import ApiClient
+from node.api.client.client import ApiClient
 from node.migration.clusters import Consul, Lictor, wait_for
 from node.migration.mirror.catalog import CatalogMirror, ConsulCatalog
 from node.migration.mirror.settings import SettingsMirror
 from node.migration.mirror.trust import read_roots, trust_command
 from node.migration.snapshot import read_keys_and_sessions, take_snapshot
-from raftstate.model.migration import Phase
+from raftstate.model.rows.migration import Phase
 from raftstate.state.commands import EndMigration, SetMigrationPhase, StageHandover, StartMigration
 from tests.e2e.support_dev import LICTOR, running
 from tests.support.acl import ROOT

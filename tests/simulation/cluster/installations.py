@@ -107,7 +107,7 @@ class Kubernetes(TokenFlag):
     """The chart's command for a node's agent. There is no API server, so it watches no pods."""
 
     def _command(self, token: Path, host: Host) -> str:
-        importlib.import_module("node.kubernetes.agent")._watch_pods = lambda agent: asyncio.Event().wait()
+        importlib.import_module("node.processes.kubernetes.agent")._watch_pods = lambda agent: asyncio.Event().wait()
         cluster, _, name = host.name.partition("-")
         os.environ.update(NODE_NAME=name, NODE_IP=host.address)
         command = f"kubernetes agent -cluster {cluster} -data-dir {host.directory} -token-file {token}"

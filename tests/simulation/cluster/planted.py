@@ -26,7 +26,10 @@ def _replace(path: str, value: object) -> Any:
 
 def second_bootstrap() -> None:
     """A server with an empty disk starts a cluster if its file lists no other server."""
-    _replace("node.server.startup.RaftStartup._starts_alone", lambda startup: len(startup._config.servers()) == 1)
+    _replace(
+        "node.server.membership.startup.RaftStartup._starts_alone",
+        lambda startup: len(startup._config.servers()) == 1,
+    )
 
 
 def unchecked_removal() -> None:
@@ -48,7 +51,7 @@ def unnoticed_rollback() -> None:
 
 def stranded_agent() -> None:
     """A server that hears the leader but cannot reach it keeps its client agents."""
-    _replace("node.server.rpc_methods.FAILED_FORWARDS_MAX", sys.maxsize)
+    _replace("node.server.rpc.methods.FAILED_FORWARDS_MAX", sys.maxsize)
 
 
 def ignored_retry_join() -> None:
@@ -58,7 +61,7 @@ def ignored_retry_join() -> None:
         directory.discovered = []
         return original(directory)
 
-    original = _replace("node.server.directory.ServerDirectory.all_addresses", all_addresses)
+    original = _replace("node.server.membership.directory.ServerDirectory.all_addresses", all_addresses)
 
 
 def lost_write() -> None:
@@ -92,7 +95,7 @@ def leaked_watches() -> None:
 
 def immortal_sessions() -> None:
     """A session outlasts its TTL."""
-    _replace("node.server.leader_duties.LeaderDuties._expire_sessions", lambda *args: None)
+    _replace("node.server.duties.leader_duties.LeaderDuties._expire_sessions", lambda *args: None)
 
 
 def no_anti_entropy() -> None:
@@ -122,8 +125,8 @@ def new_request_ids() -> None:
             body = wire.encode(msgspec.structs.replace(request, request_id=uuid.uuid4().hex))
         return original(connection, method, body, *args, **options)
 
-    wire = resolve_name("node.protocol.wire")
-    original = _replace("node.rpc.client.ClientConnection.call", call)
+    wire = resolve_name("node.backend.protocol.wire")
+    original = _replace("node.backend.rpc.client.ClientConnection.call", call)
 
 
 def ttl_without_timer() -> None:

@@ -17,7 +17,7 @@ from tests.simulation.system.kernel import KERNEL, os_error, wall_clock
 
 ROOT = Path(__file__).resolve().parents[3]
 PACKAGES = ("raftstate", "proxy", "node", "cli")
-UNUSED = ("node.xds", "node.kubernetes", "cli.chaos", "cli.reference")
+UNUSED = ("node.api.envoy", "node.processes.kubernetes", "cli.local.chaos", "cli.reference")
 """Packages that no history uses, and that take long to import."""
 
 
@@ -39,7 +39,7 @@ def load() -> None:
             module.datetime = _Datetime
     sys.modules["raftstate.storage.journal_sync"].DiskAio = _no_asynchronous_io
     sys.modules["cli.commands.setup.units"].Background = lambda directory: KERNEL.machine.services
-    key_pair = sys.modules["node.tls.pem_files"].KeyPair
+    key_pair = sys.modules["node.security.tls.pem_files"].KeyPair
     key_pair.problem = cache(key_pair.problem)  # it depends only on the pair, which OpenSSL is slow to parse
 
 
@@ -76,7 +76,8 @@ def scale_raft(batch_entries: int, snapshot_entries: int, heartbeat_s: float) ->
 
 def hold_feature_level() -> None:
     """Make a new cluster start like one whose servers have just been upgraded: one level behind, until finalized."""
-    from node.server import feature_level, leader_duties
+    from node.server.backend import feature_level
+    from node.server.duties import leader_duties
     from raftstate.state.levels import remaining_hold_s
 
     leader_duties.HOLD_KEY += "/unused"

@@ -18,29 +18,33 @@ from typing import Any, Literal
 import msgspec
 
 from cli.compiled import PACKAGES, ROOT
-from node.access.queries import QUERIES
 from node.agent import store as agent_store
 from node.agent.checks import ttl_states
-from node.federation import messages as link_messages
-from node.http.endpoints.event import Event
-from node.http.responses.agent import Coordinate
-from node.join_port import discovery
-from node.links.messages import WATCH, RemoteRequest, RemoteResult
-from node.peering import messages as peering_messages
-from node.peering.token import PeeringToken
-from node.protocol import reports, wire
-from node.protocol.declarations import RPCS
-from node.rpc import frames
-from node.server import logins, mesh_traffic, rejoin, writes
-from node.startup import configured
-from node.tls.consul_certificates import Signature
-from node.tls.node_ca import NodeCa
-from node.tls.renewal import CertificateReply
+from node.api.http.endpoints.event import Event
+from node.api.http.responses.agent import Coordinate
+from node.backend.acl.queries import QUERIES
+from node.backend.protocol import reports, wire
+from node.backend.protocol.declarations import RPCS
+from node.backend.rpc import frames
+from node.multicluster.federation import messages as link_messages
+from node.multicluster.links.messages import WATCH, RemoteRequest, RemoteResult
+from node.multicluster.peering import messages as peering_messages
+from node.multicluster.peering.token import PeeringToken
+from node.processes.startup import configured
+from node.security.join_port import discovery
+from node.security.tls.consul_certificates import Signature
+from node.security.tls.node_ca import NodeCa
+from node.security.tls.renewal import CertificateReply
+from node.server.acl import logins
+from node.server.backend import writes
+from node.server.membership import rejoin
+from node.server.traffic import mesh_traffic
 from proxy.identity import renewal
 from proxy.workers import ipc
-from raftstate.chain.kinds import KINDS
-from raftstate.model import certificates, sidecar
-from raftstate.model.cluster_settings import ClusterSettings
+from raftstate.entries.kinds import KINDS
+from raftstate.model.proxy import sidecar
+from raftstate.model.rows import certificates
+from raftstate.model.rows.cluster_settings import ClusterSettings
 from raftstate.raft import membership, messages
 from raftstate.state import envelope, families, snapshot
 from raftstate.state.store import Store

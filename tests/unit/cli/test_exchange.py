@@ -7,11 +7,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from node.api_client import exchange
-from node.api_client.address import AgentAddress
-from node.api_client.client import Response
-from node.api_client.errors import ApiError
-from node.api_client.exchange import HttpError, ResponseStream, send_request
+from node.api.client import exchange
+from node.api.client.address import AgentAddress
+from node.api.client.client import Response
+from node.api.client.errors import ApiError
+from node.api.client.exchange import HttpError, ResponseStream, send_request
 from raftstate.user_errors import UsageError
 from tests.support.mutations import mutations
 

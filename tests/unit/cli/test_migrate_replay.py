@@ -10,8 +10,8 @@ from unittest.mock import Mock
 import msgspec
 
 from cli.commands.migrate.replay import replay_registrations
-from node.agent.definitions import ServiceDefinition
 from node.agent.store import SavedService
+from node.config.definitions.services_and_checks import ServiceDefinition
 from node.host.files import file_name, write_private
 from node.migration.adoption import MARKER
 

@@ -12,11 +12,11 @@ from cli.commands.migrate.units.discovery import Program, Sidecar, sidecars_amon
 from cli.commands.migrate.units.duties import Duty, duty_of
 from cli.commands.migrate.users import User
 from cli.errors import UserFacingError
-from node.consul_config.host import Host
-from node.consul_config.merge import merge
-from node.consul_config.translate import translate
-from node.protocol.migration_rpcs import MigrationStatus
-from raftstate.model.migration import ConsulServers, Handover, Migration, Phase, Stage
+from node.backend.protocol.migration_rpcs import MigrationStatus
+from node.config.consul.host import Host
+from node.config.consul.merge import merge
+from node.config.consul.translate import translate
+from raftstate.model.rows.migration import ConsulServers, Handover, Migration, Phase, Stage
 
 TOKEN = "9f0c1a52-7d3e-4b68-a1f4-5c2e8d7b6a90"
 SERVER = {

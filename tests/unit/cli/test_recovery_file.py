@@ -9,7 +9,7 @@ import pytest
 
 from cli.commands.keys.recovery import read_recovery_file
 from cli.errors import UsageError
-from node.ca.recovery import RecoveryKey
+from node.security.ca.recovery import RecoveryKey
 
 
 def test_an_oversize_file_is_rejected(tmp_path: Path) -> None:

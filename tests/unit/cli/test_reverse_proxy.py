@@ -6,7 +6,7 @@ from itertools import islice
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.kv import watch
 from cli.errors import NoAgent, OutcomeUnknown, UserFacingError
 from tests.support.fake_agent import LICTOR_VERSION, Reply, agent

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.main import main
-from node.api_client.client import Response
-from node.api_client.exchange import Headers
+from node.api.client.client import Response
+from node.api.client.exchange import Headers
 from tests.ui import meshes
 
 

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from node.access.queries import QUERIES, check_declared
-from node.access.tokens import using_token
+from node.backend.acl.queries import QUERIES, check_declared
+from node.backend.acl.tokens import using_token
+from node.backend.protocol.declarations import OPERATOR_READ, RPCS, Callers, OperatorRpc, Retry, Spec, call_operator
 from node.errors import Refused
-from node.protocol.declarations import OPERATOR_READ, RPCS, Callers, OperatorRpc, Retry, Spec, call_operator
 from tests.support.cluster import cluster
 
 SECRET = "the-management-token"

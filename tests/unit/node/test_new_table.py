@@ -12,12 +12,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cli.main import main
-from node.access.commands import required_permissions
-from node.access.permissions import Permission
-from node.access.reading import FilteredBackend, Reader
-from node.access.tokens import Principal
+from node.backend.acl.commands import required_permissions
+from node.backend.acl.permissions import Permission
+from node.backend.acl.reading import FilteredBackend, Reader
+from node.backend.acl.tokens import Principal
+from node.backend.protocol.levels import needed_by_encoded
 from node.errors import Refused
-from node.protocol.levels import needed_by_encoded
 from raftstate.acl import DENY, WRITE, compile_rules, parse_rules
 from raftstate.model.levels import RequiredLevel
 from raftstate.state import commands as c

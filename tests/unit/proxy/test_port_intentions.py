@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 from proxy.authz import compile_policy
-from raftstate.model.identity import Identity
-from raftstate.model.intention import ALLOW, DENY, HTTPMatch, Intention, Permission, as_stored, as_written
+from raftstate.model.rows.intention import ALLOW, DENY, HTTPMatch, Intention, Permission, as_stored, as_written
+from raftstate.model.values.identity import Identity
 from tests.support import released
 
 ALLOWS = Intention("web", "api", action=ALLOW, ports=("metrics",))

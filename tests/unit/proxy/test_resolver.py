@@ -19,8 +19,8 @@ from proxy.dns.server import DnsServer
 from proxy.net.dns_exchange import exchange_tcp
 from proxy.net.resolved_names import NAMES_PER_ADDRESS_MAX, ResolvedNames, requested_host
 from proxy.net.tasks import Tasks
-from raftstate.model.sidecar import SidecarSelf, SidecarUpdate
-from raftstate.model.transparent import DnsMessage, MeshService, TransparentConfig, alias_address, restriction
+from raftstate.model.proxy.sidecar import SidecarSelf, SidecarUpdate
+from raftstate.model.proxy.transparent import DnsMessage, MeshService, TransparentConfig, alias_address, restriction
 
 SERVICES = (
     MeshService("Api", "240.1.2.3", had_sidecars=True),

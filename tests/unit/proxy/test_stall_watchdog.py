@@ -15,9 +15,9 @@ from proxy.mux.congestion import HostRoundTrip
 from proxy.mux.session import INITIAL_PINGS, MuxSession
 from proxy.mux.watchdog import CHECK_INTERVAL_S, StallWatchdog
 from proxy.router.route import Destination
-from raftstate.model.identity import Identity
-from raftstate.model.plan import ResolverNode
-from raftstate.model.sidecar import Endpoint
+from raftstate.model.proxy.plan import ResolverNode
+from raftstate.model.proxy.sidecar import Endpoint
+from raftstate.model.values.identity import Identity
 
 PONG = frames.frame(frames.PONG, 0)
 

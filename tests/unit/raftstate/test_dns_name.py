@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftstate.model.dns_name import DnsName, parse_name, split_domain
+from raftstate.model.rows.dns_name import DnsName, parse_name, split_domain
 
 
 def parse(name: str, datacenter: str = "DC1", *, srv: bool = False) -> DnsName | None:

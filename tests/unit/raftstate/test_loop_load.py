@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from dnslib import DNSRecord
 
-from node.dns.server import DnsServer
-from node.rpc.server import Call, Methods
+from node.api.dns.server import DnsServer
+from node.backend.rpc.server import Call, Methods
 from raftstate.loop_load import LOOP
 from tests.support.http_api import serving
 from tests.support.promises import PATIENCE_S

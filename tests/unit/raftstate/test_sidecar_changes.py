@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftstate.model.external import ExternalEndpoint, ExternalService
-from raftstate.model.plan import GatewayRoute, Plan, ResolverNode, SplitterNode, Target
-from raftstate.model.sidecar import (
+from raftstate.model.proxy.external import ExternalEndpoint, ExternalService
+from raftstate.model.proxy.plan import GatewayRoute, Plan, ResolverNode, SplitterNode, Target
+from raftstate.model.proxy.sidecar import (
     Endpoint,
     GatewayListener,
     ListenerCertificate,
@@ -21,7 +21,7 @@ from raftstate.model.sidecar import (
     Splice,
     UpstreamChange,
 )
-from raftstate.model.sidecar_changes import Accepts, DeltaDecoder, DeltaEncoder, changes_of, with_changes
+from raftstate.model.proxy.sidecar_changes import Accepts, DeltaDecoder, DeltaEncoder, changes_of, with_changes
 from raftstate.model.wire import to_json
 
 EVERYONE = tuple(Endpoint(f"n{n}", "10.0.0.1", n, "web", f"web-{n}") for n in range(30))

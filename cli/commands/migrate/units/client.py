@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from cli.agent_flags import SUFFIXES
-from cli.client import Api
+from cli.api.client import Api
+from cli.api.host_defaults import DATA_DIR
 from cli.commands.agent.consul import config_messages
 from cli.commands.migrate.early_join import join_early
 from cli.commands.migrate.programs import Side, leave
@@ -23,16 +23,16 @@ from cli.commands.setup.services import sidecar_units
 from cli.commands.setup.tokens import issue_token, valid_host_token
 from cli.commands.setup.units import AGENT_UNIT, Systemd, Unit
 from cli.errors import CliError, Rejected, UserFacingError
-from cli.host_defaults import DATA_DIR
-from cli.input.files import files_in, read_bytes
-from cli.output import note, one_line
+from cli.terminal.agent_flags import SUFFIXES
+from cli.terminal.input.files import files_in, read_bytes
+from cli.terminal.output import note, one_line
 from node.host.files import remove
 from node.host.host_tokens import DNS, save_tokens
 from node.migration.clusters import wait_for
-from node.tls.certificates import host_id_of_file
-from node.tls.contexts import TlsFiles
-from raftstate.model.address import host_port
-from raftstate.model.catalog import KIND_CONNECT_PROXY
+from node.security.tls.certificates import host_id_of_file
+from node.security.tls.contexts import TlsFiles
+from raftstate.model.rows.catalog import KIND_CONNECT_PROXY
+from raftstate.model.values.address import host_port
 
 HOST_POLICY = "lictor-host"
 _HOST_RULES = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }\n'

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from cli.agent_flags import list_settings, override_settings
+from cli.api.host_defaults import DATA_DIR
 from cli.commands.agent.command import commands as agent_commands
 from cli.commands.agent.consul import config_files, configuration
 from cli.commands.agent.watches import parse_watches
@@ -20,20 +20,20 @@ from cli.commands.migrate.units.settings import Config
 from cli.commands.migrate.users import User
 from cli.commands.setup.units import Systemd, supervisor_of
 from cli.errors import CliError
-from cli.flags import parse
-from cli.host_defaults import DATA_DIR
-from cli.input.hcl_entry import hcl_to_dict
-from node.api_client.tls_settings import TlsSettings
+from cli.terminal.agent_flags import list_settings, override_settings
+from cli.terminal.flags import parse
+from cli.terminal.input.hcl_entry import hcl_to_dict
+from node.api.client.tls_settings import TlsSettings
+from node.config.consul.agent import ConsulAgent
+from node.config.consul.keyring import read_primary_key
+from node.config.consul.merge import merge
+from node.config.consul.parsed_config import ParsedConfig, classify_keys
+from node.config.consul.this_host import this_host
+from node.config.consul.translate import translate
 from node.config.settings import ANY_ADDRESS
-from node.consul_config.agent import ConsulAgent
-from node.consul_config.keyring import read_primary_key
-from node.consul_config.merge import merge
-from node.consul_config.parsed_config import ParsedConfig, classify_keys
-from node.consul_config.this_host import this_host
-from node.consul_config.translate import translate
 from node.migration.consul_files import read_consul_registrations
-from raftstate.model.address import host_port
-from raftstate.model.input_warnings import lenient
+from raftstate.model.values.address import host_port
+from raftstate.model.values.input_warnings import lenient
 
 
 @dataclass(frozen=True)

@@ -15,7 +15,7 @@ import psutil
 from cli.commands.migrate.users import User
 from cli.commands.setup.systemctl import running_services
 from cli.errors import CliError
-from cli.input.files import read_text
+from cli.terminal.input.files import read_text
 from node.host.host_tokens import file_name_problem
 
 MANUAL_ADVICE = "Use your own commands instead: see docs/tasks/migrate-without-systemd.md"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from enum import Enum, auto
 
-from node.protocol.migration_rpcs import MigrationStatus
-from raftstate.model.migration import Phase, Stage
+from node.backend.protocol.migration_rpcs import MigrationStatus
+from raftstate.model.rows.migration import Phase, Stage
 
 
 class Duty(Enum):

@@ -10,6 +10,7 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
+from cli.api.host_defaults import DATA_DIR
 from cli.commands.migrate import connection_hold
 from cli.commands.migrate.units import lictor_host, shared_token, stand_ins
 from cli.commands.migrate.units.consul_host import find_consul
@@ -21,14 +22,13 @@ from cli.commands.setup.systemctl import systemctl
 from cli.commands.setup.tokens import create_management_token
 from cli.commands.setup.units import AGENT_UNIT, BACKUP_UNIT, Systemd, Unit
 from cli.errors import CliError, PermanentError, UserFacingError
-from cli.host_defaults import DATA_DIR
-from cli.output import note, one_line
-from node.api_client.client import quote
+from cli.terminal.output import note, one_line
+from node.api.client.client import quote
 from node.errors import NodeError
 from node.host.files import remove
 from node.migration.clusters import Lictor, wait_for
 from node.migration.handover import DRAIN_S
-from raftstate.model.migration import Stage, copy_name
+from raftstate.model.rows.migration import Stage, copy_name
 from raftstate.state.commands import AdvanceHandover
 
 IDLE_POLL_S = DRAIN_S / 2

@@ -11,6 +11,7 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
+from cli.api.host_defaults import DATA_DIR
 from cli.commands.agent.consul import configuration
 from cli.commands.migrate.units import settings, stand_ins
 from cli.commands.migrate.units.consul_host import ConsulHost
@@ -20,21 +21,20 @@ from cli.commands.setup.services import sidecar_unit_name
 from cli.commands.setup.systemctl import systemctl
 from cli.commands.setup.units import AGENT_UNIT, DEFAULTS_FILE
 from cli.errors import CliError
-from cli.flags import Args
-from cli.host_defaults import DATA_DIR
-from cli.input.files import files_in, read_bytes
-from cli.output import note
+from cli.terminal.flags import Args
+from cli.terminal.input.files import files_in, read_bytes
+from cli.terminal.output import note
+from node.config.consul.merge import merge
+from node.config.consul.this_host import this_host
+from node.config.consul.translate import translate
 from node.config.trusted_network import VARIABLE as TRUST_VARIABLE
 from node.config.trusted_network import trusts_network
-from node.consul_config.merge import merge
-from node.consul_config.this_host import this_host
-from node.consul_config.translate import translate
 from node.host.directory import HostDirectory, StateDirectory
 from node.host.files import remove, update_private, write_private, write_public
 from node.host.host_tokens import instance_token, save_tokens
 from node.migration.adoption import MARKER, save_adopted
 from node.migration.consul_files import read_consul_registrations
-from raftstate.model.input_warnings import lenient
+from raftstate.model.values.input_warnings import lenient
 
 CONFIG_DIR = ETC / "agent.d"
 OVERRIDES_FILE = ETC / "overrides.json"

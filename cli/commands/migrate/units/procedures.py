@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
+from cli.api.host_defaults import DATA_DIR
 from cli.commands.migrate import finish as finishing
 from cli.commands.migrate.link import link
 from cli.commands.migrate.mirror import delegate
@@ -24,14 +25,13 @@ from cli.commands.setup.backups import ensure_recovery
 from cli.commands.setup.directory import as_owner
 from cli.commands.setup.units import AGENT_UNIT
 from cli.errors import CliError, Rejected, UserFacingError
-from cli.host_defaults import DATA_DIR
-from cli.output import echo, note
-from node.api_client.client import quote
+from cli.terminal.output import echo, note
+from node.api.client.client import quote
+from node.backend.protocol.migration_rpcs import Part
 from node.migration.clusters import Consul, Lictor, wait_for
 from node.migration.conclusion import EXIT_WAIT_S
-from node.protocol.migration_rpcs import Part
-from raftstate.model.catalog import PASSING, SERF_HEALTH
-from raftstate.model.migration import Phase, copy_name
+from raftstate.model.rows.catalog import PASSING, SERF_HEALTH
+from raftstate.model.rows.migration import Phase, copy_name
 
 CLUSTER_WAIT_S = 90.0
 FIRST_COPY_WAIT_S = 600.0

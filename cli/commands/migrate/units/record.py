@@ -10,9 +10,9 @@ from typing import Any
 
 import msgspec
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.migrate.users import User
-from node.api_client.tls_settings import TlsSettings
+from node.api.client.tls_settings import TlsSettings
 from node.host.files import read_json_file, write_private
 
 ETC = Path("/etc/lictor")

@@ -11,16 +11,16 @@ from contextlib import closing
 import msgspec
 
 from cli.errors import CliError, Rejected
-from node.backend import QUERY_TIMEOUT_S
+from node.backend.interface import QUERY_TIMEOUT_S
+from node.backend.protocol import wire
+from node.backend.protocol.migration_rpcs import GetMigration, MigrationStatus
+from node.backend.rpc.client import dial
 from node.config.file import load_config
 from node.errors import NodeError, Refused
 from node.host.directory import HostDirectory
 from node.migration.clusters import StatusSource
 from node.migration.errors import NotJoined
-from node.protocol import wire
-from node.protocol.migration_rpcs import GetMigration, MigrationStatus
-from node.rpc.client import dial
-from node.tls.contexts import ALPN_RPC, TlsFiles, client_context
+from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context
 
 
 class RpcStatus(StatusSource):

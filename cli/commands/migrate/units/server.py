@@ -7,7 +7,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from cli.client import Api
+from cli.api.client import Api
+from cli.api.host_defaults import DATA_DIR
 from cli.commands.agent.consul import config_messages
 from cli.commands.migrate import connection_hold
 from cli.commands.migrate.check import has_mesh
@@ -19,17 +20,16 @@ from cli.commands.setup.directory import as_owner
 from cli.commands.setup.systemctl import systemctl
 from cli.commands.setup.units import AGENT_UNIT
 from cli.errors import CliError, UserFacingError
-from cli.host_defaults import DATA_DIR
-from cli.output import note, one_line
-from node.api_client.tls_settings import TlsSettings
+from cli.terminal.output import note, one_line
+from node.api.client.tls_settings import TlsSettings
+from node.config.consul.parsed_config import classify_keys
 from node.config.settings import is_loopback
-from node.consul_config.parsed_config import classify_keys
 from node.host.addresses import connection_error
 from node.host.files import read_json_file
 from node.host.host_tokens import MANAGEMENT, read_token, save_tokens
 from node.migration.mirror.trust import ROOTS_PATH
-from raftstate.model.acl import MANAGEMENT_ID
-from raftstate.model.address import host_port, split_host_port
+from raftstate.model.rows.acl import MANAGEMENT_ID
+from raftstate.model.values.address import host_port, split_host_port
 
 FOLLOWER_UNIT = "lictor-migrate"
 BESIDE_FILE = ETC / "beside-consul.json"

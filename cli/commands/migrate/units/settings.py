@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from node.consul_config.keys import OLD_NAMES
-from node.consul_config.merge import merge
+from node.config.consul.keys import OLD_NAMES
+from node.config.consul.merge import merge
 
 Config = dict[str, Any]
 PORT_OFFSET = 10

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.errors import Rejected
 from node.host.host_tokens import MANAGEMENT
-from raftstate.model.acl import MANAGEMENT_ID
-from raftstate.model.hosts import token_description
+from raftstate.model.rows.acl import MANAGEMENT_ID
+from raftstate.model.rows.hosts import token_description
 
 ACCESSOR_ID = "6c696374-6f72-4d69-8772-6174696f6e00"
 """In Consul. It is fixed, so that every server's host finds the same token."""

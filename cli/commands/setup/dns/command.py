@@ -6,14 +6,14 @@ import os
 import time
 from collections.abc import Callable, Iterable
 
-from cli.changes import JSON_FLAG, reporting
-from cli.client import API_FLAGS, Api
+from cli.api.changes import JSON_FLAG, reporting
+from cli.api.client import API_FLAGS, Api
 from cli.commands.setup.dns import resolvers
 from cli.commands.setup.dns.configuration import Files, Forwarding, Resolver
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag
-from cli.output import echo, note
-from node.dns.recursion import DNS_PORT, recursor_endpoint
+from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.output import echo, note
+from node.api.dns.recursion import DNS_PORT, recursor_endpoint
 from node.host.dns_forwarding import RESOLVED_FILE, probe_name
 
 CHECK_NAME = "example.com"

@@ -21,7 +21,7 @@ from node.host.dns_forwarding import (
     OWN_DOMAIN,
     RESOLVED_FILE,
 )
-from raftstate.model.address import host_port, split_host_port
+from raftstate.model.values.address import host_port, split_host_port
 
 LINK_ADDRESS = "169.254.86.53/32"
 """systemd-resolved ignores a link without an address."""

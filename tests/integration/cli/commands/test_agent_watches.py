@@ -10,9 +10,9 @@ import pytest
 
 from cli.commands.agent.watches import Watchers, parse_watches
 from cli.commands.demo.stage import wait_until
-from node.consul_config.host import Host
-from node.consul_config.merge import merge
-from node.consul_config.translate import DEV, translate
+from node.config.consul.host import Host
+from node.config.consul.merge import merge
+from node.config.consul.translate import DEV, translate
 from node.errors import ConfigErrors
 from tests.support.fake_agent import Reply, agent
 from tests.support.promises import PATIENCE_S

@@ -12,9 +12,9 @@ import pytest
 from cli.commands.apply.formats import read_documents, write_document
 from cli.commands.apply.state import without_pasted_keys
 from cli.errors import UsageError
-from node.desired_state.batches import BATCH_ROWS_MAX, separates_related, split_batches
-from node.desired_state.plan import Change, batch_body, diff_lines, merge_states, plan
-from node.desired_state.rows import DesiredState, Row, entry_from_api, parse_rows, to_document
+from node.api.desired_state.batches import BATCH_ROWS_MAX, separates_related, split_batches
+from node.api.desired_state.plan import Change, batch_body, diff_lines, merge_states, plan
+from node.api.desired_state.rows import DesiredState, Row, entry_from_api, parse_rows, to_document
 from tests.support.fake_agent import agent
 
 HCL = """

@@ -16,19 +16,19 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from cli.client import Api
-from cli.cluster.ports import free_ports
+from cli.api.client import Api
 from cli.errors import Rejected, UserFacingError
-from node.sidecar import run
-from node.sidecar.plan import FIRST_SELF_UPSTREAM_PORT, SidecarPlan
-from node.sidecar.process import SidecarProcess
-from node.sidecar.public_address import PublicAddress, public_address
-from node.sidecar.upstreams import UpstreamSpec, environment, parse_upstreams
+from cli.local.cluster.ports import free_ports
+from node.processes.sidecar import run
+from node.processes.sidecar.plan import FIRST_SELF_UPSTREAM_PORT, SidecarPlan
+from node.processes.sidecar.process import SidecarProcess
+from node.processes.sidecar.public_address import PublicAddress, public_address
+from node.processes.sidecar.upstreams import UpstreamSpec, environment, parse_upstreams
 from proxy.roles.options import BoundPorts
 from proxy.roles.report import ProxyReport
 from proxy.runtime.proxy import Proxy
 from proxy.workers.supervisor import WorkerGroup
-from raftstate.model.sidecar import (
+from raftstate.model.proxy.sidecar import (
     Endpoint,
     GatewayListener,
     SidecarAck,

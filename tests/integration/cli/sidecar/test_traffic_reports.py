@@ -13,14 +13,14 @@ import pytest
 from proxy.config.configuration import Configuration
 from proxy.control.traffic_reports import TrafficReports, _compatible, _compatible_observations
 from proxy.roles.report import ProxyReport
-from raftstate.model.breakdown import BY_INSTANCE, BY_SUBSET, BreakdownRow
-from raftstate.model.external import STATES_MAX, ExternalState
-from raftstate.model.latency import Histogram
-from raftstate.model.observations import FailureStreak, ProxyObservations
-from raftstate.model.outcomes import Outcomes
-from raftstate.model.route_traffic import RouteCounts
-from raftstate.model.sidecar import SidecarAck, Watch
-from raftstate.model.traffic import CallerCounts, EjectedInstance, RefusalCause, SidecarTraffic, Tap, TappedCall
+from raftstate.model.proxy.breakdown import BY_INSTANCE, BY_SUBSET, BreakdownRow
+from raftstate.model.proxy.external import STATES_MAX, ExternalState
+from raftstate.model.proxy.observations import FailureStreak, ProxyObservations
+from raftstate.model.proxy.route_traffic import RouteCounts
+from raftstate.model.proxy.sidecar import SidecarAck, Watch
+from raftstate.model.proxy.traffic import CallerCounts, EjectedInstance, RefusalCause, SidecarTraffic, Tap, TappedCall
+from raftstate.model.values.latency import Histogram
+from raftstate.model.values.outcomes import Outcomes
 from raftstate.model.wire import to_json
 from tests.support.released import RELEASES, V0_2, V0_3, V0_4, V0_5, V0_6, Release, command, released
 

@@ -24,8 +24,8 @@ from node.agent.checks import manager
 from node.agent.checks.http2 import grpc_result, pack_request
 from node.agent.checks.probes import probe_for
 from node.agent.checks.runner import CheckResult, Thresholds, run_check, run_probe
-from node.agent.definitions import CheckDefinition
-from raftstate.model.catalog import CRITICAL, PASSING, WARNING, Node, ServiceInstance
+from node.config.definitions.services_and_checks import CheckDefinition
+from raftstate.model.rows.catalog import CRITICAL, PASSING, WARNING, Node, ServiceInstance
 from raftstate.state import commands
 from tests.support.http_api import eventually, serving
 from tests.support.promises import PATIENCE_S

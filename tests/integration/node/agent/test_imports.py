@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from node.config.file import parse_config
-from node.tls import certificates as pki
+from node.security.tls import certificates as pki
 from tests.support.ports import free_ports
 
 NOT_NEEDED = {
@@ -17,25 +17,25 @@ NOT_NEEDED = {
     "lark": "3 MiB; comes with the first filter expression",
     "grpc": "17 MiB with Envoy's messages; comes with the first Envoy",
     "google.protobuf": "comes with the first Envoy",
-    "node.xds.server": "comes with the first Envoy",
+    "node.api.envoy.server": "comes with the first Envoy",
     "pysyncobj": "servers only",
     "raftstate.replica.replica": "servers only",
     "raftstate.state.families": "servers only, with all that applies commands",
     "node.server.node": "servers only",
-    "node.ca": "servers only",
-    "node.tls.certificates": "issues certificates of nodes, which commands do",
+    "node.security.ca": "servers only",
+    "node.security.tls.certificates": "issues certificates of nodes, which commands do",
     "proxy.runtime.proxy": "a sidecar is a process of its own",
     "h2": "gRPC checks only",
     "rich": "commands only",
     "psutil": "commands only",
-    "node.api_client.client": "commands and Consul's watches only",
+    "node.api.client.client": "commands and Consul's watches only",
     "importlib.metadata": "0.7 MiB with zipfile",
     "frozenlist._frozenlist": "1 MiB with libstdc++",
-    "node.diagnosis.engine": "over 1 MiB with its rules; comes with the first diagnosis",
-    "node.diagnosis.evidence": "comes with the first diagnosis",
-    "node.auto_join.sources": "comes with retry_join",
-    "node.consul_fallback.client": "comes with consul_fallback",
-    "node.dns.datacenters": "comes with the first name in another cluster",
+    "node.observability.diagnosis.engine": "over 1 MiB with its rules; comes with the first diagnosis",
+    "node.observability.diagnosis.evidence": "comes with the first diagnosis",
+    "node.config.auto_join.sources": "comes with retry_join",
+    "node.multicluster.consul_fallback.client": "comes with consul_fallback",
+    "node.api.dns.datacenters": "comes with the first name in another cluster",
 }
 
 PROGRAM = """
@@ -66,10 +66,10 @@ def test_a_client_agent_starts_without_unneeded_imports(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stderr
     loaded = set(json.loads(done.stdout))
     assert {
-        "node.http.endpoints.health",
-        "node.dns.server",
-        "node.xds.lazy_listener",
-        "node.client.server_link",
+        "node.api.http.endpoints.health",
+        "node.api.dns.server",
+        "node.api.envoy.lazy_listener",
+        "node.agent.servers.server_link",
     } <= loaded, "the agent did not start"
     found = {name: why for name, why in NOT_NEEDED.items() if name in loaded}
     assert not found, f"the agent's start loads what it does not need: {found}"

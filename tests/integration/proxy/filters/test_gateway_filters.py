@@ -21,9 +21,9 @@ from proxy.filters.grpc_web import TextResponse
 from proxy.message.headers import headers_of
 from proxy.net.address_lists import AddressLists
 from proxy.telemetry.failures import FailureLog
-from raftstate.chain.flat_plan import flat_plan
-from raftstate.model.gateway_filters import ClientAddresses
-from raftstate.model.sidecar import GatewayListener
+from raftstate.entries.flat_plan import flat_plan
+from raftstate.model.proxy.gateway_filters import ClientAddresses
+from raftstate.model.proxy.sidecar import GatewayListener
 from tests.support.gateways import PARENTS, Gateway, gateway, listener_plan, listener_upstream
 from tests.support.ports import free_ports
 from tests.support.sidecars import Member, Mesh

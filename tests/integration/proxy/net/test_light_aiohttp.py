@@ -32,7 +32,9 @@ print(sys.modules["aiohttp"].connector._SSL_CONTEXT_VERIFIED.cert_store_stats()[
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("begins", [SIDECAR, "import proxy.workers.worker", "import node.sidecar.envoy_run"])
+@pytest.mark.parametrize(
+    "begins", [SIDECAR, "import proxy.workers.worker", "import node.processes.sidecar.envoy_run"]
+)
 def test_sidecars_and_their_workers_use_the_light_import(begins: str) -> None:
     done = subprocess.run([sys.executable, "-c", f"{begins}\n{READ}"], capture_output=True, text=True, check=True)
     assert done.stdout == "0\n"

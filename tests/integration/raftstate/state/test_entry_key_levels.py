@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from raftstate.chain import KINDS
-from raftstate.chain.schema import type_info_of
+from raftstate.entries import KINDS
+from raftstate.entries.schema import type_info_of
 from raftstate.model.levels import LEVEL, NO_LEVEL, RequiredLevel, level_required_by_keys
 from raftstate.state.commands import Batch, BatchChange, SetConfigEntry
 from raftstate.state.levels import required_level
@@ -19,7 +19,10 @@ from tests.support.released import RELEASES, command, released
 SMALLEST_ENTRIES = """
 import json
 import msgspec.inspect as shape
-from raftstate.chain import KINDS
+try:
+    from raftstate.chain import KINDS  # up to 0.7.0
+except ImportError:
+    from raftstate.entries import KINDS
 
 def values(form):
     if isinstance(form, shape.StructType):

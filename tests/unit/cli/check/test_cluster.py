@@ -10,7 +10,7 @@ import pytest
 
 from cli.commands.check import cluster
 from cli.commands.check.finding import FAILED, OK, WARNING, Finding
-from cli.output import name_list
+from cli.terminal.output import name_list
 
 NOW = datetime.datetime(2026, 6, 1, tzinfo=datetime.UTC)
 CLOCK = "the clock of b is 900 s behind the servers': other hosts refuse it"

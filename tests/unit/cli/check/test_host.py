@@ -17,10 +17,10 @@ from cli.commands.check.finding import FAILED, OK, SKIPPED, WARNING, Finding
 from node.config.file import parse_config
 from node.config.settings import ClusterConfig
 from node.host.x509 import LONG_SKEW
-from node.startup import host_services
-from node.tls import certificates as pki
-from node.tls.node_warnings import HostClock
-from raftstate.model.catalog import NODE_WARNING
+from node.processes.startup import host_services
+from node.security.tls import certificates as pki
+from node.security.tls.node_warnings import HostClock
+from raftstate.model.rows.catalog import NODE_WARNING
 from tests.support.ports import free_ports
 
 NOW = datetime.datetime.now(datetime.UTC)

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.acl.rows import changed_links, links, resolve_id_prefix
 from cli.errors import UsageError, UserFacingError
-from cli.flags import Args
-from cli.input.files import resolve_text_argument
+from cli.terminal.flags import Args
+from cli.terminal.input.files import resolve_text_argument
 
 
 def args(**values: Any) -> Args:

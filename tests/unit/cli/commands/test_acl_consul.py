@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from cli.commands.acl.rows import changed_links
-from cli.flags import Args
 from cli.main import main
+from cli.terminal.flags import Args
 from tests.support.fake_agent import agent
 
 POLICY = {"ID": "p-1", "Name": "web", "Description": "", "Rules": 'key "a" {}\n', "CreateIndex": 7}

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from cli.agent_flags import SUFFIXES
 from cli.commands.agent.command import FLAGS, run
 from cli.commands.agent.consul import configuration, ignored_files
-from cli.flags import Args, Command, parse
-from cli.input.files import files_in
 from cli.main import main
+from cli.terminal.agent_flags import SUFFIXES
+from cli.terminal.flags import Args, Command, parse
+from cli.terminal.input.files import files_in
 
 
 def typed(*argv: str) -> Args:

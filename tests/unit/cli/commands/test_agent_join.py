@@ -9,7 +9,7 @@ import pytest
 
 from cli.commands.agent.command import run
 from cli.errors import UsageError
-from cli.flags import Args
+from cli.terminal.flags import Args
 from node.errors import NodeError
 
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.input.files import BYTES_MAX
 from cli.main import main
+from cli.terminal.input.files import BYTES_MAX
 from raftstate.state import commands as c
 from tests.support.http_api import Node, serving
 

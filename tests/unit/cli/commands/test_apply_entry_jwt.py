@@ -116,7 +116,7 @@ async def test_deleting_a_provider_in_use_is_rejected_before_anything_is_written
     cluster.file.write_text(
         json.dumps({"ConfigEntries": [robots, {**ENTRY, "Kind": "service-defaults", "Protocol": "http2"}]})
     )
-    monkeypatch.setattr("node.desired_state.batches.BATCH_ROWS_MAX", rows_max)
+    monkeypatch.setattr("node.api.desired_state.batches.BATCH_ROWS_MAX", rows_max)
     assert await cluster.run("apply", "-f", str(cluster.file), "-prune", *flags) == 1
     errors = capsys.readouterr().err
     assert "cannot delete jwt-provider 'people': it is in use" in errors

@@ -13,9 +13,9 @@ from cli.commands.connect.proxy import entry_from_flags, proxy
 from cli.commands.members.rtt import distance_s
 from cli.commands.snapshot.command import prune
 from cli.errors import UsageError
-from cli.flags import Args, parse
 from cli.main import main
-from cli.unsupported import COMMANDS
+from cli.terminal.flags import Args, parse
+from cli.terminal.unsupported import COMMANDS
 from tests.support.fake_agent import agent
 
 VEC = [0.0] * 8

@@ -11,11 +11,11 @@ import pytest
 from cli.commands.agent import consul as agent_consul
 from cli.errors import UsageError
 from cli.main import main
-from node.api_client.tls import client_context
-from node.api_client.tls_settings import TlsSettings
-from node.consul_config.agent import ConsulAgent
-from node.startup.configured import ConfiguredAgent
-from node.tls.certificates import create_node_ca
+from node.api.client.tls import client_context
+from node.api.client.tls_settings import TlsSettings
+from node.config.consul.agent import ConsulAgent
+from node.processes.startup.configured import ConfiguredAgent
+from node.security.tls.certificates import create_node_ca
 from tests.support.fake_agent import agent
 from tests.support.http_api import serving
 

@@ -11,11 +11,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cli.input.hcl_entry import hcl_to_dict
+from cli.terminal.input.hcl_entry import hcl_to_dict
 from raftstate.acl import BadRules, parse_rules
 from raftstate.acl.hcl import BadSyntax
-from raftstate.chain import check_new_entry
-from raftstate.model.input_warnings import WarningsTo
+from raftstate.entries import check_new_entry
+from raftstate.model.values.input_warnings import WarningsTo
 from tests.support.mutations import mutations
 
 ROUTER = """

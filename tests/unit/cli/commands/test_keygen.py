@@ -7,7 +7,7 @@ import base64
 import pytest
 
 from cli.main import main
-from node.join_port.secret import SharedSecret
+from node.security.join_port.secret import SharedSecret
 
 
 def test_each_key_is_unique_and_valid_as_a_shared_secret(capsys: pytest.CaptureFixture[str]) -> None:

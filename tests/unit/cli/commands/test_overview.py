@@ -7,7 +7,7 @@ import json
 import pytest
 
 from cli.commands.observe.overview import PROBLEMS_MAX, problem_lines
-from node.diagnosis.findings import DEGRADED, REFUSED, STOPPED, WARNING, Problem, worst_first
+from node.observability.diagnosis.findings import DEGRADED, REFUSED, STOPPED, WARNING, Problem, worst_first
 from raftstate.model.wire import to_json
 
 

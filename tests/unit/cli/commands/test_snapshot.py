@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.input.snapshot_files import write_snapshot
 from cli.main import main
+from cli.terminal.input.snapshot_files import write_snapshot
 from raftstate.state import commands as c
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.machine import StateMachine

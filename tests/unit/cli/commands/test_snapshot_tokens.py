@@ -8,16 +8,16 @@ from pathlib import Path
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.snapshot.tokens import warn_of_lost_tokens
 from cli.main import main
 from node.agent.agent import token_users
-from node.http.context import CONTEXT
+from node.api.http.requests.context import CONTEXT
 from raftstate.storage.snapshot_format import SnapshotEncoder, SnapshotHeader
 from tests.support.acl import ROOT, guarded, token_with
 from tests.unit.node.agent.test_sidecar_silence import SIDECAR
-from tests.unit.node.http.acl.support_acl_api import get, put
-from tests.unit.node.http.test_walkthrough import SERVER_SIDECAR
+from tests.unit.node.api.http.acl.support_acl_api import get, put
+from tests.unit.node.api.http.test_walkthrough import SERVER_SIDECAR
 
 RULES = 'service_prefix "" { policy = "write" } node_prefix "" { policy = "read" }'
 

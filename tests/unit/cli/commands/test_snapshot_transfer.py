@@ -14,11 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.errors import EXIT_NO_AGENT, EXIT_UNKNOWN
 from cli.main import main
-from node.api_client.client import Response
-from node.api_client.exchange import Headers
+from node.api.client.client import Response
+from node.api.client.exchange import Headers
 from raftstate.state.machine import StateMachine
 from raftstate.storage.snapshot_format import SnapshotEncoder, SnapshotHeader
 from tests.support.fake_agent import Server
@@ -31,8 +31,10 @@ Capture = pytest.CaptureFixture[str]
 def short_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("cli.commands.snapshot.transfer.STALL_S", STALL_S)
     monkeypatch.setattr("cli.commands.snapshot.transfer.PROBE_INTERVAL_S", 0.05)
-    monkeypatch.setattr("cli.progress.DELAY_S", 0.1)
-    monkeypatch.setattr("cli.progress.INTERVAL_S", 0.1)  # on a busy machine, the first message is of an earlier step
+    monkeypatch.setattr("cli.terminal.progress.DELAY_S", 0.1)
+    monkeypatch.setattr(
+        "cli.terminal.progress.INTERVAL_S", 0.1
+    )  # on a busy machine, the first message is of an earlier step
 
 
 def snapshot() -> bytes:

@@ -16,13 +16,13 @@ from aiohttp import web
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.main import main
-from node.desired_state.rows import Row
-from node.importing.importer import Importer
-from node.importing.plan import History, absent, compare
-from node.importing.read import read_content, read_unsupported
-from node.importing.rows import NODE, Content, node_writes
+from node.api.desired_state.rows import Row
+from node.migration.importing.importer import Importer
+from node.migration.importing.plan import History, absent, compare
+from node.migration.importing.read import read_content, read_unsupported
+from node.migration.importing.rows import NODE, Content, node_writes
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.fake_agent import Reply, agent
 from tests.support.http_api import Node

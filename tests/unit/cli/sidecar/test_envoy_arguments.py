@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from node.sidecar.envoy_run import command_line
+from node.processes.sidecar.envoy_run import command_line
 
 
 @pytest.mark.parametrize(

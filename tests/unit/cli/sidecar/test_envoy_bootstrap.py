@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from cli.errors import UserFacingError
-from node.sidecar.envoy_bootstrap import Admin, MetricsEndpoint, bootstrap
+from node.processes.sidecar.envoy_bootstrap import Admin, MetricsEndpoint, bootstrap
 
 ROW: dict[str, Any] = {"ID": "web-1-sidecar-proxy", "Proxy": {"DestinationServiceName": "web"}}
 

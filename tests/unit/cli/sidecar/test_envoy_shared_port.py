@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 
-from node.sidecar import envoy_run
+from node.processes.sidecar import envoy_run
 
 
 def test_a_listener_that_accepts_nothing_is_noticed() -> None:

@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 
 from cli.commands.connect.proxyfile import parse_proxy_file, read_proxy_file, select_service
 from cli.errors import UsageError
-from node.sidecar.run import SidecarPlan
-from node.sidecar.service import ProxyService
-from node.sidecar.upstreams import UpstreamSpec, environment, merge, parse_upstreams, shell_exports
+from node.processes.sidecar.run import SidecarPlan
+from node.processes.sidecar.service import ProxyService
+from node.processes.sidecar.upstreams import UpstreamSpec, environment, merge, parse_upstreams, shell_exports
 from proxy.roles.options import BoundPorts
 
 

@@ -10,8 +10,8 @@ import pytest
 from cli.commands.connect.forward_proxy import forward_proxy_from_args
 from cli.commands.connect.mesh_gateway import listen_addresses
 from cli.errors import UserFacingError
-from cli.flags import Args
 from cli.main import main
+from cli.terminal.flags import Args
 from proxy.clusters.external.forward_proxy import ForwardProxy
 from tests.support.fake_agent import LICTOR_VERSION, agent
 

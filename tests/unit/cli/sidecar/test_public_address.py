@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from node.sidecar.public_address import PublicAddress, public_address
-from node.sidecar.registered import preserved_fields
-from raftstate.model.address import listen_address
+from node.processes.sidecar.public_address import PublicAddress, public_address
+from node.processes.sidecar.registered import preserved_fields
+from raftstate.model.values.address import listen_address
 from tests.support.http_api import serving
 
 BIND = {"bind_address": "10.0.0.9"}

@@ -12,15 +12,15 @@ from cli.commands.connect import redirect_ports
 from cli.commands.connect.redirect_ports import RegisteredPorts
 from cli.errors import AgentDown, Rejected
 from cli.main import run
-from node.api_client.client import ApiClient
-from node.sidecar.startup import RetryingApi
+from node.api.client.client import ApiClient
+from node.processes.sidecar.startup import RetryingApi
 from proxy.redirect import installed
 from proxy.redirect.registration import SidecarPorts
 from proxy.redirect.rules import Redirection
 from tests.support import fake_agent
 from tests.support.http_api import eventually
 from tests.unit.cli.sidecar.test_startup import UNVERIFIED
-from tests.unit.node.proxycfg.test_sidecar_cache import STARTING, Servers, agent, opened, section, sections
+from tests.unit.node.agent.proxy_config.test_sidecar_cache import STARTING, Servers, agent, opened, section, sections
 
 SERVICES = json.dumps({"web-sidecar-proxy": {"Port": 20000, "Proxy": {"DestinationServiceName": "web"}}}).encode()
 

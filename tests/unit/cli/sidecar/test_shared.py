@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from cli.cluster.processes import LICTOR
 from cli.commands.connect.service_tokens import ServiceTokens
-from cli.flags import Args
+from cli.local.cluster.processes import LICTOR
 from cli.main import main
+from cli.terminal.flags import Args
 from node.host.host_tokens import save_tokens
 from proxy.mux.flow import INITIAL_WINDOW_BYTES, GrowthBudget, MemoryBudget, ReceiveWindow
 from tests.support import fake_agent

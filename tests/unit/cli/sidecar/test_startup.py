@@ -11,16 +11,22 @@ from typing import Any
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.connect import envoy
 from cli.errors import Rejected, UserFacingError
 from cli.main import main
-from node.sidecar import envoy_run, process, run
-from node.sidecar.plan import SidecarPlan
-from node.sidecar.ports import PUBLIC, UPSTREAM, AutoPortSockets, PortChoice
-from node.sidecar.startup import RetryingApi, Startup, fetch_startup
-from node.sidecar.successor import Predecessor
-from raftstate.model.sidecar import GatewayListener, ListenerCertificate, ListenerTls, SidecarUpdate, SidecarUpstream
+from node.processes.sidecar import envoy_run, process, run
+from node.processes.sidecar.plan import SidecarPlan
+from node.processes.sidecar.ports import PUBLIC, UPSTREAM, AutoPortSockets, PortChoice
+from node.processes.sidecar.startup import RetryingApi, Startup, fetch_startup
+from node.processes.sidecar.successor import Predecessor
+from raftstate.model.proxy.sidecar import (
+    GatewayListener,
+    ListenerCertificate,
+    ListenerTls,
+    SidecarUpdate,
+    SidecarUpstream,
+)
 from tests.integration.cli.sidecar.test_run import scripted
 from tests.support import fake_agent
 from tests.support.http_api import Node, serving

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.commands.demo.stage import wait_until
-from node.sidecar import app_checks
+from node.processes.sidecar import app_checks
 from tests.support.http_api import serving
 from tests.support.promises import PATIENCE_S
 

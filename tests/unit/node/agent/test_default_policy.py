@@ -6,7 +6,7 @@ import asyncio
 from contextlib import aclosing
 from pathlib import Path
 
-from raftstate.model.sidecar_headers import ENVOY
+from raftstate.model.proxy.sidecar_headers import ENVOY
 from tests.support.http_api import serving
 from tests.support.promises import PATIENCE_S
 

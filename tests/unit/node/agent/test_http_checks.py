@@ -13,13 +13,13 @@ from typing import Any
 
 import pytest
 
-from node.agent.check_targets import parse_url
 from node.agent.checks.connections import tls_context
 from node.agent.checks.probes import probe_for
 from node.agent.checks.resolving import external_addresses
 from node.agent.checks.runner import CheckResult, run_probe
-from node.agent.definitions import CheckDefinition
-from raftstate.model.catalog import CRITICAL, PASSING
+from node.config.definitions.check_targets import parse_url
+from node.config.definitions.services_and_checks import CheckDefinition
+from raftstate.model.rows.catalog import CRITICAL, PASSING
 from tests.support.certs import TestCA
 from tests.support.promises import PATIENCE_S
 

@@ -10,17 +10,17 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from node.access.tokens import AgentTokens
+from node.api.http.requests.context import HttpOptions
+from node.backend.acl.tokens import AgentTokens
 from node.errors import NoLeader, PkiError, Refused
 from node.host.files import Unreadable
-from node.http.context import HttpOptions
 from node.version import LICTOR_VERSION
-from raftstate.model.catalog import VERSION_META, Check, Node, ServiceInstance
 from raftstate.model.reason_codes import TOKEN_UNVERIFIED
+from raftstate.model.rows.catalog import VERSION_META, Check, Node, ServiceInstance
 from raftstate.state import commands
 from tests.support.http_api import SigningBackend, TestCa, eventually, serving
 from tests.support.promises import PATIENCE_S, promptly
-from tests.unit.node.http.test_walkthrough import CLIENT_SIDECAR, SERVER_SIDECAR, open_stream, register
+from tests.unit.node.api.http.test_walkthrough import CLIENT_SIDECAR, SERVER_SIDECAR, open_stream, register
 
 
 async def backend() -> SigningBackend:

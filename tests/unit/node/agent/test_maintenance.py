@@ -8,18 +8,18 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from node.proxycfg.mesh_gateway import _routes_of
-from node.proxycfg.terminating_gateway import external_endpoints_of
-from node.proxycfg.traffic import endpoints_of
-from node.reads.live_views import View
-from node.xds.snapshot import without_maintenance
+from node.agent.proxy_config.mesh_gateway import _routes_of
+from node.agent.proxy_config.terminating_gateway import external_endpoints_of
+from node.api.envoy.snapshot import without_maintenance
+from node.backend.selection.proxy_settings import endpoints_of
+from node.backend.state_reads.live_views import View
 from proxy.clusters.balancer import POLICIES, Balancer, BalancerOptions
 from proxy.router.route import Destination
-from raftstate.model.catalog import CRITICAL, ENVOY_DRAIN_REASON, Check, InstanceHealth, Node, ServiceInstance
-from raftstate.model.exported_instance import exported_instance
-from raftstate.model.mesh_gateway import service_route
-from raftstate.model.plan import ResolverNode
-from raftstate.model.sidecar import SidecarUpstream
+from raftstate.model.proxy.plan import ResolverNode
+from raftstate.model.proxy.sidecar import SidecarUpstream
+from raftstate.model.rows.catalog import CRITICAL, ENVOY_DRAIN_REASON, Check, InstanceHealth, Node, ServiceInstance
+from raftstate.model.rows.exported_instance import exported_instance
+from raftstate.model.rows.mesh_gateway import service_route
 from raftstate.state.catalog_queries import health_connect
 from tests.support.http_api import eventually, serving
 

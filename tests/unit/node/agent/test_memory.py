@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from node.reads.live_views import View, Views
+from node.backend.state_reads.live_views import View, Views
 from tests.support.http_api import eventually, serving
 from tests.support.local_backend import LocalBackend
 

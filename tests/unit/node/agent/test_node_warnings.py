@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from raftstate.model.catalog import NODE_WARNING
+from raftstate.model.rows.catalog import NODE_WARNING
 from tests.support.http_api import Node, eventually, serving
 
 

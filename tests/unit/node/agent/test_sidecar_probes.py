@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from node.agent.streams import probes
-from raftstate.model.sidecar import CALLER_HUNG
+from raftstate.model.proxy.sidecar import CALLER_HUNG
 
 
 @pytest.mark.parametrize("acknowledges", [True, False])

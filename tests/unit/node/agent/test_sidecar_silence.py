@@ -10,17 +10,17 @@ from unittest.mock import Mock
 
 import pytest
 
-from node.agent.definitions import CheckDefinition
 from node.agent.registrations import NotRegistered
 from node.agent.store import AgentStore
 from node.agent.streams.connected import ConnectedSidecar
 from node.agent.streams.traffic import TrafficReports
-from node.protocol.reports import SidecarState
-from raftstate.model.route_traffic import RouteCounts
-from raftstate.model.sidecar import SidecarAck
-from raftstate.model.traffic import CallerCounts, SidecarTraffic
+from node.backend.protocol.reports import SidecarState
+from node.config.definitions.services_and_checks import CheckDefinition
+from raftstate.model.proxy.route_traffic import RouteCounts
+from raftstate.model.proxy.sidecar import SidecarAck
+from raftstate.model.proxy.traffic import CallerCounts, SidecarTraffic
 from tests.support.http_api import Node, eventually, serving
-from tests.unit.node.http.test_walkthrough import SERVER_SIDECAR, register
+from tests.unit.node.api.http.test_walkthrough import SERVER_SIDECAR, register
 
 SIDECAR = "echo-server-1-sidecar-proxy"
 CHECK = f"service:{SIDECAR}"

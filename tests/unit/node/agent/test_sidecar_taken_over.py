@@ -8,7 +8,7 @@ from typing import Any
 
 from tests.support.http_api import Node, eventually, serving
 from tests.unit.node.agent.test_sidecar_silence import SIDECAR, status
-from tests.unit.node.http.test_walkthrough import SERVER_SIDECAR, register
+from tests.unit.node.api.http.test_walkthrough import SERVER_SIDECAR, register
 
 ANSWER = f"/v1/agent/connect/answer/{SIDECAR}"
 

@@ -11,10 +11,10 @@ from typing import Any
 import aiohttp
 import pytest
 
-from node.access.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret
+from node.api.http.requests.context import CONTEXT
+from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret
 from node.errors import NoLeader, Refused
-from node.http.context import CONTEXT
-from raftstate.model.acl import Token
+from raftstate.model.rows.acl import Token
 from raftstate.state import commands
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.http_api import Node, eventually, serving

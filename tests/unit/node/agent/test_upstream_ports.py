@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from node.agent.proxy_definition import ProxyDefinition, UpstreamDefinition
+from node.config.definitions.proxy import ProxyDefinition, UpstreamDefinition
 
 
 def test_two_upstreams_of_one_service_keep_their_own_ports() -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from node.agent import upstream_probes
 from node.agent.upstream_probes import probe_upstreams
-from raftstate.model.sidecar import ProbeResult, SidecarUpstream
+from raftstate.model.proxy.sidecar import ProbeResult, SidecarUpstream
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the probes need Linux")
 

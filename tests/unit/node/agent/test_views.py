@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from node.backend import ViewEvent
+from node.backend.interface import ViewEvent
+from node.backend.state_reads.live_views import View, Views
 from node.errors import NodeError, Unreachable
-from node.reads.live_views import View, Views
-from raftstate.model.catalog import Node
+from raftstate.model.rows.catalog import Node
 from tests.support.http_api import eventually
 
 

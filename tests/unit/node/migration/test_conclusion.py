@@ -6,10 +6,10 @@ import socket
 
 import pytest
 
-from node.api_client.client import ApiClient
+from node.api.client.client import ApiClient
 from node.migration.clusters import Consul
 from node.migration.conclusion import Decision, decide
-from raftstate.model.migration import Handover, Stage
+from raftstate.model.rows.migration import Handover, Stage
 from tests.support.recorded_consul import recorded_consul
 
 

@@ -4,13 +4,13 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from node.api_client.client import ApiClient
+from node.api.client.client import ApiClient
 from node.errors import NoPath
 from node.migration.clusters import Consul
 from node.migration.connection_limit import limit_warnings
 from node.migration.consul_client import ConsulClient
 from node.migration.errors import MigrationError
-from raftstate.model.migration import ConsulServers
+from raftstate.model.rows.migration import ConsulServers
 from tests.support.fake_agent import agent
 from tests.support.recorded_consul import recorded_consul
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from node.migration.mirror.nodes import incomplete_copies
-from raftstate.model.catalog import PASSING, SERF_HEALTH, Check, Node, ServiceInstance
-from raftstate.model.migration import LICTOR_HEALTH, WholeNode
+from raftstate.model.rows.catalog import PASSING, SERF_HEALTH, Check, Node, ServiceInstance
+from raftstate.model.rows.migration import LICTOR_HEALTH, WholeNode
 
 
 def host(check_id: str, *services: str) -> dict[str, WholeNode]:

@@ -6,9 +6,9 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from node.api_client import idle_connections
-from node.api_client.client import ApiClient
-from node.api_client.idle_connections import IdleConnections
+from node.api.client import idle_connections
+from node.api.client.client import ApiClient
+from node.api.client.idle_connections import IdleConnections
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n[]"
 

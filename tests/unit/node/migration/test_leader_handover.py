@@ -7,8 +7,8 @@ from unittest.mock import Mock
 import pytest
 
 from node.migration import handover, leader_handover
-from raftstate.model.catalog import PASSING
-from raftstate.model.migration import Handover, Stage
+from raftstate.model.rows.catalog import PASSING
+from raftstate.model.rows.migration import Handover, Stage
 
 
 def test_a_handover_is_cancelled_if_the_leader_cannot_see_every_consul_server(

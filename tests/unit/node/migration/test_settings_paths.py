@@ -2,10 +2,10 @@
 
 import pytest
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.errors import Rejected
+from node.backend.protocol.migration_rpcs import MigrationStatus
 from node.migration.mirror.settings import settings_paths
-from node.protocol.migration_rpcs import MigrationStatus
 from tests.support.fake_agent import agent
 
 

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from node.server import periodic
+from node.server.duties import periodic
 
 SMALL = periodic.LEADER_GC_BLOCKS_MAX
 LARGE = SMALL + 1

@@ -6,9 +6,9 @@ from proxy.admission.callers import Callers, merge_counts
 from proxy.authz import Decision, Request, compile_policy
 from proxy.http.counters import HttpCounters
 from proxy.telemetry.metrics import PairStats
-from raftstate.model.identity import Identity
-from raftstate.model.intention import HTTPMatch, Intention, Permission
-from raftstate.model.traffic import CallerCounts
+from raftstate.model.proxy.traffic import CallerCounts
+from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
+from raftstate.model.values.identity import Identity
 
 WEB = Identity(service="web")
 

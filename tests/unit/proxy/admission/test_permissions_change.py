@@ -10,7 +10,7 @@ import pytest
 
 from proxy.authz import Decision, Request
 from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES, STREAMS_MAX
-from raftstate.model.intention import HeaderMatch, HTTPMatch, Intention, Permission
+from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission
 from tests.support.http_filter import WEB, App, Seen, policy_of, rig
 from tests.support.promises import PATIENCE_S
 from tests.support.sidecars import until

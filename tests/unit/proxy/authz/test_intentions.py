@@ -8,9 +8,9 @@ import re2
 from proxy.authz import Request, compile_policy
 from proxy.authz.permission import check_permission
 from proxy.message.headers import headers_of
-from raftstate.model.identity import Identity
-from raftstate.model.intention import HeaderMatch, HTTPMatch, Intention, Permission
-from raftstate.model.verb_flag import verbs_to_permissions
+from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission
+from raftstate.model.rows.verb_flag import verbs_to_permissions
+from raftstate.model.values.identity import Identity
 
 WEB = Identity(service="web", instance="web-1")
 

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from proxy.authz import JwtVerifier, Request
 from proxy.authz.jwt import JwtRejected
-from raftstate.model.jwt import (
+from raftstate.model.rows.jwt import (
     ClaimHeader,
     HeaderLocation,
     JwtForwarding,

@@ -11,10 +11,10 @@ import pytest
 
 from proxy.authz import JwtVerifier, Policy, Request, compile_policy, refusal_of
 from proxy.message.headers import headers_of
-from raftstate.model.identity import Identity
-from raftstate.model.intention import HeaderMatch, HTTPMatch, Intention, Permission, with_jwt
-from raftstate.model.jwt import ClaimHeader, JwtForwarding, JwtRequirement, ProviderRef, VerifyClaim
-from raftstate.model.sidecar import SidecarSelf
+from raftstate.model.proxy.sidecar import SidecarSelf
+from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission, with_jwt
+from raftstate.model.rows.jwt import ClaimHeader, JwtForwarding, JwtRequirement, ProviderRef, VerifyClaim
+from raftstate.model.values.identity import Identity
 from tests.support.http_filter import App, rig
 from tests.support.promises import PATIENCE_S
 from tests.support.sidecars import Mesh, until

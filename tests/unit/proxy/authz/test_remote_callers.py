@@ -7,9 +7,9 @@ import pytest
 from proxy.authz import compile_policy
 from proxy.authz.gateways import TrustedGateways
 from proxy.message.headers import headers_of
-from raftstate.model.identity import Identity
-from raftstate.model.intention import ALLOW, DENY, Intention
-from raftstate.model.sidecar import CallerTrust, TrustedGateway
+from raftstate.model.proxy.sidecar import CallerTrust, TrustedGateway
+from raftstate.model.rows.intention import ALLOW, DENY, Intention
+from raftstate.model.values.identity import Identity
 
 
 @pytest.mark.parametrize(

@@ -16,8 +16,8 @@ from proxy.http.h2.frames import frame
 from proxy.mux.flow import MemoryBudget
 from proxy.mux.session import MuxSession
 from proxy.net.tasks import Tasks
-from raftstate.model.identity import Identity
-from raftstate.model.sidecar import Endpoint
+from raftstate.model.proxy.sidecar import Endpoint
+from raftstate.model.values.identity import Identity
 
 
 def nothing_lost(session: MuxSession, error: Exception | None) -> None:

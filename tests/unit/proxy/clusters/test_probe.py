@@ -10,8 +10,8 @@ import msgspec
 import pytest
 
 from proxy.clusters.probe import probe_instance
-from raftstate.model.certificates import Leaf, Revocation
-from raftstate.model.sidecar import Endpoint, ProbeResult
+from raftstate.model.proxy.sidecar import Endpoint, ProbeResult
+from raftstate.model.rows.certificates import Leaf, Revocation
 from tests.e2e.support_traffic import ask
 from tests.support.certs import TestCA
 from tests.support.ports import free_ports

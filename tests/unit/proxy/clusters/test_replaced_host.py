@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from proxy.clusters.balancer import Balancer
-from raftstate.model.sidecar import Endpoint
-from raftstate.model.transparent import AMBIGUOUS
+from raftstate.model.proxy.sidecar import Endpoint
+from raftstate.model.proxy.transparent import AMBIGUOUS
 from raftstate.state import commands as c
 from tests.support.state_log import Log
 

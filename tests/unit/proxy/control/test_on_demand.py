@@ -5,9 +5,9 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from proxy.control.on_demand import EVICTABLE_S, IDLE_S, OnDemandUpstreams
-from raftstate.model.sidecar import SidecarUpdate, SidecarUpstream
-from raftstate.model.sidecar_changes import DeltaDecoder, DeltaEncoder
-from raftstate.model.transparent import ON_DEMAND_MAX
+from raftstate.model.proxy.sidecar import SidecarUpdate, SidecarUpstream
+from raftstate.model.proxy.sidecar_changes import DeltaDecoder, DeltaEncoder
+from raftstate.model.proxy.transparent import ON_DEMAND_MAX
 
 DECLARED = SidecarUpstream("db", "db", "", 21000)
 API = SidecarUpstream("api.virtual", "api", "", 0, on_demand=True)

@@ -11,14 +11,14 @@ from types import SimpleNamespace
 import pytest
 from aiohttp import web
 
-from cli.client import Api
+from cli.api.client import Api
 from cli.errors import NoAgent, NoLeader, Rejected, exit_code_of
-from node.sidecar.agent_stream import agent_endpoint, open_stream, run_check
+from node.processes.sidecar.agent_stream import agent_endpoint, open_stream, run_check
 from proxy.control.probes import Prober
 from proxy.control.stream import UpdateStream
 from proxy.control.traffic_reports import TrafficReports
-from raftstate.model.sidecar import SidecarUpdate
-from raftstate.model.sidecar_headers import (
+from raftstate.model.proxy.sidecar import SidecarUpdate
+from raftstate.model.proxy.sidecar_headers import (
     PID_HEADER,
 )
 

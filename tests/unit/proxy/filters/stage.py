@@ -15,10 +15,10 @@ import h2.events
 import msgspec
 import pytest
 
-from raftstate.chain import check_entry, compile_plan
-from raftstate.model.external import ExternalService
-from raftstate.model.intention import Intention
-from raftstate.model.sidecar import Endpoint, SidecarUpstream
+from raftstate.entries import check_entry, compile_plan
+from raftstate.model.proxy.external import ExternalService
+from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
+from raftstate.model.rows.intention import Intention
 from tests.support.egress import outside
 from tests.support.gateways import PARENTS, listener_upstream
 from tests.support.http_filter import parse_head

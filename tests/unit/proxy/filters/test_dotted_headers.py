@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from raftstate.model.intention import HeaderMatch, HTTPMatch, Intention, Permission
-from raftstate.model.jwt import ClaimHeader, JwtForwarding
-from raftstate.model.sidecar import CallerTrust, TrustedGateway
+from raftstate.model.proxy.sidecar import CallerTrust, TrustedGateway
+from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission
+from raftstate.model.rows.jwt import ClaimHeader, JwtForwarding
 from tests.unit.proxy.authz.test_jwt import provider
 from tests.unit.proxy.filters.stage import INGRESS, every_role_and_version, stage
 

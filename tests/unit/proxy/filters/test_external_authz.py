@@ -12,8 +12,8 @@ from proxy.filters.context import FilterContext
 from proxy.message.head import NO_REQUEST
 from proxy.message.headers import headers_of
 from proxy.router.subrequest import Subrequest, SubrequestFailed
-from raftstate.model.external_authz import ExternalAuthz
-from raftstate.model.sidecar import SidecarSelf
+from raftstate.model.proxy.external_authz import ExternalAuthz
+from raftstate.model.proxy.sidecar import SidecarSelf
 
 
 def decision(message: bytes, *, cut: int = 0, status: bytes | None = b"0") -> Allowed | Denied:

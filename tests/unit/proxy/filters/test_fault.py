@@ -13,8 +13,8 @@ import pytest
 
 from proxy.authz import Request
 from proxy.filters.fault import FaultFilter
-from raftstate.model.plan import Match
-from raftstate.model.request_tests import Fault, RequestTests
+from raftstate.model.proxy.plan import Match
+from raftstate.model.proxy.request_tests import Fault, RequestTests
 from tests.support.http_filter import App, policy_of, rig
 from tests.support.sidecars import until
 from tests.unit.proxy.filters.stage import INGRESS, stage

@@ -12,10 +12,10 @@ import pytest
 
 from proxy.http.route import RouteSettings
 from proxy.listeners import ingress_upstream
-from raftstate.model.intention import ALLOW, HTTPMatch, Intention, Permission
-from raftstate.model.jwt import ClaimHeader, JwtForwarding
-from raftstate.model.request_limits import RequestLimit, RequestLimits
-from raftstate.model.request_tests import Fault, Mirror, RequestTests
+from raftstate.model.proxy.request_limits import RequestLimit, RequestLimits
+from raftstate.model.proxy.request_tests import Fault, Mirror, RequestTests
+from raftstate.model.rows.intention import ALLOW, HTTPMatch, Intention, Permission
+from raftstate.model.rows.jwt import ClaimHeader, JwtForwarding
 from tests.support.otlp import Collector
 from tests.support.sidecars import until
 from tests.unit.proxy.authz.test_jwt import ASKED, ISSUER, SIGNER, provider

@@ -7,12 +7,12 @@ from msgspec.structs import replace
 
 from proxy.authz import Request, compile_policy
 from proxy.limits.rate_limiter import RequestLimiter
-from raftstate.model.identity import Identity
-from raftstate.model.intention import HTTPMatch, Intention, Permission, with_jwt
-from raftstate.model.jwt import JwtRequirement, ProviderRef
-from raftstate.model.normalization import RequestNormalization
-from raftstate.model.plan import Match
-from raftstate.model.request_limits import RequestLimit, RequestLimits
+from raftstate.model.proxy.normalization import RequestNormalization
+from raftstate.model.proxy.plan import Match
+from raftstate.model.proxy.request_limits import RequestLimit, RequestLimits
+from raftstate.model.rows.intention import HTTPMatch, Intention, Permission, with_jwt
+from raftstate.model.rows.jwt import JwtRequirement, ProviderRef
+from raftstate.model.values.identity import Identity
 from tests.unit.proxy.filters.stage import INGRESS, every_role_and_version, stage
 
 GET_NEEDS_JWT = Permission(

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from raftstate.chain import check_entry
-from raftstate.chain.kinds.mesh import normalization_of
-from raftstate.model.intention import HTTPMatch, Intention, Permission
+from raftstate.entries import check_entry
+from raftstate.entries.kinds.mesh import normalization_of
+from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.unit.proxy.filters.stage import INGRESS, Stage, every_role_and_version, stage
 
 

@@ -8,15 +8,15 @@ from typing import Any
 
 import pytest
 
-from node.xds.plan import http_routes
+from node.api.envoy.plan import http_routes
 from proxy.clusters.balancer import Balancer
 from proxy.limits.rate_limiter import RequestLimiter
 from proxy.message.head import RequestView
 from proxy.message.headers import headers_of
 from proxy.router.routes import Routing
-from raftstate.chain import check_entry, compile_plan
-from raftstate.chain.rate_limits import rate_limits
-from raftstate.model.plan import Plan
+from raftstate.entries import check_entry, compile_plan
+from raftstate.entries.rate_limits import rate_limits
+from raftstate.model.proxy.plan import Plan
 from tests.support.gateways import PARENTS, Entries, listener_plan
 
 HTTP: Entries = {("proxy-defaults", "global"): {"Config": {"protocol": "http"}}}

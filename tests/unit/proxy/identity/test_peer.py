@@ -10,8 +10,8 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from proxy.errors import BadCertificate, BadConfiguration
 from proxy.identity.contexts import build_material, handshake_result, presented_chain
 from proxy.identity.peer import Revoked, TrustBundle, check_expected, check_peer, identity_of
-from raftstate.model.certificates import Revocation
-from raftstate.model.identity import Identity
+from raftstate.model.rows.certificates import Revocation
+from raftstate.model.values.identity import Identity
 from tests.support.certs import TRUST_DOMAIN, TestCA
 
 

@@ -11,8 +11,8 @@ import pytest
 from proxy.authz import Request
 from proxy.limits.rate_limiter import DEMANDS_MAX, KEYS_MAX, RequestLimiter
 from proxy.message.headers import headers_of
-from raftstate.model.plan import Match
-from raftstate.model.request_limits import RequestLimit, RequestLimits
+from raftstate.model.proxy.plan import Match
+from raftstate.model.proxy.request_limits import RequestLimit, RequestLimits
 from tests.support.http_filter import App, rig
 from tests.unit.proxy.http.h2.support_inbound import setting
 

@@ -8,7 +8,7 @@ import re
 import msgspec
 import pytest
 
-from raftstate.model.expose import Expose, ExposedPath
+from raftstate.model.proxy.expose import Expose, ExposedPath
 from tests.support.ports import free_ports
 from tests.support.raw_http import RawAnswer, RawClient
 from tests.support.sidecars import Member, Mesh, until

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import pytest
 
 from proxy.listeners.port_history import PortHistory
-from raftstate.model.observations import REGRESSION_S, ClosedPort, merged_closed_ports
+from raftstate.model.proxy.observations import REGRESSION_S, ClosedPort, merged_closed_ports
 
 
 def history_with_traffic(seconds: Sequence[int] = (97, 98, 99)) -> PortHistory:

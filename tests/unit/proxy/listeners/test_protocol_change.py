@@ -14,7 +14,7 @@ import pytest
 from msgspec.structs import replace
 
 from proxy.listeners import ingress_upstream
-from raftstate.model.sidecar import SidecarUpstream
+from raftstate.model.proxy.sidecar import SidecarUpstream
 from tests.support.gateways import PARENTS, listener_upstream
 from tests.support.promises import PATIENCE_S
 from tests.support.sidecars import hang_up, until

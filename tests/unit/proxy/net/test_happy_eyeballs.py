@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from node.agent.checks.probes import probe_for
-from node.agent.definitions import CheckDefinition
+from node.config.definitions.services_and_checks import CheckDefinition
 from proxy.channels.peer_channel import NonMuxChannel
 from proxy.channels.socket_channel import dial_with_poller
 from proxy.net.poller import Poller
 from proxy.net.reachable import probe_port
-from raftstate.model.catalog import PASSING
+from raftstate.model.rows.catalog import PASSING
 from tests.support.apps import serving_http
 from tests.support.gateways import Mirror
 

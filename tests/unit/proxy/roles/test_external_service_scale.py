@@ -6,8 +6,8 @@ import sys
 import time
 from typing import Any
 
-from raftstate.model.external import ExternalEndpoint, ExternalService
-from raftstate.model.sidecar import SidecarUpdate
+from raftstate.model.proxy.external import ExternalEndpoint, ExternalService
+from raftstate.model.proxy.sidecar import SidecarUpdate
 from tests.support.sidecars import Mesh
 
 

@@ -14,11 +14,11 @@ import pytest
 
 from proxy.clusters.external import addresses as host_addresses
 from proxy.net.tcp import Address
-from raftstate.model.external import ExternalEndpoint, ExternalTls
-from raftstate.model.plan import Match
-from raftstate.model.request_limits import RequestLimit, RequestLimits
-from raftstate.model.request_tests import Fault, RequestTests
-from raftstate.model.sidecar import Endpoint
+from raftstate.model.proxy.external import ExternalEndpoint, ExternalTls
+from raftstate.model.proxy.plan import Match
+from raftstate.model.proxy.request_limits import RequestLimit, RequestLimits
+from raftstate.model.proxy.request_tests import Fault, RequestTests
+from raftstate.model.proxy.sidecar import Endpoint
 from tests.support.apps import serving_http
 from tests.support.egress import egress, outside, server_tls, serving_tls, trusting
 from tests.support.gateways import Mirror, stored

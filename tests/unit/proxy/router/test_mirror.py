@@ -11,8 +11,8 @@ from proxy.http.exchange import Exchange
 from proxy.message.head import RequestHead
 from proxy.message.headers import headers_of
 from proxy.router.mirror import Mirrors
-from raftstate.model.request_tests import Mirror, MirrorCounts, RequestTests, merged_mirror_counts
-from raftstate.model.sidecar import SidecarUpstream
+from raftstate.model.proxy.request_tests import Mirror, MirrorCounts, RequestTests, merged_mirror_counts
+from raftstate.model.proxy.sidecar import SidecarUpstream
 from tests.support.http_filter import App, Seen, simple
 from tests.support.sidecars import Mesh, until
 

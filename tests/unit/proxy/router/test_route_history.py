@@ -8,8 +8,8 @@ from proxy.message.head import RequestView
 from proxy.message.headers import headers_of
 from proxy.router.route_history import SAMPLES_MAX, RouteHistory
 from proxy.router.route_index import RouteIndex
-from raftstate.model.observations import REGRESSION_S
-from raftstate.model.plan import Backend, GatewayRoute, GatewayRule, Match, Plan, Route, Target
+from raftstate.model.proxy.observations import REGRESSION_S
+from raftstate.model.proxy.plan import Backend, GatewayRoute, GatewayRule, Match, Plan, Route, Target
 
 API = ("http-route", "api")
 

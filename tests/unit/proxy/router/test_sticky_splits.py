@@ -11,7 +11,7 @@ from proxy.clusters.balancer import Balancer
 from proxy.message.head import RequestView
 from proxy.message.headers import headers_of
 from proxy.router.routes import Routing
-from raftstate.chain import BadEntry, check_entry, compile_plan
+from raftstate.entries import BadEntry, check_entry, compile_plan
 from raftstate.state import commands as c
 from raftstate.state.levels import required_level
 

@@ -8,7 +8,7 @@ import pytest
 
 from proxy.config.destinations import Destinations
 from proxy.telemetry.dialed_ports import DELIVERED_S, InstanceAddressPorts
-from raftstate.model.transparent import DirectInstance, MeshService, TransparentConfig
+from raftstate.model.proxy.transparent import DirectInstance, MeshService, TransparentConfig
 
 SHARED, PLAIN = "10.0.0.1", "10.0.0.2"
 SERVICES = (

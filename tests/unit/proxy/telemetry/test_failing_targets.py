@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from proxy.telemetry.failing_targets import CURRENT_S, STREAK_GAP_S, TRACKED_MAX, FailingTargets
-from raftstate.model.observations import TARGET_CHARS, TARGETS_MAX
+from raftstate.model.proxy.observations import TARGET_CHARS, TARGETS_MAX
 
 
 def test_a_streak_ends_with_a_success_or_with_time() -> None:

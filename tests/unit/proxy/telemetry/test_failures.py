@@ -5,7 +5,7 @@ from __future__ import annotations
 from proxy.message.head import RequestHead
 from proxy.message.headers import NO_HEADERS
 from proxy.telemetry.failures import KINDS_MAX, FailureLog
-from raftstate.model.observations import STREAKS_MAX, FailureStreak, ProxyObservations, merged_observations
+from raftstate.model.proxy.observations import STREAKS_MAX, FailureStreak, ProxyObservations, merged_observations
 
 
 def streaks(log: FailureLog, calls: int, now: float) -> list[FailureStreak]:

@@ -9,7 +9,7 @@ import pytest
 from proxy.message.head import RequestHead
 from proxy.message.headers import Headers
 from proxy.telemetry.request_history import SAMPLES_MAX, RequestHistory
-from raftstate.model.observations import REGRESSION_S
+from raftstate.model.proxy.observations import REGRESSION_S
 
 
 def request(target: str = "/cart/1", method: bytes = b"GET", token: bytes = b"") -> RequestHead:

@@ -8,7 +8,7 @@ import pytest
 from proxy.telemetry.access_log import Entry
 from proxy.telemetry.spans import TEXT_MAX, encode_span, split_host
 from proxy.telemetry.tracing import RequestTrace
-from raftstate.model.sidecar import Key
+from raftstate.model.proxy.sidecar import Key
 from tests.support.otlp import Span
 
 TRACE, PARENT, OWN = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7", "a" * 16

@@ -7,10 +7,10 @@ import json
 import pytest
 
 from cli.commands.observe.tap import format_call
-from cli.output import Styled
+from cli.terminal.output import Styled
 from proxy.telemetry.access_log import INBOUND, Entry
 from proxy.telemetry.tap import CALLS_PER_S, CallTap
-from raftstate.model.traffic import Tap, TappedCall
+from raftstate.model.proxy.traffic import Tap, TappedCall
 from raftstate.model.wire import to_json
 
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from cli.main import main
-from node.sidecar.plan import SidecarPlan
-from node.sidecar.ports import UPSTREAM, PortChoice
-from node.sidecar.upstreams import UpstreamSpec
+from node.processes.sidecar.plan import SidecarPlan
+from node.processes.sidecar.ports import UPSTREAM, PortChoice
+from node.processes.sidecar.upstreams import UpstreamSpec
 from proxy.roles.options import BoundPorts
 from proxy.transparent.private import why_forbidden
 from proxy.transparent.settings import NamespaceSettings, parse_pass

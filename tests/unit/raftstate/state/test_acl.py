@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from raftstate.model.acl import ANONYMOUS_ID, MANAGEMENT_ID, NodeIdentity, Policy, Role, ServiceIdentity, Token
+from raftstate.model.rows.acl import ANONYMOUS_ID, MANAGEMENT_ID, NodeIdentity, Policy, Role, ServiceIdentity, Token
 from raftstate.state import commands as c
 from raftstate.state.envelope import decode_envelope
 from raftstate.state.machine import StateMachine

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from raftstate.model.acl import Role, TemplatedPolicy, TemplateVariables, Token
-from raftstate.model.auth_method import AuthMethod, BindingRule, MethodConfig
+from raftstate.model.rows.acl import Role, TemplatedPolicy, TemplateVariables, Token
+from raftstate.model.rows.auth_method import AuthMethod, BindingRule, MethodConfig
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from raftstate.state.auth_methods import AuthMethods

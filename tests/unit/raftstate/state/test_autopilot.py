@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftstate.model.autopilot import AutopilotConfig
+from raftstate.model.rows.autopilot import AutopilotConfig
 from raftstate.state import commands as c
 from raftstate.state.levels import required_level
 from raftstate.state.machine import StateMachine

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from raftstate.model.acl import Policy, Role
-from raftstate.model.intention import Intention
+from raftstate.model.rows.acl import Policy, Role
+from raftstate.model.rows.intention import Intention
 from raftstate.state import commands as c
 from raftstate.state.refusal import CONFLICT, INVALID
 from tests.support.state_log import Log

@@ -2,8 +2,8 @@ from __future__ import annotations
 
 import pytest
 
-from raftstate.model.catalog import VERSION_META, Check, Node, ServiceInstance, ServiceProxy, Weights
-from raftstate.model.exported_instance import is_valid_instance
+from raftstate.model.rows.catalog import VERSION_META, Check, Node, ServiceInstance, ServiceProxy, Weights
+from raftstate.model.rows.exported_instance import is_valid_instance
 from raftstate.model.wire import to_json
 from raftstate.state import commands as c
 from raftstate.state.external import gateways_to, services_of

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from raftstate.model.intention import Intention
-from raftstate.model.jwt import JwtRequirement, ProviderRef
+from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.jwt import JwtRequirement, ProviderRef
 from raftstate.state import commands as c
 from raftstate.state.entry_jwt import EntryJwts
 from tests.support.state_log import Log

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftstate.model.catalog import ALL_GATEWAYS, Node, ServiceInstance, ServiceProxy
+from raftstate.model.rows.catalog import ALL_GATEWAYS, Node, ServiceInstance, ServiceProxy
 from raftstate.state import commands as c
 from raftstate.state import exports
 from tests.support.state_commands import PEERING_SETUP

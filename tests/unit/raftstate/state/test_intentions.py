@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from raftstate.model.intention import HeaderMatch, HTTPMatch, Intention, Permission
+from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission
 from raftstate.state import commands as c
 from tests.support.state_log import Log
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import random
 
-from raftstate.model.auth_method import AuthMethod, MethodConfig
-from raftstate.model.catalog import Check, ServiceInstance, ServiceProxy
-from raftstate.model.kubernetes import KubernetesPod, KubernetesService, PortMapping
+from raftstate.model.rows.auth_method import AuthMethod, MethodConfig
+from raftstate.model.rows.catalog import Check, ServiceInstance, ServiceProxy
+from raftstate.model.rows.kubernetes import KubernetesPod, KubernetesService, PortMapping
 from raftstate.state import commands as c
 from tests.support.state_log import Log
 

@@ -5,8 +5,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftstate.model.catalog import Check, Node, ServiceInstance
-from raftstate.model.kv import ServiceCheck, Session
+from raftstate.model.rows.catalog import Check, Node, ServiceInstance
+from raftstate.model.rows.kv import ServiceCheck, Session
 from raftstate.model.wire import to_json
 from raftstate.state import commands as c
 from raftstate.state import kv_tables, levels

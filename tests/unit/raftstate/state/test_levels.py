@@ -9,8 +9,8 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from raftstate.chain import KINDS
-from raftstate.chain.kinds.service_defaults import DefaultsEntry
+from raftstate.entries import KINDS
+from raftstate.entries.kinds.service_defaults import DefaultsEntry
 from raftstate.model.levels import NO_LEVEL, RequiredLevel, level_required_by_value
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c

@@ -88,8 +88,8 @@ def test_values_are_builtins_that_survive_rpc() -> None:
             return all(isinstance(key, str) and plain(item) for key, item in value.items())
         return all(map(plain, value)) if isinstance(value, list) else isinstance(value, (str, int, bytes, type(None)))
 
-    from raftstate.model.catalog import Node, ServiceInstance
-    from raftstate.model.intention import Intention
+    from raftstate.model.rows.catalog import Node, ServiceInstance
+    from raftstate.model.rows.intention import Intention
 
     for command in (
         c.UpsertIntention(Intention("a", "b", id="x", action="allow")),

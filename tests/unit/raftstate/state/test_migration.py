@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from raftstate.model.catalog import CRITICAL, PASSING, SERF_HEALTH, Check, Node
-from raftstate.model.kv import KVEntry, Session
-from raftstate.model.migration import (
+from raftstate.model.rows.catalog import CRITICAL, PASSING, SERF_HEALTH, Check, Node
+from raftstate.model.rows.kv import KVEntry, Session
+from raftstate.model.rows.migration import (
     CONSUL_HEALTH,
     COPY_OF_META,
     ConsulServers,

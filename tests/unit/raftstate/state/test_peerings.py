@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from raftstate.model.peering import ACTIVE, OLDER_RELEASE, PeerDescription, Peering
+from raftstate.model.rows.peering import ACTIVE, OLDER_RELEASE, PeerDescription, Peering
 from raftstate.state import peerings
 from raftstate.state.commands import DeletePeering, SetPeering
 from raftstate.state.families import family_tables

@@ -6,9 +6,9 @@ import inspect
 
 import msgspec
 
-from raftstate.model.acl import Token
-from raftstate.model.certificates import CARoot
-from raftstate.model.intention import Intention
+from raftstate.model.rows.acl import Token
+from raftstate.model.rows.certificates import CARoot
+from raftstate.model.rows.intention import Intention
 from raftstate.model.wire import to_json
 from raftstate.state import commands as c
 from raftstate.state.families import queries

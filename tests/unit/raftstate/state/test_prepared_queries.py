@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from raftstate.model.catalog import Node
-from raftstate.model.kv import Session
-from raftstate.model.prepared_query import NAME_PREFIX_MATCH, PreparedQuery, QueryTemplate, ServiceQuery
+from raftstate.model.rows.catalog import Node
+from raftstate.model.rows.kv import Session
+from raftstate.model.rows.prepared_query import NAME_PREFIX_MATCH, PreparedQuery, QueryTemplate, ServiceQuery
 from raftstate.state import commands as c
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.families import run_query

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from raftstate.model.catalog import Check
-from raftstate.model.kv import BEHAVIOR_DELETE, Session
+from raftstate.model.rows.catalog import Check
+from raftstate.model.rows.kv import BEHAVIOR_DELETE, Session
 from raftstate.model.wire import to_json
 from raftstate.state import commands as c
 from tests.support.state_log import Log

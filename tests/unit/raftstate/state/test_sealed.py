@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 from msgspec import inspect
 
-from raftstate.chain.key_material import SECRET_FIELDS
-from raftstate.model.acl import Token
-from raftstate.model.certificates import CARoot
-from raftstate.model.cluster_keys import DONE, MESH_CA, NODE_CA_KEY, KeyState
+from raftstate.entries.key_material import SECRET_FIELDS
+from raftstate.model.rows.acl import Token
+from raftstate.model.rows.certificates import CARoot
+from raftstate.model.rows.cluster_keys import DONE, MESH_CA, NODE_CA_KEY, KeyState
 from raftstate.state import commands as c
 from raftstate.state.cluster_keys import key_state
 from raftstate.state.machine import StateMachine

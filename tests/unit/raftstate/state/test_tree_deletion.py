@@ -8,7 +8,7 @@ from itertools import product
 
 import pytest
 
-from raftstate.model.kv import RESERVED_PREFIX, Session
+from raftstate.model.rows.kv import RESERVED_PREFIX, Session
 from raftstate.state import commands as c
 from raftstate.state import kv, kv_tables, ordered_rows
 from raftstate.state.machine import StateMachine

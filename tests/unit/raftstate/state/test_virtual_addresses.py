@@ -9,8 +9,7 @@ from typing import Any
 import pytest
 from msgspec import UNSET
 
-from raftstate.model.catalog import Check, ServiceProxy, TransparentProxy
-from raftstate.model.transparent import (
+from raftstate.model.proxy.transparent import (
     AMBIGUOUS,
     NAMESPACE_NOTE,
     VIRTUAL_V4,
@@ -19,6 +18,7 @@ from raftstate.model.transparent import (
     MeshService,
     candidate_addresses,
 )
+from raftstate.model.rows.catalog import Check, ServiceProxy, TransparentProxy
 from raftstate.state import commands as c
 from raftstate.state.levels import KEY, required_level
 from tests.support.state_log import Log

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from proxy.identity.ingress_tls import IngressCertificates
-from raftstate.model.sidecar import ClientValidation, ListenerTls
+from raftstate.model.proxy.sidecar import ClientValidation, ListenerTls
 from tests.support.apps import serving_http
 from tests.support.gateways import Mirror, certificate_for, gateway, https, stored, to_all
 from tests.support.sidecars import Mesh

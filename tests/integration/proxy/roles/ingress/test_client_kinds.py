@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from raftstate.model.sidecar import ClientValidation, GatewayListener, ListenerCertificate
+from raftstate.model.proxy.sidecar import ClientValidation, GatewayListener, ListenerCertificate
 from tests.support.gateways import certificate_for, gateway, https
 from tests.support.sidecars import Mesh
 

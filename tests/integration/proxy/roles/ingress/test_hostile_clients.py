@@ -15,7 +15,7 @@ from proxy.http.h2.frames import PREFACE
 from proxy.limits.fair_shares import FairShares, client_of
 from proxy.listeners import ingress_upstream, slow_clients
 from proxy.listeners.ingress import IngressListener
-from raftstate.model.sidecar import GatewayListener
+from raftstate.model.proxy.sidecar import GatewayListener
 from tests.support.apps import serving_http
 from tests.support.gateways import Gateway, Mirror, certificate_for, gateway, https, to_all
 from tests.support.http2_cases import (

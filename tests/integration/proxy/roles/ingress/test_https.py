@@ -14,7 +14,7 @@ import pytest
 from cryptography import x509
 
 from proxy.identity.ingress_tls import IngressCertificates
-from raftstate.model.sidecar import GatewayListener, ListenerCertificate, ListenerTls
+from raftstate.model.proxy.sidecar import GatewayListener, ListenerCertificate, ListenerTls
 from tests.support.apps import serving_http
 from tests.support.gateways import Gateway, Mirror, certificate_for, gateway, https, stored, to_all
 from tests.support.promises import promptly

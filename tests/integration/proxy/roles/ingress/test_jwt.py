@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from raftstate.model.jwt import ClaimHeader, JwtForwarding
+from raftstate.model.rows.jwt import ClaimHeader, JwtForwarding
 from tests.support.apps import serving_http
 from tests.support.gateways import PARENTS, Mirror, gateway
 from tests.support.sidecars import Mesh

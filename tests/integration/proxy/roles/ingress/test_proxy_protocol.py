@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from proxy.net.proxy_protocol import BadProxyHeader, ProxyHeader, header_v1, header_v2, parse_header
-from raftstate.chain.flat_plan import flat_plan
+from raftstate.entries.flat_plan import flat_plan
 from tests.integration.proxy.roles.ingress.test_shared_ports import TLS, connected, get, routes, tcp_route
 from tests.support.apps import serving_http
 from tests.support.gateways import Mirror, certificate_for, gateway, listener_plan

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from raftstate.model.plan import Match
-from raftstate.model.request_limits import RequestLimit, RequestLimits
-from raftstate.model.sidecar import GatewayListener
+from raftstate.model.proxy.plan import Match
+from raftstate.model.proxy.request_limits import RequestLimit, RequestLimits
+from raftstate.model.proxy.sidecar import GatewayListener
 from tests.support.apps import serving_http
 from tests.support.gateways import Mirror, gateway, to_all
 from tests.support.sidecars import Mesh

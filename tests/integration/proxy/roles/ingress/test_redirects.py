@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from proxy.filters.redirect import location
-from raftstate.model.plan import Redirect
-from raftstate.model.sidecar import GatewayListener
+from raftstate.model.proxy.plan import Redirect
+from raftstate.model.proxy.sidecar import GatewayListener
 from tests.support.gateways import PARENTS, certificate_for, gateway, https
 from tests.support.sidecars import Mesh
 

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from proxy.net.trusted_proxies import TrustedProxies, normalize_address
-from raftstate.chain import BadEntry, check_entry
-from raftstate.model.sidecar import GatewayListener
+from raftstate.entries import BadEntry, check_entry
+from raftstate.model.proxy.sidecar import GatewayListener
 from tests.support.apps import serving_http
 from tests.support.gateways import Mirror, gateway, to_all
 from tests.support.sidecars import Mesh, until

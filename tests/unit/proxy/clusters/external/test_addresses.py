@@ -17,7 +17,7 @@ from proxy.net.happy_eyeballs import dial, interleave, race
 from proxy.net.resolver import NameNotFound
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import Address, numeric_address
-from raftstate.model.external import ExternalEndpoint, ExternalService, ExternalTls
+from raftstate.model.proxy.external import ExternalEndpoint, ExternalService, ExternalTls
 
 
 class Dns:

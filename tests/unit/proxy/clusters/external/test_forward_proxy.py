@@ -16,7 +16,7 @@ from proxy.clusters.external.forward_proxy import ForwardProxy, parse_url
 from proxy.clusters.external.tunnel import Tunnels, connect_request
 from proxy.net.no_proxy import parse_no_proxy
 from proxy.net.tasks import Tasks
-from raftstate.model.external import ExternalEndpoint
+from raftstate.model.proxy.external import ExternalEndpoint
 from tests.support.egress import egress, outside, server_tls, serving_tls, trusting
 from tests.support.ports import free_ports
 from tests.support.sidecars import Mesh

@@ -15,9 +15,9 @@ import pytest
 
 from proxy.clusters.external import addresses
 from proxy.net.tcp import Address
-from raftstate.model.external import ExternalEndpoint, ExternalService
-from raftstate.model.request_tests import Mirror, RequestTests
-from raftstate.model.sidecar import SidecarUpstream
+from raftstate.model.proxy.external import ExternalEndpoint, ExternalService
+from raftstate.model.proxy.request_tests import Mirror, RequestTests
+from raftstate.model.proxy.sidecar import SidecarUpstream
 from tests.support.egress import Egress, egress, serving_tls
 from tests.support.ports import free_ports
 from tests.support.sidecars import Mesh, allow, until

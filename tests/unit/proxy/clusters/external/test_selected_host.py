@@ -20,9 +20,9 @@ from proxy.listeners import transparent
 from proxy.net import host_lookups
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import Address
-from raftstate.model.external import ExternalEndpoint, ExternalService, ExternalTls
-from raftstate.model.sidecar import SidecarUpstream
-from raftstate.model.transparent import MeshService, TransparentConfig
+from raftstate.model.proxy.external import ExternalEndpoint, ExternalService, ExternalTls
+from raftstate.model.proxy.sidecar import SidecarUpstream
+from raftstate.model.proxy.transparent import MeshService, TransparentConfig
 from tests.support.egress import Egress, egress, server_tls, serving_tls, trusting
 from tests.support.sidecars import Mesh, allow, hang_up, until
 from tests.unit.proxy.clusters.external.test_kept_connections import Server

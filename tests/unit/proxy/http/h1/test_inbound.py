@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from raftstate.model.intention import HTTPMatch, Intention, Permission
+from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.support.http_filter import App, Rig, Seen, policy_of, rig, simple, undated
 from tests.support.promises import PATIENCE_S
 from tests.unit.proxy.http.h1.support_inbound import GET, replies, wait_for

@@ -20,7 +20,7 @@ from proxy.http.counters import HttpCounters
 from proxy.http.options import HttpOptions
 from proxy.net.channel import Channel, Data
 from proxy.router.h2_app import AppHttp2Connection
-from raftstate.model.identity import Identity
+from raftstate.model.values.identity import Identity
 from tests.support.inbound import Caller, InboundHttp2
 from tests.support.promises import PATIENCE_S
 

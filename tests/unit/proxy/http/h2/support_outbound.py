@@ -34,8 +34,8 @@ from proxy.router.route import Destination, HeaderEdits, PlanRoute
 from proxy.router.router import Router
 from proxy.telemetry.metrics import Metrics
 from proxy.telemetry.upstream import UpstreamTelemetry
-from raftstate.model.plan import HeaderChange, ResolverNode
-from raftstate.model.sidecar import Endpoint
+from raftstate.model.proxy.plan import HeaderChange, ResolverNode
+from raftstate.model.proxy.sidecar import Endpoint
 from tests.support.promises import PATIENCE_S
 from tests.unit.proxy.http.h2.support_inbound import End, Sink
 

@@ -21,7 +21,7 @@ from proxy.http.counters import HttpCounters
 from proxy.http.h2.frames import PREFACE
 from proxy.http.options import HttpOptions
 from proxy.net.channel import Channel
-from raftstate.model.intention import Permission
+from raftstate.model.rows.intention import Permission
 from tests.support.inbound import Caller, InboundHttp2
 from tests.support.sidecars import until
 from tests.unit.proxy.http.h2.support_inbound import ALLOWED, DENIED, WEB, Sink, frames, setting

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from raftstate.model.sidecar import Endpoint, SidecarUpdate, SidecarUpstream
-from raftstate.model.sidecar_changes import DeltaDecoder, DeltaEncoder
+from raftstate.model.proxy.sidecar import Endpoint, SidecarUpdate, SidecarUpstream
+from raftstate.model.proxy.sidecar_changes import DeltaDecoder, DeltaEncoder
 from tests.support.gateways import certificate_for, gateway, https, listener_upstream, to_all
 from tests.support.sidecars import Mesh
 from tests.support.work import counted

@@ -7,7 +7,7 @@ import asyncio
 import msgspec
 import pytest
 
-from node.proxycfg.traffic import upstream_overrides
+from node.backend.selection.proxy_settings import upstream_overrides
 from tests.support.gateways import listener_upstream, to_all
 from tests.support.sidecars import until
 from tests.unit.proxy.filters.stage import INGRESS, RESET, Server, _sidecar, stage

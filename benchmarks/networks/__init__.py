@@ -1,0 +1,1 @@
+"""Benchmarks across slow or lossy networks, and between datacenters."""

@@ -1,0 +1,224 @@
+"""The paths of :mod:`benchmarks.proxy.bad_instances`: from a client to instances that come and go."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import json
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import psutil
+from aiohttp import web
+
+from benchmarks.proxy import data_plane_envoy as envoy
+from tests.support.certs import TestCA
+from tests.support.ports import free_ports
+
+
+class App:
+    """An instance. A request's path is the seconds that it takes. It gets a 503 if no worker is free."""
+
+    def __init__(self) -> None:
+        self.port, self.proxy_port = free_ports(2)
+        self.is_failing = False
+        self.extra_s = 0.0
+        self.calls = 0
+        self.workers = asyncio.Semaphore(1000)
+        self._runner = web.ServerRunner(web.Server(self._handle, access_log=None), shutdown_timeout=0.01)
+
+    async def start(self) -> None:
+        await self._runner.setup()
+        await web.TCPSite(self._runner, "127.0.0.1", self.port).start()
+
+    async def stop(self) -> None:
+        await self._runner.cleanup()
+
+    async def _handle(self, request: web.BaseRequest) -> web.Response:
+        self.calls += 1
+        if self.is_failing:
+            return web.Response(status=500)
+        if self.workers.locked():
+            return web.Response(status=503)
+        async with self.workers:
+            await asyncio.sleep(float(request.path[1:]) + self.extra_s)
+        return web.Response(text="slow" if self.extra_s else "ok")
+
+
+class Lab:
+    """The agent, the client and the processes of one case."""
+
+    def __init__(self, directory: Path, stack: contextlib.AsyncExitStack) -> None:
+        self.directory = directory
+        self.stack = stack
+        self.ca = TestCA()
+        connector = aiohttp.TCPConnector(limit=0)
+        self.http = aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(20))
+        stack.push_async_callback(self.http.close)
+
+    async def start(self) -> None:
+        if await is_listening(8500):
+            raise SystemExit("port 8500 is in use; stop that agent, or run this in a network namespace")
+        await self.lictor(8500, "agent", "-dev")
+        await self.put("config", {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}})
+        await self.put("connect/intentions/exact?source=*&destination=*", {"Action": "allow"})
+
+    async def put(self, path: str, body: Any = None) -> None:
+        async with self.http.put(f"http://127.0.0.1:8500/v1/{path}", json=body) as response:
+            if response.status != 200:
+                raise SystemExit(f"{path}: {await response.text()}")
+
+    async def lictor(self, port: int, *arguments: str) -> None:
+        await self._adopt(_start_lictor(arguments, self.directory / f"{port}.log"), port)
+
+    async def envoy(self, port: int, config: dict[str, Any]) -> None:
+        await self._adopt(envoy.start(self.directory, str(port), config), port)
+
+    async def _adopt(self, process: subprocess.Popen[bytes], port: int) -> None:
+        """Wait until a process listens, and kill it when the case ends."""
+        self.stack.callback(_kill, process)
+        async with asyncio.timeout(120):
+            while not await is_listening(port):
+                if process.poll() is not None:
+                    raise SystemExit(f"{process.args} exited with {process.returncode}")
+                await asyncio.sleep(0.1)
+
+
+async def is_listening(port: int) -> bool:
+    try:
+        _, writer = await asyncio.open_connection("127.0.0.1", port)
+    except OSError:
+        return False
+    writer.close()
+    return True
+
+
+def _start_lictor(arguments: tuple[str, ...], log: Path) -> subprocess.Popen[bytes]:
+    with log.open("wb") as output:
+        return subprocess.Popen([sys.executable, "-m", "cli", *arguments], stdout=output, stderr=output)
+
+
+def _kill(process: subprocess.Popen[bytes]) -> None:
+    with contextlib.suppress(psutil.NoSuchProcess):
+        for child in psutil.Process(process.pid).children(recursive=True):
+            child.kill()
+    process.kill()
+    process.wait()
+
+
+class Direct:
+    """A client that calls the registered instances in turn."""
+
+    def __init__(self, lab: Lab) -> None:
+        self.lab = lab
+        self.apps: list[App] = []
+        self.caller_port = 0
+        self._turns = itertools.count()
+
+    def port(self) -> int:
+        """Return where the next call goes."""
+        return self.caller_port or self.apps[next(self._turns) % len(self.apps)].port
+
+    async def start_caller(self) -> None:
+        """Start the client's proxy, if it has one."""
+
+    async def add(self) -> App:
+        """Start and register an instance."""
+        app = App()
+        await app.start()
+        self.lab.stack.push_async_callback(app.stop)
+        self.apps.append(app)
+        return app
+
+    async def remove(self, app: App) -> None:
+        """Deregister an instance, which keeps running."""
+        self.apps.remove(app)
+
+
+class Envoys(Direct):
+    """Envoy at both ends, with its default balancing and outlier detection, as Consul configures it."""
+
+    async def start_caller(self) -> None:
+        (self.caller_port,) = free_ports(1)
+        config = envoy.outbound(self.lab.ca, self.caller_port, 0, "http")
+        (cluster,) = config["static_resources"]["clusters"]
+        del cluster["load_assignment"]
+        source = {"path_config_source": {"path": str(self.lab.directory / "endpoints.json")}}
+        cluster.update(type="EDS", eds_cluster_config={"eds_config": source}, outlier_detection={})
+        await self.lab.envoy(self.caller_port, {**config, "node": {"id": "web", "cluster": "web"}})
+
+    async def add(self) -> App:
+        app = await super().add()
+        await self.lab.envoy(app.proxy_port, envoy.inbound(self.lab.ca, app.proxy_port, app.port, "http", "POST"))
+        self._publish()
+        return app
+
+    async def remove(self, app: App) -> None:
+        await super().remove(app)
+        self._publish()
+
+    def _publish(self) -> None:
+        addresses = [{"socket_address": {"address": "127.0.0.1", "port_value": app.proxy_port}} for app in self.apps]
+        assignment = {
+            "@type": f"{envoy.TYPE}config.endpoint.v3.ClusterLoadAssignment",
+            "cluster_name": "peer",
+            "endpoints": [{"lb_endpoints": [{"endpoint": {"address": address}} for address in addresses]}],
+        }
+        draft = self.lab.directory / "endpoints.draft"
+        draft.write_text(json.dumps({"resources": [assignment]}))
+        draft.rename(draft.with_suffix(".json"))
+
+
+class Sidecars(Direct):
+    """The built-in proxy at both ends."""
+
+    service = "api"
+
+    def command(self) -> tuple[str, ...]:
+        return ("connect",)
+
+    async def start_caller(self) -> None:
+        self.caller_port, proxy_port = free_ports(2)
+        upstream = {"DestinationName": self.service, "LocalBindPort": self.caller_port}
+        sidecar = {"Port": proxy_port, "Proxy": {"Upstreams": [upstream]}}
+        await self._start({"Name": "web", "ID": f"web-{proxy_port}"}, sidecar)
+
+    async def add(self) -> App:
+        app = await super().add()
+        await self._start({"Name": self.service, "ID": f"api-{app.port}", "Port": app.port}, {"Port": app.proxy_port})
+        return app
+
+    async def remove(self, app: App) -> None:
+        await super().remove(app)
+        await self.lab.put(f"agent/service/deregister/api-{app.port}")
+
+    async def _start(self, service: dict[str, Any], sidecar: dict[str, Any]) -> None:
+        await self.lab.put("agent/service/register", {**service, "Connect": {"SidecarService": sidecar}})
+        await self.lab.lictor(sidecar["Port"], *self.command(), "-sidecar-for", service["ID"])
+
+
+class LictorsEnvoy(Sidecars):
+    """Envoy at both ends, configured by the agent."""
+
+    service = "api-behind-envoy"
+
+    def command(self) -> tuple[str, ...]:
+        return ("connect", "envoy", "-admin-bind", f"127.0.0.1:{free_ports(1)[0]}")
+
+
+class Gateway(Sidecars):
+    """An API gateway in front of built-in sidecars."""
+
+    service = "api-behind-gateway"
+
+    async def start_caller(self) -> None:
+        (self.caller_port,) = free_ports(1)
+        listener = {"Name": "web", "Port": self.caller_port, "Protocol": "http"}
+        route = {"Parents": [{"Name": "edge"}], "Rules": [{"Services": [{"Name": self.service}]}]}
+        await self.lab.put("config", {"Kind": "api-gateway", "Name": "edge", "Listeners": [listener]})
+        await self.lab.put("config", {"Kind": "http-route", "Name": "api", **route})
+        await self.lab.lictor(self.caller_port, "gateway", "edge", "-bind-address", "127.0.0.1")

@@ -1,0 +1,1 @@
+"""How commands reach an agent: its address, the token, and what they share about its responses."""

@@ -1,0 +1,85 @@
+"""Finds the nodes of the user's own local cluster, for commands that name one or that have no address."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+from functools import cache
+from pathlib import Path
+
+from cli.api.host_defaults import is_set_up
+from cli.terminal.output import note
+from node.api.client.address import DEFAULT_ADDRESS
+
+DEFAULT_DIR = "lictor-data"
+DIR_VARIABLE = "LICTOR_CLUSTER_DIR"
+ADDRESSES_FILE = "run/node-addresses.json"
+"""Each node's HTTP address by its name, client agents first."""
+PARTITION_FILE = "run/partition"
+
+
+def default_directory() -> Path:
+    """Return the local cluster's directory for a command without ``-dir``."""
+    return Path(os.environ.get(DIR_VARIABLE) or DEFAULT_DIR)
+
+
+def resolve_address(given: str) -> str:
+    """Return the address for an ``-http-addr`` that may be empty, or the name of a local node."""
+    directory = default_directory()
+    addresses = _addresses(directory)
+    if given or not addresses:
+        return addresses.get(given, given) or DEFAULT_ADDRESS
+    if is_set_up() or (not os.environ.get(DIR_VARIABLE) and _is_listening(DEFAULT_ADDRESS)):
+        return DEFAULT_ADDRESS
+    partition = directory / PARTITION_FILE
+    isolated = partition.read_text().split() if partition.exists() else []
+    for name in sorted(addresses, key=lambda name: name in isolated):
+        if _is_running(directory, name) and _is_listening(addresses[name]):
+            _note_once(f"Note: using {name} of the cluster in {directory} ({addresses[name]})")
+            return addresses[name]
+    return next(iter(addresses.values())) if os.environ.get(DIR_VARIABLE) else DEFAULT_ADDRESS
+
+
+def _addresses(directory: Path) -> dict[str, str]:
+    """Return the nodes' addresses, unless another user has chosen them: they would receive this user's token."""
+    try:
+        with (directory / ADDRESSES_FILE).open() as file:
+            owners = {os.fstat(file.fileno()).st_uid, directory.lstat().st_uid}
+            return dict(json.load(file)) if owners == {os.geteuid()} else {}
+    except (OSError, ValueError, TypeError):
+        return {}
+
+
+def process_stat(pid: int) -> tuple[str, int] | None:
+    """Return (state letter, start time in clock ticks since boot), or None when there is no such process."""
+    try:
+        text = Path(f"/proc/{pid}/stat").read_text()
+    except OSError:
+        return None
+    fields = text.rpartition(")")[2].split()  # the process name may contain spaces and parentheses
+    return fields[0], int(fields[19])
+
+
+def _is_running(directory: Path, name: str) -> bool:
+    """Whether the process in a node's pid file exists, and is not paused."""
+    try:
+        process = json.loads((directory / "run" / f"{name}.pid").read_text())
+        stat = process_stat(process["pid"])
+        return stat is not None and stat[0] in "RSD" and stat[1] == process["started"]
+    except (OSError, ValueError, KeyError, TypeError):
+        return False
+
+
+def _is_listening(address: str) -> bool:
+    host, _, port = address.rpartition(":")
+    try:
+        socket.create_connection((host.strip("[]"), int(port)), timeout=1).close()
+    except OSError as error:
+        return isinstance(error, TimeoutError)  # its backlog is full
+    return True
+
+
+@cache
+def _note_once(text: str) -> None:
+    note(text)

@@ -1,0 +1,41 @@
+"""Which Lictor versions the members of a cluster run, from the rows of ``/v1/agent/members``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from cli.terminal.output import name_list
+
+UNKNOWN = "unknown"
+EARLY_RELEASES = "0.1.0-0.3.0"
+"""These releases all report 0.1.0, so they cannot be told apart."""
+_ALIVE = 1
+
+
+def display_version(reported: str | None) -> str:
+    """Return a reported version as it is shown to users."""
+    return EARLY_RELEASES if reported == "0.1.0" else reported or UNKNOWN
+
+
+def version_of(member: Mapping[str, Any]) -> str:
+    """Return a member's version as it is shown to users."""
+    return display_version((member.get("Tags") or {}).get("lictor"))
+
+
+def by_version(members: Iterable[Mapping[str, Any]]) -> dict[str, list[str]]:
+    """Return the names of the live members, grouped by version."""
+    groups: dict[str, list[str]] = {}
+    for member in members:
+        if member["Status"] == _ALIVE:
+            groups.setdefault(version_of(member), []).append(member["Name"])
+    return groups
+
+
+def mixed_versions(members: Iterable[Mapping[str, Any]]) -> str:
+    """Return a warning that lists the members by version; empty if all live members report the same one."""
+    groups = by_version(members)
+    if len(groups) < 2:
+        return ""
+    parts = [f"{version} on {name_list(sorted(names))}" for version, names in sorted(groups.items())]
+    return f"agents run mixed versions: {'; '.join(parts)}"

@@ -1,0 +1,161 @@
+"""Faults between the services of a local cluster. They are listed in a file, and become ``request-tests`` entries."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+
+from cli.errors import CliError, Rejected, UsageError
+from cli.local.cluster.ownership import claim
+from cli.local.cluster.settling import settle
+from cli.local.cluster.supervisor import Supervisor
+from cli.local.cluster.workloads import SERVICE, Workload
+from node.host.files import write_private
+from raftstate.model.proxy.request_tests import BLACKHOLE
+
+ANY = "*"
+_KIND = "request-tests"
+_META = {"written-by": "lictor cluster fault"}
+_EXPIRY = "720h"
+_API_WAIT_S = 20.0
+
+
+class CallFault(msgspec.Struct, frozen=True):
+    """The fault of the calls from ``source`` to ``destination``. Each is a service, an instance or `ANY`."""
+
+    source: str
+    destination: str
+    delay_s: float = 0.0
+    action: str = ""
+    status: int = 0
+    percent: float = 100.0
+    path: str = ""
+
+    @property
+    def is_http(self) -> bool:
+        """Whether it affects individual requests, instead of connections."""
+        return bool(self.status or self.path or self.percent != 100)
+
+    def __str__(self) -> str:
+        details = (
+            self.action,
+            f"delay {self.delay_s:g} s" if self.delay_s else "",
+            f"status {self.status}" if self.status else "",
+            f"{self.percent:g} %" if self.percent != 100 else "",
+            self.path,
+        )
+        return f"{self.source} -> {self.destination}: {', '.join(filter(None, details))}"
+
+
+def isolation(name: str) -> list[CallFault]:
+    """Return the faults that cut a service or an instance off from all others."""
+    return [CallFault(ANY, name, action=BLACKHOLE), CallFault(name, ANY, action=BLACKHOLE)]
+
+
+def entries_of(faults: Sequence[CallFault], instances: Sequence[Workload]) -> dict[str, dict[str, Any]]:
+    """Return the entry of each service that has a fault. Pure."""
+    entries: dict[str, dict[str, Any]] = {}
+    for fault in faults:
+        for service in {item.service for item in instances if _selects(fault.destination, item)}:
+            entry = entries.setdefault(service, {"Kind": _KIND, "Name": service, "Until": _EXPIRY, "Meta": _META})
+            entry.setdefault("Faults" if fault.is_http else "Connections", []).append(_rule(fault, service))
+    return entries
+
+
+def _selects(name: str, workload: Workload) -> bool:
+    return name in (ANY, workload.service, workload.name)
+
+
+def _rule(fault: CallFault, service: str) -> dict[str, Any]:
+    rule = {
+        "Callers": fault.source != ANY and [fault.source],
+        "Instances": fault.destination not in (ANY, service) and [fault.destination],
+        "Delay": fault.delay_s and f"{fault.delay_s:f}s",
+        "Action": fault.action,
+        "Status": fault.status,
+        "Percent": fault.is_http and fault.percent,
+        "Match": fault.path and {"HTTP": {"PathPrefix": fault.path}},
+    }
+    return {key: value for key, value in rule.items() if value}
+
+
+class CallFaults:
+    """One cluster's faults. A change returns once the sidecars apply it, or raises UserFacingError."""
+
+    def __init__(self, cluster: Supervisor) -> None:
+        self._cluster = cluster
+        self._file = cluster.layout.faults
+        self._instances = [workload for workload in cluster.layout.workloads if workload.role == SERVICE]
+
+    def current(self) -> list[CallFault]:
+        """Return the faults that are in effect."""
+        return msgspec.json.decode(self._file.read_bytes(), type=list[CallFault]) if self._file.exists() else []
+
+    def inject(self, *faults: CallFault) -> None:
+        """Add faults. Each replaces an earlier one with the same source and destination."""
+        connected = self._cluster.connected_nodes()
+        for fault in faults:
+            self._validate(fault)
+            callers = [item for item in self._cluster.layout.workloads if _selects(fault.source, item)]
+            if ANY not in (fault.source, fault.destination) and not any(item.makes_calls for item in callers):
+                raise UsageError(
+                    f"{fault.source} has no upstreams, so no call would be affected. Name the caller first"
+                )
+            for item in self._instances:
+                if connected and item.node not in connected and _selects(fault.destination, item):
+                    raise CliError(f"{item.name} cannot get the fault while its agent {item.node} is down or cut off")
+        by_pair = {(fault.source, fault.destination): fault for fault in (*self.current(), *faults)}
+        self._replace(list(by_pair.values()))
+
+    def clear(self, source: str, destination: str) -> None:
+        """Remove the fault with this source and destination, if there is one."""
+        self._validate(CallFault(source, destination))
+        self._replace([item for item in self.current() if (item.source, item.destination) != (source, destination)])
+
+    def clear_all(self) -> list[CallFault]:
+        """Remove every fault, and return them."""
+        if faults := self.current():
+            self._replace([])
+        return faults
+
+    def _validate(self, fault: CallFault) -> None:
+        for name, workloads in ((fault.source, self._cluster.layout.workloads), (fault.destination, self._instances)):
+            services = sorted({item.service for item in workloads})
+            if not any(_selects(name, item) for item in workloads):
+                known = ", ".join(services) or "none: declare them in a file for lictor cluster up -config"
+                raise UsageError(f"{name!r} is not a service or an instance of this cluster, which has {known}")
+            if fault.is_http and name not in (ANY, *services):
+                raise UsageError(f"{name} is an instance, but a status, a percentage or a path needs services")
+
+    def _replace(self, faults: list[CallFault]) -> None:
+        previous = self.current()
+        try:
+            self._write_entries(faults)
+        except Rejected:
+            self._write_entries(previous)
+            raise
+        claim(self._cluster.layout, [self._file])
+        write_private(self._file, msgspec.json.encode(faults))
+        settle(self._cluster, health=False)
+
+    def _write_entries(self, faults: Sequence[CallFault]) -> None:
+        nodes = self._cluster.connected_nodes()
+        if not nodes:
+            raise CliError(
+                "faults between services can only change while the servers have a quorum: restore it first"
+            )
+        api = self._cluster.api(nodes[0], _API_WAIT_S)
+        entries = entries_of(faults, self._instances)
+        stored = {entry["Name"]: entry for entry in api.get(f"/v1/config/{_KIND}").json()}
+        ours = {name for name, entry in stored.items() if entry.get("Meta") == _META}
+        if foreign := entries.keys() & (stored.keys() - ours):
+            name = min(foreign)
+            raise CliError(
+                f"{name} has its own {_KIND} entry. Delete it: lictor config delete -kind {_KIND} -name {name}"
+            )
+        for entry in entries.values():
+            api.put("/v1/config", entry)
+        for name in ours - entries.keys():
+            api.write("DELETE", f"/v1/config/{_KIND}/{name}")

@@ -1,0 +1,247 @@
+"""The files of a local cluster, and the ``cluster.toml`` that describes it."""
+
+from __future__ import annotations
+
+import json
+import os
+import tomllib
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from cli.api.local_nodes import ADDRESSES_FILE, PARTITION_FILE
+from cli.errors import CliError, UsageError
+from cli.local.cluster.placement import Placement, Tables
+from cli.local.cluster.processes import Process
+from cli.local.cluster.record import Record, read_record
+from cli.local.cluster.workloads import Workload
+from node.errors import NodeError
+
+if TYPE_CHECKING:
+    from node.config.settings import ClusterConfig
+
+HOST = "127.0.0.1"
+HTTP_PORT = 8500
+DNS_PORT = 8600
+RPC_PORT = 8300
+MORE_CLIENTS_PORT = 8700
+FEDERATION_KEY = "federation.key"
+"""The key that the datacenters of a local federation share, in their parent directory."""
+GENERATED = "# Written by `lictor cluster up`."
+MAX_SERVERS = 7
+MAX_CLIENTS = 50
+
+
+@dataclass(frozen=True)
+class Layout:
+    """The paths of a local cluster."""
+
+    directory: Path
+
+    @property
+    def record_file(self) -> Path:
+        return self.directory / "cluster.json"
+
+    @property
+    def claims_file(self) -> Path:
+        """See `cli.local.cluster.ownership`."""
+        return self.directory / ".lictor-files"
+
+    @property
+    def is_generated(self) -> bool:
+        """Whether ``lictor cluster up`` wrote the cluster's file."""
+        return self.config.is_file() and self.config.read_bytes().startswith(GENERATED.encode())
+
+    @property
+    def record(self) -> Record | None:
+        """The cluster's record if it was started from the user's own file; otherwise None."""
+        return read_record(self.record_file)
+
+    @property
+    def workloads(self) -> tuple[Workload, ...]:
+        return record.workloads if (record := self.record) else ()
+
+    @property
+    def stop_signals(self) -> dict[str, str]:
+        return {workload.name: workload.stop_signal for workload in self.workloads}
+
+    @property
+    def placement(self) -> Placement:
+        return record.placement if (record := self.record) else Placement()
+
+    @property
+    def node_config(self) -> Path:
+        """The file that the nodes read if the placement changes their settings."""
+        return self.directory / "run" / "placed-nodes.toml"
+
+    @property
+    def addresses(self) -> Path:
+        return self.directory / ADDRESSES_FILE
+
+    @property
+    def faults(self) -> Path:
+        """See `cli.local.cluster.call_faults`."""
+        return self.directory / "run" / "call-faults.json"
+
+    @property
+    def config(self) -> Path:
+        return Path(record.config) if (record := self.record) else self.directory / "cluster.toml"
+
+    @property
+    def exists(self) -> bool:
+        return self.record_file.exists() or self.config.exists()
+
+    @property
+    def datacenters(self) -> dict[str, Layout]:
+        """The clusters below this directory if it holds several datacenters; otherwise empty."""
+        if not (self.directory / FEDERATION_KEY).exists() or self.exists:
+            return {}
+        return {path.parent.name: Layout(path.parent) for path in sorted(self.directory.glob("dc?/cluster.toml"))}
+
+    def log(self, node: str) -> Path:
+        return self.directory / "logs" / f"{node}.log"
+
+    def pid(self, node: str) -> Path:
+        return self.directory / "run" / f"{node}.pid"
+
+    def token(self, workload: str) -> Path:
+        return self.directory / "run" / f"{workload}.token"
+
+    def proxy_file(self, workload: str) -> Path:
+        """Return the ``-proxy`` file of a sidecar with automatic ports."""
+        return self.directory / "run" / f"{workload}.proxy.json"
+
+    def token_directory(self, proxy: str) -> Path:
+        """Return the ``-token-dir`` of a shared proxy."""
+        return self.directory / "run" / f"{proxy}.tokens"
+
+    def processes(self) -> list[str]:
+        """Return the names of everything that has a pid file, whether or not it is still declared."""
+        return sorted(path.stem for path in (self.directory / "run").glob("*.pid") if Process.read(path))
+
+    @property
+    def partition(self) -> Path:
+        """The file that lists the nodes isolated by `lictor cluster partition`, one per line."""
+        return self.directory / PARTITION_FILE
+
+    def pending_block(self, name: str) -> Path:
+        """Return the file with the peers that a paused node must ignore once it is resumed."""
+        return self.directory / "run" / f"{name}.block"
+
+    def load(self) -> ClusterConfig:
+        """Read the cluster's file. Raises UserFacingError."""
+        if names := list(self.datacenters):
+            raise CliError(f"{self.directory} has several datacenters. Choose one: -dir {self.directory / names[0]}")
+        if not self.exists:
+            raise CliError(
+                f"there is no cluster in {self.directory}. Start one: lictor cluster up -dir {self.directory}"
+            )
+        return self.place(self.config, self.placement)
+
+    def place(self, file: Path, placement: Placement) -> ClusterConfig:
+        """Read a ``cluster.toml`` as it applies to a cluster in this directory. Raises UserFacingError."""
+        from node.config.file import read_tables
+
+        try:
+            return read_tables(placement.apply(tables_of(file), self.directory.absolute()), file)
+        except NodeError as error:
+            raise CliError(str(error)) from None
+
+
+def tables_of(file: Path) -> Tables:
+    """Read a ``cluster.toml`` without validating it. Raises UserFacingError."""
+    from node.config.file import load_tables
+
+    try:
+        return load_tables(file)
+    except NodeError as error:
+        raise CliError(str(error)) from None
+
+
+@dataclass(frozen=True)
+class Plan:
+    """The node counts and port offset of a new cluster."""
+
+    servers: int
+    clients: int
+    port_offset: int = 0
+    ipv6: bool = False
+    """Whether the nodes listen on ::1 instead of 127.0.0.1."""
+    datacenter: str = "dc1"
+    join: tuple[str, ...] | None = None
+    """In a local federation: the RPC addresses of the datacenter to join, if any. None for a single cluster."""
+
+    def __post_init__(self) -> None:
+        if not 1 <= self.servers <= MAX_SERVERS:
+            raise UsageError(f"-servers must be from 1 to {MAX_SERVERS} (3 servers tolerate one failure)")
+        if not 0 <= self.clients <= MAX_CLIENTS:
+            raise UsageError(f"-clients must be from 0 to {MAX_CLIENTS}")
+        if max(port for ports in self.ports().values() for port in ports.values()) > 65535:
+            raise UsageError(f"-port-offset {self.port_offset} gives ports above 65535")
+
+    def ports(self) -> dict[str, dict[str, int]]:
+        """Return each node's port settings for ``cluster.toml``. client-1 uses Consul's standard ports."""
+        offset = self.port_offset
+        nodes = {}
+        for n in range(1, self.servers + 1):
+            step = 10 * (n + 1)
+            nodes[f"server-{n}"] = {
+                "rpc_port": RPC_PORT + n - 1 + offset,
+                "http_port": HTTP_PORT + step + offset,
+                "dns_port": DNS_PORT + step + offset,
+            }
+        for n in range(1, self.clients + 1):
+            http = HTTP_PORT + 10 * (n - 1)
+            dns = DNS_PORT + 10 * (n - 1)
+            if n > 2:  # beyond the servers' ports
+                http = MORE_CLIENTS_PORT + 10 * (n - 3)
+                dns = http + 1
+            nodes[f"client-{n}"] = {"http_port": http + offset, "dns_port": dns + offset}
+        return nodes
+
+    def nodes(self) -> Tables:
+        """Return the ``[nodes]`` of ``cluster.toml``."""
+        return dict(tomllib.loads(self.toml())["nodes"])
+
+    def toml(self) -> str:
+        """Return the text of ``cluster.toml``."""
+        lines = [
+            f"{GENERATED} The sample at the repository's root explains every key.",
+            "",
+            "[cluster]",
+            f'datacenter = "{self.datacenter}"',
+            'data_dir = "data"',
+            'tls_dir = "tls"',
+            "# Lets `lictor cluster partition` isolate nodes. For clusters on one machine only.",
+            "fault_injection = true",
+        ]
+        if self.join is not None:
+            lines += [
+                'primary_datacenter = "dc1"',
+                "",
+                "[federation]",
+                f'key_file = "../{FEDERATION_KEY}"',
+                f"retry_join = {json.dumps(self.join)}",
+            ]
+        for name, ports in self.ports().items():
+            lines += ["", f"[nodes.{name}]", f'role = "{name.partition("-")[0]}"']
+            lines += [f"{key} = {port}" for key, port in ports.items()]
+            if self.ipv6:
+                lines += [f'{key}_address = "::1"' for key in ("bind", "http", "dns", "grpc")]
+        return "\n".join(lines) + "\n"
+
+
+def write_plan(layout: Layout, plan: Plan) -> None:
+    """Write the cluster's file atomically."""
+    if layout.datacenters:
+        raise CliError(f"{layout.directory} holds several datacenters. Choose another -dir")
+    try:
+        for part in ("", "logs", "run"):
+            (layout.directory / part).mkdir(parents=True, exist_ok=True)
+        with layout.claims_file.open("a") as claims:
+            claims.write(json.dumps(layout.config.name) + "\n")
+        temporary = layout.config.with_suffix(f".{os.getpid()}")
+        temporary.write_text(plan.toml())
+        temporary.replace(layout.config)
+    except OSError as error:
+        raise CliError(f"cannot write to {layout.directory}: {error.strerror}. Choose another -dir") from None

@@ -1,0 +1,415 @@
+"""Runs the services and gateways of a local cluster, and applies its mesh files.
+
+A *workload* is a service instance with its sidecar, or a gateway. *Mesh files* are input for ``lictor apply``.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import subprocess
+import time
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from cli.api.client import Api
+from cli.errors import CliError, Rejected, UserFacingError
+from cli.local.cluster.ports import PortsInUse, owner_of
+from cli.local.cluster.processes import DEAD, RUNNING, descendants, kill_all, spawn
+from cli.local.cluster.record import write_record
+from cli.local.cluster.supervisor import READY_TIMEOUT_S, Supervisor
+from cli.local.cluster.workloads import GATEWAY, PROXY, SERVICE, Workload, workloads_of
+from node.api.client.client import quote
+from node.host.files import write_private
+from node.host.free_ports import is_free
+from node.host.host_tokens import service_token
+from node.processes.sidecar.app_checks import app_check
+from node.processes.sidecar.ready_line import READY, ready_lines
+from node.processes.sidecar.upstreams import environment
+from raftstate.model.proxy.local_sidecars import LOCAL_SIDECARS_PATH
+from raftstate.model.rows.ports import ports_from_pairs
+from raftstate.model.values.address import LOOPBACK, host_port
+
+READY_AFTER_S = 1.5
+"""An app without a port counts as ready once it has run for this long."""
+_CHECK_DELAY_S = 10.0
+_POLL_S = 0.05
+_SHARED_PORTS = range(20500, 21000)
+"""For the mesh listeners of shared proxies. Separate sidecars pick theirs from 20000."""
+_API_WAIT_S = 10.0
+_TOKEN_VARIABLES = ("LICTOR_HTTP_TOKEN", "CONSUL_HTTP_TOKEN", "LICTOR_HTTP_TOKEN_FILE", "CONSUL_HTTP_TOKEN_FILE")
+
+
+@dataclass(frozen=True)
+class WorkloadStatus:
+    """The status of one service instance or gateway."""
+
+    name: str
+    role: str
+    state: str
+    pid: int
+    node: str
+    port: int
+    health: str
+    """The worst status of its checks; ``-`` if it is not registered, or its agent does not respond."""
+    upstreams: dict[str, str]
+    """The local address of each upstream."""
+    service: str
+
+
+class Mesh:
+    """The workloads of one local cluster. ``report`` receives a line for each step."""
+
+    def __init__(self, cluster: Supervisor, report: Callable[[str], None]) -> None:
+        self._cluster = cluster
+        self._layout = cluster.layout
+        self._report = report
+
+    def reconcile(self) -> None:
+        """Make the mesh match the cluster's file: stop what was changed or removed, and start what is missing."""
+        record = self._layout.record
+        assert record is not None
+        workloads = workloads_of(self._cluster.config, record.placement)
+        self._remove([workload for workload in record.workloads if workload not in workloads])
+        write_record(self._layout.record_file, replace(record, workloads=tuple(workloads)))
+        for workload in workloads:  # before the mesh files, whose intentions may name instances
+            self._register(workload)
+        self._set_protocols(workloads)  # before the mesh files, which may need them
+        self._apply(self._cluster.config.workloads.mesh_files)
+        self._set_protocols(workloads)  # their service-defaults replace the whole entry
+        self.start(workloads)
+
+    def add(self, services: Collection[str]) -> None:
+        """Start services that were added to the cluster, or restart them if they differ. Others stay as they are."""
+        record = self._layout.record
+        assert record is not None
+        declared = workloads_of(self._cluster.config, record.placement)
+        added = [workload for workload in declared if workload.service in services]
+        stale = [item for item in record.workloads if item.service in services and item not in added]
+        self._remove(stale)
+        proxies = [item for item in declared if item.name in {workload.proxy for workload in added}]
+        by_name = {item.name: item for item in (*record.workloads, *proxies, *added) if item not in stale}
+        write_record(self._layout.record_file, replace(record, workloads=tuple(by_name.values())))
+        try:
+            self._set_protocols(added)
+            self.start(added)
+        except UserFacingError:  # otherwise every later start would fail too
+            for service in services:
+                del record.placement.added_services[service]
+            others = tuple(item for item in by_name.values() if item not in added)
+            self._remove(added)
+            write_record(self._layout.record_file, replace(record, workloads=others))
+            raise
+
+    def _remove(self, workloads: Sequence[Workload]) -> None:
+        self.stop(workloads)
+        for workload in workloads:
+            self._deregister(workload)
+
+    def start(self, workloads: Sequence[Workload], *, wait: bool = True) -> list[str]:
+        """Start the workloads that are not running, one service at a time, and return their names."""
+        needed = {workload.proxy for workload in workloads} - {workload.name for workload in workloads}
+        workloads = [*(workload for workload in self._layout.workloads if workload.name in needed), *workloads]
+        dead_workloads = [workload for workload in workloads if self._cluster.state(workload.process_name) == DEAD]
+        for _, group in groupby(workloads, key=lambda workload: workload.service):
+            started_at = time.monotonic()
+            spawned = []
+            for workload in group:
+                if workload.process_name != workload.name:
+                    self._start_shared_sidecar(workload, wait=wait)
+                elif workload in dead_workloads:
+                    spawned.append((workload, self._spawn(workload)))
+            for workload, log_offset in spawned if wait else ():
+                self._wait_ready(workload, log_offset, started_at)
+        return [workload.name for workload in dead_workloads]
+
+    def stop(self, workloads: Sequence[Workload]) -> list[str]:
+        """Stop workloads gracefully. Return the names of those that had to be killed."""
+        return self._cluster.stop([workload.name for workload in workloads])
+
+    def status(self) -> list[WorkloadStatus]:
+        """Return the status of every workload."""
+        return [self._status(workload) for workload in self._layout.workloads]
+
+    def unhealthy(self, timeout_s: float) -> list[WorkloadStatus]:
+        """Wait until every workload is running with no critical check.
+
+        Return those still unhealthy at the timeout.
+        """
+        deadline = time.monotonic() + timeout_s
+        while True:
+            failing = [status for status in self.status() if status.state != RUNNING or status.health == "critical"]
+            if not failing or time.monotonic() > deadline:
+                return failing
+            time.sleep(_POLL_S)
+
+    def _status(self, workload: Workload) -> WorkloadStatus:
+        process = self._cluster.process(workload.process_name)
+        state = self._cluster.state(workload.process_name)
+        try:
+            health = self._health(workload, 0.0)
+            upstreams = self._upstreams(workload)
+        except UserFacingError:
+            health = "-"
+            upstreams = {}
+        pid = process.pid if process and state != DEAD else 0
+        return WorkloadStatus(
+            workload.name,
+            workload.role,
+            state,
+            pid,
+            workload.node,
+            workload.port,
+            health,
+            upstreams,
+            workload.service,
+        )
+
+    def _api(self, workload: Workload, wait_s: float = _API_WAIT_S) -> Api:
+        if workload.node not in self._cluster.names or self._cluster.state(workload.node) != RUNNING:
+            raise CliError(
+                f"{workload.node}, the agent of {workload.name}, is not running. See: lictor cluster status"
+            )
+        return Api(self._cluster.http_addr(workload.node), wait_s=wait_s, token=self._cluster.token)
+
+    def _health(self, workload: Workload, wait_s: float) -> str:
+        checks = self._api(workload, wait_s).get("/v1/agent/checks").json().values()
+        service_ids = (workload.name, f"{workload.name}-sidecar-proxy")
+        statuses = {check["Status"] for check in checks if check["ServiceID"] in service_ids}
+        return next((status for status in ("critical", "warning", "passing") if status in statuses), "-")
+
+    def _upstreams(self, workload: Workload) -> dict[str, str]:
+        services = self._api(workload, 0.0).get("/v1/agent/services").json()
+        proxy = services.get(f"{workload.name}-sidecar-proxy", {}).get("Proxy") or {}
+        return {
+            upstream.get("UpstreamName") or upstream["DestinationName"]: host_port(
+                upstream.get("LocalBindAddress") or LOOPBACK, upstream["LocalBindPort"]
+            )
+            for upstream in proxy.get("Upstreams") or ()
+        }
+
+    # -- the catalog ------------------------------------------------------------------------------------------------
+
+    def _register(self, workload: Workload, *, with_sidecar: bool = False) -> None:
+        """Register a service instance, or also its sidecar, unless it is registered. A gateway registers itself."""
+        api = self._api(workload)
+        service_id = f"{workload.name}-sidecar-proxy" if with_sidecar else workload.name
+        if workload.role != SERVICE or service_id in api.get("/v1/agent/services").json():
+            return
+        definition: dict[str, Any] = {"Name": workload.service, "ID": workload.name, "Port": workload.port}
+        if workload.port:
+            definition["Address"] = LOOPBACK
+            definition["Check"] = app_check(LOOPBACK, workload.port, supervised=True)
+        if workload.ports:
+            definition["Ports"] = msgspec.to_builtins(ports_from_pairs(workload.ports.items()))
+        if workload.proxy and self._cluster.config.acl_enabled:
+            self._token_file(workload)
+        if with_sidecar:
+            upstreams = [spec.registration(port) for spec, port in workload.upstream_ports()]
+            sidecar = {"Port": workload.sidecar_port or self._free_sidecar_port(), "Proxy": {"Upstreams": upstreams}}
+            definition["Connect"] = {"SidecarService": sidecar}
+        api.put("/v1/agent/service/register", definition)
+
+    def _set_protocols(self, workloads: Sequence[Workload]) -> None:
+        by_service = {workload.service: workload for workload in workloads}
+        for service in self._cluster.config.workloads.services:
+            if not service.protocol or service.name not in by_service:
+                continue
+            api = self._api(by_service[service.name])
+            stored = api.get(f"/v1/config/service-defaults/{service.name}", allow_404=True)
+            entry = stored.json() if stored.status == 200 else {"Kind": "service-defaults", "Name": service.name}
+            if entry.get("Protocol") != service.protocol:
+                api.put("/v1/config", entry | {"Protocol": service.protocol})
+
+    def _free_sidecar_port(self) -> int:
+        """Return a port that no agent has registered. An agent's own choice would ignore the others on this host."""
+        running = [name for name in self._cluster.names if self._cluster.state(name) == RUNNING]
+        listings = [self._cluster.api(name, _API_WAIT_S).get("/v1/agent/services").json() for name in running]
+        taken = {row["Port"] for listing in listings for row in listing.values()}
+        for port in _SHARED_PORTS:
+            if port not in taken and is_free(LOOPBACK, port):
+                return port
+        raise PortsInUse(f"no port from {_SHARED_PORTS[0]} to {_SHARED_PORTS[-1]} is free for a sidecar")
+
+    def _deregister(self, workload: Workload) -> None:
+        if workload.role == PROXY or workload.node not in self._cluster.names:
+            return  # nothing is registered, or its node was removed from the file too
+        try:
+            self._api(workload).put(f"/v1/agent/service/deregister/{quote(workload.name)}")
+        except Rejected as error:
+            if error.status != 404:
+                raise
+        self._layout.token(workload.name).unlink(missing_ok=True)
+        self._report(f"{workload.name} was changed or removed, and is stopped")
+
+    def _apply(self, files: Sequence[str]) -> None:
+        if not files:
+            return
+        address = self._cluster.http_addr(self._cluster.names[0])
+        result = subprocess.run(
+            [*self._cluster.program, "apply", "-http-addr", address, *(f"-f={path}" for path in files)],
+            env=_environment({"LICTOR_HTTP_TOKEN": self._cluster.token}),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        if result.returncode:
+            raise CliError(f"cannot apply the mesh files, so no service was started:\n{result.stderr.strip()}")
+        for line in result.stderr.splitlines():
+            self._report(line)
+        self._report(f"applied {', '.join(os.path.relpath(path) for path in files)}")
+
+    # -- processes --------------------------------------------------------------------------------------------------
+
+    def _spawn(self, workload: Workload) -> int:
+        """Start a workload, and return the log offset at which its output begins."""
+        log = self._layout.log(workload.name)
+        pid_file = self._layout.pid(workload.name)
+        kill_all(descendants(pid_file))  # an app that has outlived its sidecar
+        if workload.host_port and not is_free(LOOPBACK, workload.port):
+            raise PortsInUse(
+                f"port {workload.port} of {workload.name} is in use{owner_of(workload.port)}. "
+                "Stop that process, or choose another port"
+            )
+        self._register(workload)
+        if workload.proxy:
+            self._start_shared_sidecar(workload)
+            command = list(workload.command)
+            variables = workload.env | environment(self._upstreams(workload))
+        else:
+            command = [*self._cluster.program, *self._arguments(workload)]
+            variables = workload.env
+        directory = Path(workload.directory or self._layout.config.parent)
+        offset = log.stat().st_size if log.exists() else 0
+        try:
+            spawn(command, log, pid_file, (), directory=directory, environment=_environment(variables))
+        except OSError as error:
+            raise CliError(f"cannot run {command[0]} for {workload.name}: {error.strerror}") from None
+        return offset
+
+    def _arguments(self, workload: Workload) -> list[str]:
+        arguments = [*workload.arguments, "-http-addr", self._cluster.http_addr(workload.node), "-admin-port", "0"]
+        if workload.sidecar_port:
+            proxy_file = self._layout.proxy_file(workload.name)
+            write_private(proxy_file, workload.proxy_file())
+            arguments += ["-proxy", str(proxy_file.absolute())]
+        if self._cluster.config.acl_enabled and workload.role == PROXY:
+            arguments += ["-token-dir", str(self._layout.token_directory(workload.name).absolute())]
+        elif self._cluster.config.acl_enabled:
+            arguments += ["-token-file", str(self._token_file(workload).absolute())]
+        return [*arguments, "--", *workload.command] if workload.command else arguments
+
+    def _start_shared_sidecar(self, workload: Workload, *, wait: bool = True) -> None:
+        """Register an instance's sidecar, and wait until its shared proxy serves it.
+
+        It is registered no earlier, so that automatic ports follow the file's order.
+        """
+        self._register(workload, with_sidecar=True)
+        deadline = time.monotonic() + READY_TIMEOUT_S
+        log = self._layout.log(workload.proxy)
+        while wait:
+            rows = self._api(workload).get(LOCAL_SIDECARS_PATH).json()
+            pid = next((row["Pid"] for row in rows if row["Instance"] == workload.name), "")
+            if pid and f"({workload.name}) {READY}, pid {pid}" in log.read_text(errors="replace"):
+                return
+            if self._cluster.state(workload.proxy) == DEAD or time.monotonic() > deadline:
+                tail = self._cluster.log_tail(workload.proxy)
+                raise CliError(f"{workload.proxy} does not serve {workload.name}. The end of its log:\n{tail}")
+            time.sleep(_POLL_S)
+
+    def _token_file(self, workload: Workload) -> Path:
+        """Return the file with a workload's ACL token.
+
+        A service gets a token with only its own identity. A gateway runs no app, and uses the cluster's token.
+        """
+        path = self._layout.token(workload.name)
+        if workload.proxy:
+            path = self._layout.token_directory(workload.proxy) / service_token(workload.service)
+        if workload.role != SERVICE:
+            write_private(path, self._cluster.token.encode())
+        elif not path.exists():
+            body = {
+                "Description": f"{workload.name}, started by lictor cluster up",
+                "ServiceIdentities": [{"ServiceName": workload.service}],
+            }
+            write_private(path, self._api(workload).put("/v1/acl/token", body).json()["SecretID"].encode())
+        return path
+
+    def _wait_ready(self, workload: Workload, log_offset: int, started_at: float) -> None:
+        """Wait until the proxy is ready and, if its app was started, until the app passes its health check."""
+        name = workload.name
+        log = self._layout.log(workload.name)
+        running_since = 0.0
+        while True:
+            if self._cluster.state(name) == DEAD:
+                raise CliError(f"{name} exited during startup. The end of its log:\n{self._cluster.log_tail(name)}")
+            with log.open("rb") as file:
+                file.seek(log_offset)
+                is_ready = workload.proxy or ready_lines(file.read(1 << 16).decode(errors="replace"))
+            problem = "" if is_ready else "is not ready"
+            if not problem and workload.command and workload.port:
+                if workload.host_port and not _accepts(workload.port):
+                    problem = f"does not listen on {host_port(LOOPBACK, workload.port)} (its PORT and {{port}})"
+                elif self._health(workload, _API_WAIT_S) != "passing":
+                    problem = "fails its health checks"
+            elif not problem and workload.command:
+                running_since = running_since or time.monotonic()
+                problem = (
+                    "has not been running long enough" if time.monotonic() - running_since < READY_AFTER_S else ""
+                )
+            if not problem and workload.ready and not self._passes_ready_command(workload):
+                problem = "fails its ready command"
+            if not problem and workload.role == GATEWAY and not self._becomes_healthy(workload):
+                self._report(f"{name} is running, but fails its health check. To see why: lictor status")
+                return
+            if not problem:
+                self._report(f"{name} is ready ({time.monotonic() - started_at:.1f} s)")
+                return
+            if time.monotonic() - started_at > READY_TIMEOUT_S:
+                raise CliError(
+                    f"{name} {problem} after {READY_TIMEOUT_S:.0f} s. To continue, run this "
+                    f"command again. The end of its log:\n{self._cluster.log_tail(name)}"
+                )
+            time.sleep(_POLL_S)
+
+    def _passes_ready_command(self, workload: Workload) -> bool:
+        try:
+            done = subprocess.run(
+                workload.ready,
+                cwd=workload.directory or self._layout.config.parent,
+                env=_environment(workload.env),
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                timeout=READY_TIMEOUT_S,
+                check=False,
+            )
+        except (OSError, subprocess.TimeoutExpired) as error:
+            raise CliError(f"cannot run the ready command of {workload.name}: {error}") from None
+        return done.returncode == 0
+
+    def _becomes_healthy(self, gateway: Workload) -> bool:
+        """Wait briefly for a gateway's health check, which follows its ready line."""
+        deadline = time.monotonic() + _CHECK_DELAY_S
+        while self._health(gateway, _API_WAIT_S) == "critical":
+            if time.monotonic() > deadline:
+                return False
+            time.sleep(_POLL_S)
+        return True
+
+
+def _accepts(port: int) -> bool:
+    with socket.socket() as sock:
+        sock.settimeout(1.0)
+        return sock.connect_ex((LOOPBACK, port)) == 0
+
+
+def _environment(added: dict[str, str]) -> dict[str, str]:
+    """Return the environment for a child process. It never inherits the operator's ACL token."""
+    return {name: value for name, value in os.environ.items() if name not in _TOKEN_VARIABLES} | added

@@ -1,0 +1,104 @@
+"""Which files belong to a local cluster, so that ``cluster down -remove`` deletes no others.
+
+A path is *claimed* before it is created, and only if it does not exist. The claims are listed in the cluster's
+directory. They are relative to it, so that removing a copy of a project leaves the original alone.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from cli.errors import CliError, UserFacingError
+from cli.local.cluster.layout import Layout
+
+if TYPE_CHECKING:
+    from node.config.settings import ClusterConfig
+
+
+def claim(layout: Layout, paths: Iterable[Path]) -> None:
+    """Record that the cluster will create those of the paths that do not exist. Raises UserFacingError."""
+    new = [path for path in paths if not os.path.lexists(path)]
+    if not layout.claims_file.exists():
+        new += _unlisted_paths(layout)
+    try:
+        layout.directory.mkdir(parents=True, exist_ok=True)
+        with layout.claims_file.open("a+") as file:
+            file.seek(0)
+            lines = {_line(layout, path) for path in new}
+            file.write("".join(sorted(lines - set(file))))
+    except OSError as error:
+        raise CliError(f"cannot write to {layout.directory}: {error.strerror}. Choose another -dir") from None
+
+
+def _line(layout: Layout, path: Path) -> str:
+    relative = os.path.relpath(path.parent.resolve() / path.name, layout.directory.resolve())
+    return json.dumps(relative) + "\n"
+
+
+def node_paths(layout: Layout, config: ClusterConfig) -> Iterator[Path]:
+    """Yield the paths of the nodes' state, keys and logs."""
+    from node.security.tls.contexts import TlsFiles
+
+    tls = TlsFiles(config.tls_dir)
+    yield from (tls.ca, tls.ca_key, tls.cluster_key, tls.secured)
+    yield from (layout.partition, layout.addresses, layout.node_config)
+    for name, node in config.nodes.items():
+        yield from (node.data_dir, tls.cert(name), tls.key(name), tls.members(name))
+        yield from process_paths(layout, [name])
+
+
+def process_paths(layout: Layout, names: Iterable[str]) -> Iterator[Path]:
+    """Yield the paths that the supervisor writes for these nodes or workloads."""
+    for name in names:
+        yield from (layout.log(name), layout.pid(name), layout.pending_block(name))
+        yield from (layout.token(name), layout.token_directory(name), layout.proxy_file(name))
+
+
+def _unlisted_paths(layout: Layout) -> list[Path]:
+    """Return the paths of a cluster that a release up to 0.6.0 has created, which listed no claims."""
+    paths: list[Path] = []
+    with suppress(UserFacingError):  # if its file is invalid, its nodes are unknown
+        if record := layout.record:
+            paths += [layout.record_file, layout.partition, *map(Path, record.created)]
+            paths += process_paths(layout, (workload.name for workload in record.workloads))
+            paths += process_paths(layout, layout.load().nodes)
+        elif layout.is_generated:
+            paths.append(layout.config)
+            inside = layout.directory.resolve()
+            paths += (path for path in node_paths(layout, layout.load()) if inside in path.resolve().parents)
+    return paths
+
+
+def _claimed_paths(layout: Layout) -> list[Path]:
+    if not layout.claims_file.exists():
+        return _unlisted_paths(layout)
+    names = [json.loads(line) for line in layout.claims_file.read_text().splitlines()]
+    directory = layout.directory.resolve()
+    return [Path(os.path.normpath(directory / name)) for name in (*names, layout.claims_file.name)]
+
+
+def remove(layout: Layout) -> bool:
+    """Delete what a local cluster has created, and return whether there was anything. Raises UserFacingError."""
+    try:
+        paths = _claimed_paths(layout)
+        for path in paths:
+            if path.is_dir() and not path.is_symlink():
+                shutil.rmtree(path)
+            else:
+                path.unlink(missing_ok=True)
+    except (OSError, ValueError) as error:
+        raise CliError(f"cannot remove the cluster in {layout.directory}: {error}") from None
+    directories = {path.parent for path in paths}
+    if paths:
+        directories |= {layout.directory / "logs", layout.directory / "run"}
+    for directory in sorted(map(Path.resolve, directories), reverse=True):
+        with suppress(OSError):  # the user keeps other files there
+            if directory != Path.cwd():
+                directory.rmdir()
+    return bool(paths)

@@ -1,0 +1,195 @@
+"""Supervised processes: started in a session of their own, and found again by their pid files.
+
+The system reuses pids, so the file also records the process's start time, as the kernel reports it. A process with
+the same pid but a different start time is not ours.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from cli.api.local_nodes import process_stat
+
+RUNNING = "running"
+PAUSED = "paused"
+DEAD = "dead"
+_POLL_S = 0.02
+_MARKER = "LICTOR_PID_FILE"
+"""Set in the environment of a process, and so inherited by its descendants."""
+_children: dict[int, subprocess.Popen[bytes]] = {}
+"""Processes that this process started; kept so that they can be reaped."""
+
+
+def _threads(pid: int) -> int:
+    try:
+        return len(os.listdir(f"/proc/{pid}/task"))
+    except OSError:
+        return 0
+
+
+@dataclass(frozen=True)
+class Process:
+    """One process, identified by pid and start time."""
+
+    pid: int
+    started: int
+    """The start time, in clock ticks since boot."""
+
+    @classmethod
+    def read(cls, path: Path) -> Process | None:
+        """Read a pid file; None when there is none or it is not one of ours."""
+        try:
+            value = json.loads(path.read_text())
+            return cls(int(value["pid"]), int(value["started"]))
+        except (OSError, ValueError, KeyError, TypeError):
+            return None
+
+    def write(self, path: Path) -> None:
+        """Write the pid file."""
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(json.dumps({"pid": self.pid, "started": self.started}) + "\n")
+
+    def state(self) -> str:
+        """Return ``running``, ``paused`` or ``dead``."""
+        child = _children.get(self.pid)
+        if child is not None and child.poll() is not None:
+            return DEAD
+        stat = process_stat(self.pid)
+        if stat is None or stat[1] != self.started:
+            return DEAD
+        if stat[0] in "ZX":
+            # The main thread has exited, but other threads may still hold the process's files and ports open.
+            return RUNNING if child is not None or _threads(self.pid) > 1 else DEAD
+        return PAUSED if stat[0] in "Tt" else RUNNING
+
+    def send(self, number: signal.Signals) -> bool:
+        """Send a signal if the process still runs; return whether the signal was sent."""
+        if self.state() == DEAD:
+            return False
+        try:
+            os.kill(self.pid, number)
+        except ProcessLookupError:
+            return False
+        return True
+
+    def wait_for(self, state: str, timeout_s: float) -> bool:
+        """Wait until the process is in that state; return whether it got there in time."""
+        deadline = time.monotonic() + timeout_s
+        while self.state() != state:
+            if time.monotonic() > deadline:
+                return False
+            time.sleep(_POLL_S)
+        return True
+
+
+# -P: a directory called "cli" in the current directory must not be imported. -E keeps out the apps' PYTHONPATH.
+LICTOR = (sys.executable, "-EP" if sys.flags.ignore_environment else "-P", "-m", "cli")
+
+
+def spawn(
+    arguments: Sequence[str],
+    log: Path,
+    pid_file: Path,
+    program: Sequence[str] = LICTOR,
+    *,
+    directory: Path | None = None,
+    environment: Mapping[str, str] = os.environ,
+) -> Process:
+    """Start ``PROGRAM ARGUMENTS`` in the background; its output goes to the end of ``log``.
+
+    A wrapper program must exec, as ``env`` does, so that the started process is the node itself.
+    """
+    reap()
+    log.parent.mkdir(parents=True, exist_ok=True)
+    command = [*program, *arguments]
+    with log.open("ab") as output:
+        child = subprocess.Popen(
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=subprocess.STDOUT,
+            start_new_session=True,
+            cwd=directory,
+            env={**environment, _MARKER: str(pid_file.resolve())},
+        )
+    _children[child.pid] = child
+    stat = process_stat(child.pid)
+    process = Process(child.pid, stat[1] if stat else 0)
+    process.write(pid_file)
+    return process
+
+
+def descendants(pid_file: Path) -> list[Process]:
+    """Return the processes that a pid file's process has started, even if it has exited or they left its session."""
+    leader = Process.read(pid_file)
+    if leader is None:
+        return []
+    marker = os.fsencode(f"{_MARKER}={pid_file.resolve()}")
+    is_alive = leader.state() != DEAD  # otherwise its pid may have been reused
+    found = []
+    children: dict[int, list[int]] = {}
+    for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
+        with suppress(OSError, IndexError):  # it has exited, or belongs to another user
+            parent = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[1]
+            children.setdefault(int(parent), []).append(pid)
+            in_session = is_alive and os.getsid(pid) == leader.pid
+            if in_session or marker in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0"):
+                found.append(pid)
+    for pid in found:  # PostgreSQL's processes each have their own session, and overwrite their environment
+        found += children.pop(pid, [])
+    others = (pid for pid in dict.fromkeys(found) if pid != leader.pid)
+    return [Process(pid, stat[1]) for pid in others if (stat := process_stat(pid))]
+
+
+def kill_all(processes: Sequence[Process]) -> None:
+    """Kill processes immediately (SIGKILL), and wait until they are gone."""
+    for process in processes:
+        process.send(signal.SIGKILL)
+    for process in processes:
+        process.wait_for(DEAD, 5.0)
+
+
+def stop_all(pid_files: Mapping[str, Path], timeout_s: float, signals: Mapping[str, str]) -> list[str]:
+    """Stop processes gracefully, then kill what is left of their sessions.
+
+    ``signals`` has those that need another one than SIGTERM. Return the names of those that did not stop in time.
+    """
+    processes = {name: process for name, path in pid_files.items() if (process := Process.read(path))}
+    children = [child for path in pid_files.values() for child in descendants(path)]
+    for name, process in processes.items():
+        process.send(signal.Signals[signals.get(name, "SIGTERM")])
+    for process in (*processes.values(), *children):
+        process.send(signal.SIGCONT)
+    deadline = time.monotonic() + timeout_s
+    killed_names = [
+        name
+        for name, process in processes.items()
+        if not process.wait_for(DEAD, max(deadline - time.monotonic(), 0.0))
+    ]
+    kill_all([*(processes[name] for name in killed_names), *children])
+    for name in processes:
+        pid_files[name].unlink(missing_ok=True)
+    return killed_names
+
+
+def reap() -> None:
+    """Collect the exit status of child processes that have exited. Several threads may call it at once."""
+    for pid, child in list(_children.items()):
+        if child.poll() is not None:
+            _children.pop(pid, None)  # another thread may have reaped it meanwhile
+
+
+def forget_children() -> None:
+    """Forget the started processes, which outlive this one; otherwise Python warns about them."""
+    for child in _children.values():
+        child.returncode = child.returncode if child.returncode is not None else 0
+    _children.clear()

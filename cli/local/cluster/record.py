@@ -1,0 +1,44 @@
+"""What ``lictor cluster up -config`` remembers for the other commands, which take only ``-dir``."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+
+from cli.errors import CliError
+from cli.local.cluster.placement import Placement
+from cli.local.cluster.workloads import Workload
+
+
+class Record(msgspec.Struct, frozen=True):
+    """A cluster that was started from the user's own file."""
+
+    config: str
+    """The file's absolute path."""
+    created: tuple[str, ...] = ()
+    """The paths that a release up to 0.6.0 has created. See `cli.local.cluster.ownership`."""
+    workloads: tuple[Workload, ...] = ()
+    """The workloads as of the last ``up -config``. Other commands ignore workloads added to the file later."""
+    placement: Placement = msgspec.field(default_factory=Placement)
+
+
+def read_record(path: Path) -> Record | None:
+    """Return the record, or None if there is none. Raises UserFacingError."""
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=Record)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except (OSError, msgspec.DecodeError) as error:
+        raise CliError(f"cannot read {path}: {error}. Delete it, and run lictor cluster up -config FILE") from None
+
+
+def write_record(path: Path, record: Record) -> None:
+    """Store the record, readable only by its owner: it has the apps' environment variables."""
+    from node.host.files import write_private
+
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        write_private(path, msgspec.json.format(msgspec.json.encode(record)))
+    except OSError as error:
+        raise CliError(f"cannot write to {path.parent}: {error.strerror}. Choose another -dir") from None

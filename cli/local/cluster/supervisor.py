@@ -1,0 +1,398 @@
+"""The supervisor of a local cluster: starts and stops its nodes, injects faults, reads their status."""
+
+from __future__ import annotations
+
+import json
+import signal
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from cli.api.client import Api
+from cli.api.local_nodes import DEFAULT_DIR
+from cli.errors import CliError, NoAgent, Rejected, UsageError, UserFacingError
+from cli.local.cluster.layout import Layout, tables_of
+from cli.local.cluster.ownership import claim, node_paths
+from cli.local.cluster.placement import node_tables
+from cli.local.cluster.ports import require_free_ports
+from cli.local.cluster.processes import DEAD, LICTOR, PAUSED, RUNNING, Process, descendants, kill_all, spawn, stop_all
+from node.config.toml_text import toml_of
+from node.host.files import update_private
+
+if TYPE_CHECKING:
+    from node.config.settings import ClusterConfig
+
+READY_TIMEOUT_S = 40.0
+NODES_TIMEOUT_S = 120.0
+"""The first start after an installation compiles bytecode, perhaps for several clusters at once."""
+STOP_TIMEOUT_S = 10.0
+PROBE_WAIT_S = 0.8
+LISTEN_TIMEOUT_S = 15.0
+_POLL_S = 0.1
+_LOG_LINES_SHOWN = 12
+
+Printer = Callable[[str], None]
+
+
+@dataclass(frozen=True)
+class NodeStatus:
+    """The status of one node."""
+
+    name: str
+    role: str
+    state: str
+    pid: int = 0
+    raft: str = "-"
+    """``leader``, ``follower``, ``candidate``; ``-`` for a client or when it does not respond."""
+    term: int = 0
+    applied: int = 0
+    """The index of the last log entry that the node applied."""
+    http: str = ""
+    leader: str = ""
+    """The RPC address of the leader, according to this node."""
+    error: str = ""
+    """Why the node did not report its Raft state, such as an ACL denial."""
+    denied: bool = False
+    """Whether ``error`` is an ACL denial."""
+
+
+class Supervisor:
+    """The processes of one local cluster.
+
+    Its nodes run ``program``, which accepts lictor's arguments. ``token`` is the ACL token for requests to them; it
+    defaults to the one in the cluster's ``acl_token_file``, if any.
+    """
+
+    def __init__(self, layout: Layout, program: Sequence[str] = LICTOR, token: str = "") -> None:
+        self.layout = layout
+        self.program = tuple(program)
+        self.config: ClusterConfig = layout.load()
+        self.token = token or _read_token(self.config.acl_token_file)
+
+    @property
+    def names(self) -> list[str]:
+        """Return the node names in the file's order."""
+        return list(self.config.nodes)
+
+    @property
+    def servers(self) -> list[str]:
+        """Return the names of the servers."""
+        return [name for name, node in self.config.nodes.items() if node.is_server]
+
+    def http_addr(self, name: str) -> str:
+        """Return ``host:port`` of a node's HTTP API."""
+        return self.config.nodes[name].http_endpoint
+
+    def api(self, name: str, wait_s: float) -> Api:
+        """Return a client for a node's HTTP API."""
+        return Api(self.http_addr(name), wait_s=wait_s, token=self.token)
+
+    def process(self, name: str) -> Process | None:
+        """Return the process in the node's pid file, even if it has exited."""
+        return Process.read(self.layout.pid(name))
+
+    def state(self, name: str) -> str:
+        """Return ``running``, ``paused`` or ``dead``."""
+        process = self.process(name)
+        return process.state() if process else DEAD
+
+    def find(self, query: str) -> str:
+        """Resolve the name of a node or workload, a unique prefix of one, or ``leader``."""
+        names = [*self.names, *(workload.name for workload in self.layout.workloads)]
+        if query in names:
+            return query
+        if query == "leader":
+            leader = self.leader()
+            if not leader:
+                raise CliError("the cluster has no leader at the moment. See: lictor cluster status")
+            return leader
+        matches = [name for name in names if name.startswith(query)]
+        if len(matches) == 1:
+            return matches[0]
+        candidates = ", ".join(matches or names)
+        raise UsageError(
+            f"{query!r} {'could be' if matches else 'is not a node of this cluster, which has'} {candidates}"
+        )
+
+    def find_all(self, words: Iterable[str]) -> list[str]:
+        """Like :meth:`find`, but the name of a service stands for all its instances."""
+        workloads = self.layout.workloads
+        names = []
+        for word in words:
+            instances = [workload.name for workload in workloads if workload.service == word]
+            names += instances if instances and word not in self.names else [self.find(word)]
+        return list(dict.fromkeys(names))
+
+    # -- starting and stopping --------------------------------------------------------------------------------------
+
+    def start(self, names: Iterable[str], prefix: Sequence[str] = (), *, others_run: bool = False) -> list[str]:
+        """Start the given nodes that are not running, and return their names. Raises if a port is in use.
+
+        ``prefix`` is prepended to their command, such as ``env NAME=VALUE``. ``others_run``: whether nodes of
+        another datacenter are running, which keep up a partition.
+        """
+        from node.security.tls.certificates import ensure_local_pki
+
+        dead_nodes = [name for name in names if self.state(name) == DEAD]
+        if not others_run and all(self.state(name) == DEAD for name in self.names):
+            self.layout.partition.unlink(missing_ok=True)  # the partition ended when the processes exited
+        require_free_ports(self.config.nodes[name] for name in dead_nodes)
+        claim(self.layout, node_paths(self.layout, self.config))
+        ensure_local_pki(self.config)
+        file = self._write_node_files()
+        for name in dead_nodes:
+            self.layout.pending_block(name).unlink(missing_ok=True)
+            arguments = ["agent", "-config", str(file.absolute()), "-node", name]
+            spawn(arguments, self.layout.log(name), self.layout.pid(name), (*prefix, *self.program))
+        return dead_nodes
+
+    def _write_node_files(self) -> Path:
+        """Publish the nodes' addresses for other commands, and return the file that the nodes are to read."""
+        layout = self.layout
+        addresses = {name: self.http_addr(name) for name in sorted(self.names, key=lambda name: name in self.servers)}
+        update_private(layout.addresses, json.dumps(addresses).encode())
+        base = layout.config.absolute().parent
+        written = tables_of(layout.config)
+        placed = node_tables(layout.placement.apply(written, layout.directory.absolute()), base)
+        if placed == node_tables(written, base):
+            return layout.config
+        update_private(layout.node_config, toml_of(placed).encode())
+        return layout.node_config
+
+    def connected_nodes(self) -> list[str]:
+        """Return the running nodes that can reach a majority of the servers, servers first."""
+        running = {name for name in self.names if self.state(name) == RUNNING}
+        isolated = set(self.partitioned_nodes())
+        for side in (running - isolated, running & isolated):
+            if 2 * len(side.intersection(self.servers)) > len(self.servers):
+                return sorted(side, key=lambda name: (name not in self.servers, name))
+        return []
+
+    def missing_servers(self) -> list[str]:
+        """If there is no quorum, return the servers that are not running; otherwise return an empty list."""
+        missing = [name for name in self.servers if self.state(name) != RUNNING]
+        return missing if len(missing) * 2 >= len(self.servers) else []
+
+    def wait_ready(
+        self, names: Sequence[str], report: Printer, timeout_s: float = NODES_TIMEOUT_S, *, leader: bool = True
+    ) -> None:
+        """Wait until each node serves its API and, with ``leader``, knows the leader.
+
+        Raises UserFacingError with the end of the node's log.
+        """
+        started_at = time.monotonic()
+        pending = list(names)
+        while True:
+            for name in list(pending):
+                if self.state(name) == DEAD:
+                    raise CliError(f"{name} exited during startup. The end of its log:\n{self.log_tail(name)}")
+                if self.has_leader(name) if leader else self.api(name, 0.0).is_reachable():
+                    pending.remove(name)
+                    report(f"{name} is ready ({time.monotonic() - started_at:.1f} s)")
+            if not pending:
+                return
+            if time.monotonic() - started_at > timeout_s:
+                raise CliError(
+                    f"{', '.join(pending)} not ready after {timeout_s:.0f} s. Startup continues in the background; "
+                    f"see lictor cluster status. The end of {pending[0]}'s log:\n"
+                    f"{self.log_tail(pending[0])}"
+                )
+            time.sleep(_POLL_S)
+
+    def stop(self, names: Sequence[str], timeout_s: float = STOP_TIMEOUT_S) -> list[str]:
+        """Stop nodes gracefully, and kill those that do not stop in time. Return the names of the killed ones."""
+        return stop_all({name: self.layout.pid(name) for name in names}, timeout_s, self.layout.stop_signals)
+
+    def kill(self, *names: str) -> None:
+        """Kill processes and their children immediately, like a power failure. Raises if any is not running."""
+        kill_all([process for name in names for process in self._process_tree(name)])
+
+    def pause(self, name: str) -> None:
+        """Stop a process and its children (SIGSTOP)."""
+        self._signal(name, signal.SIGSTOP, PAUSED)
+
+    def resume(self, name: str) -> None:
+        """Resume a paused process and its children (SIGCONT)."""
+        self._signal(name, signal.SIGCONT, RUNNING)
+        if (pending := self.layout.pending_block(name)).exists():
+            peers, one_way = json.loads(pending.read_text())
+            self.block(name, peers, one_way=one_way)
+
+    def _signal(self, name: str, number: signal.Signals, state: str) -> None:
+        processes = self._process_tree(name)
+        for process in processes:
+            process.send(number)
+        processes[0].wait_for(state, 2.0)
+
+    def _process_tree(self, name: str) -> list[Process]:
+        return [self._live_process(name), *descendants(self.layout.pid(name))]
+
+    def require_own_process(self, name: str) -> None:
+        """Raise UserFacingError for an instance that is only a part of a shared proxy."""
+        for workload in self.layout.workloads:
+            if workload.name == name != workload.process_name:
+                raise CliError(f"{name} has no command, and its sidecar runs in {workload.proxy}")
+
+    def _live_process(self, name: str) -> Process:
+        process = self.process(name)
+        if process is None or process.state() == DEAD:
+            self.require_own_process(name)
+            raise CliError(f"{name} is not running. Start it: lictor cluster start {name}")
+        return process
+
+    # -- partitions -------------------------------------------------------------------------------------------------
+
+    def partition(self, names: Sequence[str], *, one_way: bool = False) -> None:
+        """Cut the connections between these nodes and all others, in both directions.
+
+        With ``one_way`` these nodes drop incoming traffic, but their outgoing traffic is still delivered.
+        """
+        isolated = set(names)
+        others = [name for name in self.names if name not in names]
+        if not others:
+            raise UsageError("lictor cluster partition: at least one node must stay on the other side")
+        for name in self.names:
+            if self.state(name) != DEAD and (name in isolated or not one_way):
+                self.block(name, others if name in isolated else sorted(isolated), one_way=one_way)
+        self.layout.partition.write_text("\n".join(sorted(isolated)))
+
+    def partitioned_nodes(self) -> list[str]:
+        """Return the nodes that a partition cuts off from the others."""
+        try:
+            return self.layout.partition.read_text().split()
+        except OSError:
+            return []
+
+    def heal(self) -> None:
+        """Undo every partition."""
+        for name in self.names:
+            if self.state(name) != DEAD:
+                self.block(name, [])
+        self.layout.partition.unlink(missing_ok=True)
+
+    def block(self, name: str, peers: Sequence[str], *, one_way: bool = False) -> None:
+        """Set the peers that a node must ignore; a paused node gets them from `resume`.
+
+        This retries, because a new process may not be listening yet.
+        """
+        pending = self.layout.pending_block(name)
+        if self.state(name) == PAUSED:
+            pending.write_text(json.dumps([list(peers), one_way]))
+            return
+        deadline = time.monotonic() + LISTEN_TIMEOUT_S
+        while True:
+            try:
+                body = {"Peers": list(peers), "OneWay": one_way}
+                self.api(name, 3.0).put("/v1/operator/debug/partition", body)
+                pending.unlink(missing_ok=True)
+                return
+            except NoAgent:
+                if self.state(name) != RUNNING or time.monotonic() > deadline:
+                    raise
+                time.sleep(_POLL_S)
+
+    # -- status -----------------------------------------------------------------------------------------------------
+
+    def leader(self) -> str:
+        """Return the leader's name, or "". If several nodes claim to lead, the latest term wins."""
+        statuses = self.status()
+        votes = Counter(item.leader for item in statuses if item.leader)
+        leaders = [item for item in statuses if item.raft == "leader"]
+        return max(leaders, key=lambda item: (item.term, votes[item.leader])).name if leaders else ""
+
+    def status(self) -> list[NodeStatus]:
+        """Return the status of every node, querying them concurrently."""
+        with ThreadPoolExecutor(max_workers=16) as pool:
+            return list(pool.map(self._status, self.names))
+
+    def _status(self, name: str) -> NodeStatus:
+        node = self.config.nodes[name]
+        process = self.process(name)
+        state = process.state() if process else DEAD
+        pid = process.pid if process and state != DEAD else 0
+        raft: dict[str, Any] = {}
+        leader = ""
+        error = ""
+        denied = False
+        if state == RUNNING:
+            api = self.api(name, PROBE_WAIT_S)
+            try:
+                leader = api.get("/v1/status/leader").json()  # needs no token
+                raft = (api.get("/v1/agent/self").json().get("Stats") or {}).get("raft") or {}
+            except UserFacingError as failure:
+                error = str(failure)
+                denied = isinstance(failure, Rejected) and failure.status == 403
+        role = str(raft.get("state", "")).lower()
+        if not role and leader:
+            role = "leader" if leader == node.rpc_endpoint else "follower"
+        return NodeStatus(
+            name=name,
+            role=node.role,
+            state=state,
+            pid=pid,
+            raft=role if node.is_server and role else "-",
+            term=int(raft.get("term", 0)),
+            applied=int(raft.get("applied_index", 0)),
+            http=self.http_addr(name),
+            leader=leader,
+            error=error,
+            denied=denied,
+        )
+
+    def has_leader(self, name: str) -> bool:
+        """Whether a node responds, and knows the leader."""
+        api = self.api(name, 0.0)
+        try:
+            if not api.get("/v1/status/leader").json():
+                return False
+            # That was a server's view. A client agent learns of the leader with its next heartbeat.
+            return api.get("/v1/agent/self").headers.get("X-Lictor-Known-Leader") != "false"
+        except Rejected:
+            return True  # ACLs are enabled: the node is up and checks tokens
+        except UserFacingError:
+            return False
+
+    def log_tail(self, name: str, lines: int = _LOG_LINES_SHOWN) -> str:
+        """Return the last lines of a node's log."""
+        return log_tail(self.layout.log(name), lines)
+
+
+def _read_token(path: str) -> str:
+    """Return the token of a cluster's ``acl_token_file``, if it can be read."""
+    try:
+        return Path(path).read_text().strip() if path else ""
+    except (OSError, UnicodeDecodeError):
+        return ""
+
+
+def log_tail(path: Path, lines: int) -> str:
+    """Return a file's last lines; only its last 64 KiB are read."""
+    try:
+        with path.open("rb") as file:
+            file.seek(max(path.stat().st_size - 65536, 0))
+            text = file.read().decode("utf-8", "replace")
+    except OSError:
+        return "(no log yet)"
+    return "\n".join(text.splitlines()[-lines:] if lines else ())
+
+
+def running_node_hint(error_text: str) -> str:
+    """Return a hint about a running node of the cluster in ``./lictor-data``; empty if there is none.
+
+    ``error_text`` is the error message; nodes whose address appears in it are skipped.
+    """
+    layout = Layout(Path(DEFAULT_DIR))
+    try:
+        supervisor = Supervisor(layout)
+    except UserFacingError:
+        return ""
+    nodes = sorted(supervisor.names, key=lambda name: supervisor.config.nodes[name].is_server)
+    for name in nodes:
+        address = supervisor.http_addr(name)
+        if address not in error_text and supervisor.state(name) == RUNNING:
+            return f"{name} of the cluster in {layout.directory} is running: export LICTOR_HTTP_ADDR={address}"
+    return ""

@@ -1,0 +1,123 @@
+"""Prepares a local cluster from the user's own ``cluster.toml``."""
+
+from __future__ import annotations
+
+import errno
+import socket
+import uuid
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from cli.api.local_nodes import DEFAULT_DIR
+from cli.errors import CliError, UsageError
+from cli.local.cluster.layout import Layout, Plan, tables_of
+from cli.local.cluster.ownership import claim, node_paths, process_paths
+from cli.local.cluster.placement import Placement
+from cli.local.cluster.ports import free_block, node_ports
+from cli.local.cluster.record import Record, write_record
+from cli.local.cluster.workloads import workloads_of
+from cli.terminal.output import note
+from node.host.files import write_private
+from node.host.free_ports import bind_error
+from node.host.pipes import base_directory, is_pipe
+from node.host.text_files import read_text
+
+if TYPE_CHECKING:
+    from node.config.settings import ClusterConfig
+
+
+def new_placement(layout: Layout, file: Path, plan: Plan, *, auto_ports: bool = False) -> Placement:
+    """Decide where a new cluster keeps its data and listens. Raises UserFacingError.
+
+    ``plan`` has the port offset, and the nodes for a file that has none.
+    """
+    placement = Placement(port_offset=plan.port_offset, port_block=free_block() if auto_ports else 0)
+    if not tables_of(file).get("nodes"):
+        placement.default_nodes = replace(plan, port_offset=0).nodes()
+    if placement.is_copy:
+        placement.has_own_data = True
+        return placement
+    config = layout.place(file, placement)
+    if config.data_dir.resolve().is_relative_to(layout.directory.resolve()):
+        return placement
+    if layout.directory.resolve() == Path(DEFAULT_DIR).resolve() and (state := _existing_state(config)):
+        note(f"Note: using the existing data in {state.parent}, which lictor cluster down -remove will keep")
+        return placement
+    placement.has_own_data = True
+    state = _existing_state(layout.place(file, placement))
+    if state and not state.resolve().is_relative_to(layout.directory.resolve()):
+        raise CliError(
+            f"{file} sets data_dir, and {state} has the data of another cluster. For an empty cluster in "
+            f"{layout.directory}, remove data_dir or add -port-offset auto. To use that data, omit -dir"
+        )
+    return placement
+
+
+def _existing_state(config: ClusterConfig) -> Path | None:
+    return next((node.data_dir for node in config.nodes.values() if any(node.data_dir.glob("*"))), None)
+
+
+def add_services(layout: Layout, file: Path, *, has_token: bool = False) -> list[str]:
+    """Add the services of another file to a cluster's record, and return their names. Raises UserFacingError."""
+    if layout.record is None:
+        raise CliError(f"{layout.directory} has no cluster from a file. Start one: lictor cluster up -config FILE")
+    tables = tables_of(file)
+    services = tables.pop("services", None)
+    if tables or not isinstance(services, dict) or not all(isinstance(item, dict) for item in services.values()):
+        raise UsageError(f"{file} must have only tables like [services.NAME]")
+    placement = layout.placement
+    for name, table in services.items():
+        directory = base_directory(file) / str(table.get("directory", ""))
+        placement.added_services[name] = table | {"directory": str(directory)}
+    adopt(layout, layout.config, placement, has_token=has_token)
+    return list(services)
+
+
+def adopt(layout: Layout, file: Path, placement: Placement | None = None, *, has_token: bool = False) -> None:
+    """Make ``file`` the configuration of the cluster in ``layout``. By default, its placement stays as it is.
+
+    This also creates the management token if it is missing. Raises UserFacingError, before anything is written, if
+    the cluster cannot run on this machine.
+    """
+    placement = placement or layout.placement
+    config = layout.place(file, placement)
+    piped_text = read_text(file) if is_pipe(file) else ""
+    if piped_text:  # the nodes and later commands read it too, with the same relative paths
+        file = base_directory(file) / f".{layout.directory.name.lstrip('.')}-piped.toml"
+    if layout.exists and layout.config.resolve() != file.resolve():
+        raise UsageError(
+            f"the cluster in {layout.directory} was started from {layout.config}, not {file}. "
+            "Use another -dir, or lictor cluster down -remove first"
+        )
+    if problems := list(_problems(config, has_token=has_token)):
+        raise CliError("\n  ".join([f"{file} cannot be started on this machine:", *problems]))
+    names = [workload.name for workload in workloads_of(config, placement)]  # this also validates the upstreams
+    claim(layout, [layout.record_file, *node_paths(layout, config), *process_paths(layout, names)])
+    if piped_text:
+        write_private(file, piped_text.encode())
+        note(f"Note: saved the configuration from the pipe as {file}")
+    write_record(layout.record_file, Record(str(file.absolute()), workloads=layout.workloads, placement=placement))
+    if config.acl_token_file and not (token_file := Path(config.acl_token_file)).exists():
+        claim(layout, [token_file])
+        token_file.parent.mkdir(parents=True, exist_ok=True)
+        write_private(token_file, f"{uuid.uuid4()}\n".encode())
+
+
+def _problems(config: ClusterConfig, *, has_token: bool) -> Iterator[str]:
+    for name, node in config.nodes.items():
+        addresses = {node.advertise_address, *(address for address, _, _ in node_ports(node))}
+        for address in sorted(addresses):
+            if bind_error(address, 0, socket.SOCK_STREAM) == errno.EADDRNOTAVAIL:
+                yield f"nodes.{name}: {address} is not a local address. On its own host, run: lictor agent -config …"
+        if not node.http_port:
+            yield f"nodes.{name}.http_port: must not be 0, because the node is monitored through it"
+    for path in config.workloads.mesh_files:
+        if not Path(path).exists():
+            yield f"mesh.files: {path} does not exist"
+    for service in config.workloads.services:
+        if service.directory and not Path(service.directory).is_dir():
+            yield f"services.{service.name}.directory: {service.directory} does not exist"
+    if config.workloads and config.acl_enabled and not (config.acl_token_file or has_token):
+        yield "cluster.acl_token_file: must be set, to register the services. The file is created if it is missing"

@@ -1,0 +1,149 @@
+"""The processes of a local mesh, derived from ``cluster.toml``. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import cycle
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from cli.errors import UsageError
+from cli.local.cluster.placement import Placement
+from node.processes.sidecar.upstreams import UpstreamSpec, merge, parse_upstreams
+from proxy.transparent.settings import parse_pass
+from raftstate.model.values.clusters import qualified_name
+
+if TYPE_CHECKING:
+    from node.config.settings import ClusterConfig
+    from node.config.workloads import GatewayConfig, ServiceConfig
+
+SERVICE = "service"
+GATEWAY = "gateway"
+PROXY = "proxy"
+PORT_PLACEHOLDER = "{port}"
+
+
+class Workload(msgspec.Struct, frozen=True):
+    """One supervised process: a gateway, a sidecar that runs its app as a child, a shared proxy, or an app of one."""
+
+    name: str
+    """The ID of its instance."""
+    role: str
+    service: str
+    node: str
+    arguments: tuple[str, ...]
+    """The arguments for ``lictor``, without the flags that select the agent."""
+    command: tuple[str, ...] = ()
+    port: int = 0
+    env: dict[str, str] = {}
+    ports: dict[str, int] = {}
+    """The named ports. The first is ``port``."""
+    proxy: str = ""
+    """The shared proxy that runs its sidecar, if any. The process is then only the app."""
+    upstreams: str = ""
+    """Its upstreams, if they are not among the arguments."""
+    directory: str = ""
+    ready: tuple[str, ...] = ()
+    stop_signal: str = "SIGTERM"
+    sidecar_port: int = 0
+    """With automatic ports, that of the mesh listener. The upstreams use the following ones."""
+
+    @property
+    def makes_calls(self) -> bool:
+        """Whether it can call any service."""
+        return self.role != SERVICE or bool(self.upstreams or {"-upstreams", "-transparent"} & set(self.arguments))
+
+    def upstream_ports(self) -> Iterator[tuple[UpstreamSpec, int]]:
+        """Yield each of ``upstreams`` with its local port, which is 0 if the sidecar picks it."""
+        for number, spec in enumerate(parse_upstreams(self.upstreams), 1):
+            yield spec, self.sidecar_port + number if self.sidecar_port else 0
+
+    def proxy_file(self) -> bytes:
+        """Return the ``-proxy`` file that gives a sidecar its automatic ports."""
+        upstreams = []
+        for spec, port in self.upstream_ports():
+            service = qualified_name(spec.service, spec.cluster)
+            fields = {"name": spec.name, "service": service, "port": spec.port_name or spec.port, "bind_port": port}
+            upstreams.append({key: value for key, value in fields.items() if value})
+        entry = {"name": self.service, "port": self.port, "public_port": self.sidecar_port, "upstreams": upstreams}
+        return msgspec.json.encode({"services": [entry]})
+
+    @property
+    def process_name(self) -> str:
+        """The workload whose process stands for this one."""
+        return self.proxy if self.proxy and not self.command else self.name
+
+    @property
+    def host_port(self) -> int:
+        """The port on which the app that we start listens on the host; 0 if there is none."""
+        return self.port if self.command and "-transparent" not in self.arguments else 0
+
+
+def workloads_of(config: ClusterConfig, placement: Placement | None = None) -> list[Workload]:
+    """Return the shared proxies, the instances in the file's order, and the gateways. Raises :class:`UsageError`."""
+    agents = [name for name, node in config.nodes.items() if not node.is_server] or list(config.nodes)
+    placement = placement or Placement()
+    workloads = [
+        instance for service in config.workloads.services for instance in _instances(service, agents, placement)
+    ]
+    nodes = {workload.proxy: workload.node for workload in workloads if workload.proxy}
+    proxies = [Workload(name, PROXY, name, node, ("connect", "-all")) for name, node in nodes.items()]
+    return proxies + workloads + [_gateway(gateway, agents[0]) for gateway in config.workloads.gateways]
+
+
+def _instances(service: ServiceConfig, agents: list[str], placement: Placement) -> Iterator[Workload]:
+    upstreams = ",".join(service.upstreams)
+    try:
+        merge(parse_upstreams(upstreams))
+    except UsageError as error:
+        raise UsageError(f"services.{service.name}.upstreams: {error}") from None
+    is_automatic = bool(placement.port_block) and not service.transparent
+    listeners = 1 + len(parse_upstreams(upstreams))
+    flags = ("-upstreams", upstreams) if upstreams and not is_automatic else ()
+    nodes = cycle([service.node] if service.node else agents)
+    for (name, port, ports), node in zip(service.instances(), nodes, strict=False):
+        variables = {f"PORT_{key.upper().replace('-', '_')}": str(number) for key, number in ports.items()}
+        yield Workload(
+            name,
+            SERVICE,
+            service.name,
+            node,
+            () if service.shared_proxy else ("connect", "-service-id", name, *flags, *_transparent_flags(service)),
+            tuple(_with_ports(word, port, ports) for word in service.command),
+            port,
+            ({"PORT": str(port)} if port else {})
+            | variables
+            | {key: _with_ports(value, port, ports) for key, value in service.env.items()},
+            ports,
+            proxy=f"proxy@{node}" if service.shared_proxy else "",
+            upstreams=upstreams if service.shared_proxy or is_automatic else "",
+            directory=service.directory,
+            ready=tuple(_with_ports(word, port, ports) for word in service.ready),
+            stop_signal=service.stop_signal,
+            sidecar_port=placement.automatic_port(f"sidecar of {name}", listeners) if is_automatic else 0,
+        )
+
+
+def _with_ports(text: str, port: int, ports: dict[str, int]) -> str:
+    """Replace ``{port}`` and ``{port.NAME}``."""
+    for name, number in ports.items():
+        text = text.replace(f"{{port.{name}}}", str(number))
+    return text.replace(PORT_PLACEHOLDER, str(port))
+
+
+def _transparent_flags(service: ServiceConfig) -> tuple[str, ...]:
+    passed = ",".join(service.pass_ports)
+    try:
+        parse_pass(passed)
+    except ValueError as error:
+        raise UsageError(f"services.{service.name}.pass_ports: {error}") from None
+    if not service.transparent:
+        return ()
+    return ("-transparent", "-pass", passed) if passed else ("-transparent",)
+
+
+def _gateway(gateway: GatewayConfig, default_node: str) -> Workload:
+    kind = () if gateway.kind == "auto" else ("-kind", gateway.kind)
+    arguments = ("gateway", "-name", gateway.name, "-bind-address", gateway.bind_address, *kind)
+    return Workload(gateway.name, GATEWAY, gateway.name, gateway.node or default_node, arguments)

@@ -1,0 +1,1 @@
+"""What commands read and print: flags, input files, tables and progress."""

@@ -1,0 +1,81 @@
+"""Reads, verifies and writes snapshot files, plain or encrypted, without holding one in memory."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from cli.errors import CliError, UsageError
+from node.host.pipes import SNAPSHOT_BYTES_MAX, rereadable
+
+if TYPE_CHECKING:
+    from node.security.ca.recovery import Encryption, RecoveryKey
+    from raftstate.storage.snapshot_format import SnapshotSummary
+
+_READ_BYTES = 1 << 20
+
+
+def snapshot_blocks(path: Path, key: RecoveryKey | Encryption | None, size: int = _READ_BYTES) -> Iterator[bytes]:
+    """Yield a file's content, decrypted if it is encrypted. Raises UserFacingError."""
+    from node.security.ca.recovery import MAGIC, RecoveryError
+
+    try:
+        with rereadable(path, SNAPSHOT_BYTES_MAX).open("rb") as file:
+            if not file.peek(len(MAGIC)).startswith(MAGIC):
+                yield from iter(partial(file.read, size), b"")
+            elif key is None:
+                raise CliError(f"{path} is encrypted: add -recovery-file FILE")
+            else:
+                yield from key.decrypt(file)
+    except OSError as error:
+        raise UsageError(f"cannot read {path}: {error.strerror or error}") from None
+    except RecoveryError as error:
+        raise CliError(f"cannot decrypt {path}: {error}") from None
+
+
+def read_snapshot(
+    path: Path, on_chunk: Callable[[bytes], None], key: RecoveryKey | Encryption | None = None
+) -> SnapshotSummary:
+    """Verify a snapshot file, and call ``on_chunk`` with each chunk of the state. Raises UserFacingError."""
+    from raftstate.errors import RaftError
+    from raftstate.storage.archive import SnapshotReader
+    from raftstate.storage.snapshot_format import SnapshotDecoder
+
+    advice = "take another with lictor snapshot save, or use an older one"
+    reader = SnapshotReader(str(path), advice=advice)
+    decoder = SnapshotDecoder(str(path), advice=advice)
+    try:
+        for data in snapshot_blocks(path, key):
+            for block in reader.feed(data):
+                for chunk in decoder.feed(block):
+                    on_chunk(chunk)
+        reader.finish()
+        return decoder.finish()
+    except RaftError as error:
+        raise CliError(str(error)) from None
+
+
+def write_snapshot(path: Path, chunks: Iterable[bytes], public_key: bytes = b"") -> SnapshotSummary:
+    """Write a file under a temporary name, sync and check it, then rename it. ``public_key`` encrypts it."""
+    from node.host.files import sync_directory
+    from node.security.ca.recovery import Encryption
+
+    encryption = Encryption(public_key) if public_key else None
+    temporary = path.with_name(f".{path.name}.{os.getpid()}")
+    try:
+        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        with os.fdopen(descriptor, "wb") as file:
+            file.writelines(chunks if encryption is None else encryption.encrypt(chunks))
+            file.flush()
+            os.fsync(file.fileno())
+        summary = read_snapshot(temporary, lambda _chunk: None, encryption)
+        temporary.replace(path)
+        sync_directory(path.parent)  # the rename must survive a power failure too
+        return summary
+    except OSError as error:
+        raise CliError(f"cannot write {path}: {error.strerror}") from None
+    finally:
+        temporary.unlink(missing_ok=True)

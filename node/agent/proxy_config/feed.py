@@ -1,0 +1,452 @@
+"""The configuration stream of one sidecar: when its sections (`node.agent.proxy_config.builder`) are sent.
+
+A change in a view is sent in the next event loop iteration. A section is sent when it differs from the version sent
+last. A section is omitted if it is not known yet because no server was reached. The sidecar then keeps its own copy.
+A sidecar that starts without servers has no copy, so it gets the known upstreams, and the others fail closed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import AsyncGenerator, Callable, Iterable
+from itertools import chain
+from operator import attrgetter
+from typing import Any
+
+import msgspec
+from msgspec import UNSET
+
+from node.agent.proxy_config.builder import ConfigBuilder, ProxyState
+from node.agent.proxy_config.cache.sidecars import SidecarViews
+from node.agent.proxy_config.ingress_gateway import IngressGatewayBuilder
+from node.agent.proxy_config.key_sets import KeySets
+from node.agent.proxy_config.leaf import LeafManager
+from node.agent.proxy_config.mesh_gateway import MeshGatewayBuilder
+from node.agent.proxy_config.older_proxies import (
+    describe_connection_faults,
+    describe_curves,
+    describe_external_ports,
+    describe_loopback_source,
+    describe_sticky_splits,
+    describe_unsupported,
+)
+from node.agent.proxy_config.sidecar import SidecarBuilder
+from node.agent.proxy_config.terminating_gateway import TerminatingGatewayBuilder
+from node.config.agent_options import AgentOptions
+from node.tasks import next_tick, wait_for_event
+from raftstate.model.proxy.expose import Expose
+from raftstate.model.proxy.external import ExternalService
+from raftstate.model.proxy.observations import ConfigError, Dependencies, UpstreamState
+from raftstate.model.proxy.request_limits import LimitShare, RequestLimits
+from raftstate.model.proxy.request_tests import RequestTests
+from raftstate.model.proxy.sidecar import (
+    ProbeRequest,
+    SidecarUpdate,
+    SidecarUpstream,
+    Watch,
+)
+from raftstate.model.proxy.sidecar_changes import DeltaEncoder
+from raftstate.model.rows.catalog import GATEWAYS, KIND_MESH_GATEWAY, KIND_TERMINATING_GATEWAY, ServiceInstance
+from raftstate.model.rows.intention import ENFORCE
+from raftstate.model.rows.mesh_gateway import RegisteredModes
+from raftstate.model.rows.ports import default_port_name
+
+log = logging.getLogger("lictor.agent")
+
+FIRST_UPDATE_WAIT_S = 3.0
+"""How long the first update waits for all sections; after that it is sent with the known sections."""
+PROVIDERS_WAIT_S = 0.25
+"""How long an update waits for the JWT providers that it requires. Without them, valid JWTs are rejected."""
+
+DEMAND_REPORT_INTERVAL_S = 0.5
+"""How often a sidecar reports its demand on shared rate limits."""
+_BUILDERS: dict[str, type[ConfigBuilder]] = {
+    "": SidecarBuilder,
+    **dict.fromkeys(GATEWAYS, IngressGatewayBuilder),
+    KIND_TERMINATING_GATEWAY: TerminatingGatewayBuilder,
+    KIND_MESH_GATEWAY: MeshGatewayBuilder,
+}
+
+
+class SidecarFeed:
+    """The updates for one sidecar. ``close`` ends them, and all views are released when `updates` exits."""
+
+    def __init__(
+        self, proxy: ProxyState, options: AgentOptions, views: SidecarViews, leaves: LeafManager, key_sets: KeySets
+    ) -> None:
+        self.proxy, self._options, self._views = proxy, options, views
+        self._wake = asyncio.Event()
+        self.builder = _BUILDERS[proxy.gateway](proxy, options, views, leaves, key_sets, self._wake.set)
+        self.sent = SentConfig()
+        self.watch: Watch | None = None
+        """What the sidecar is asked to report; None if the sidecar sends no reports."""
+        self.config_errors: Callable[[], tuple[ConfigError, ...]] = tuple
+        """Returns the parts of the configuration that are not in effect in an Envoy."""
+        self._delta_encoder = DeltaEncoder()
+        self._shares: tuple[LimitShare, ...] = ()
+        """The sidecar's part of each shared rate limit."""
+        self._probe_requests: list[ProbeRequest] = []
+        """Probe requests that have yet to be sent to the sidecar."""
+        self._closed = False
+        self.is_cut_off = False
+        """Whether the stream ends by closing the sidecar's inbound calls."""
+        self._left_at: float | None = None
+        self._wants_count = False
+        self.token_error = ""
+        """Why the sidecar's ACL token was rejected; empty while the token is valid."""
+        self._suspended = asyncio.Event()
+        self._takes_over = False
+        self._was_complete = False
+        """Whether all sections have been fully known at some point."""
+        self._missing = ""
+        """The views that were last logged as missing."""
+        self._version = 0
+        self._updated_at = time.monotonic()
+        self._config_version = 0
+        """Version of the last update that changed the configuration."""
+        self.is_replaced = False
+        """Whether the process is draining after a reload. Its configuration is then not cached."""
+
+    @property
+    def unsupported(self) -> str:
+        """What does not work because the sidecar runs an older release; empty if everything does."""
+        supports, sent = self.proxy.capabilities, self.sent
+        problems = (
+            ""
+            if supports.gateways or supports.is_envoy
+            else describe_unsupported(sent.active_rule_names, sent.by_name.get("intentions", ())),
+            "" if supports.clusters or not sent.by_name else self.builder.describe_cluster_calls(),
+            "" if supports.caller_address else describe_loopback_source(sent.by_name.get("self")),
+            "" if supports.external_ports else describe_external_ports(sent.by_name.get("external", ())),
+            "" if supports.ecdh_curves else describe_curves(sent.by_name.get("self")),
+            "" if supports.connection_faults or supports.is_envoy else describe_connection_faults(sent.tests),
+            "" if supports.canaries or supports.is_envoy else describe_sticky_splits(sent.upstreams()),
+            "it rejects all calls, as it lacks external authorization" if self.builder.cannot_authorize else "",
+        )
+        return "; ".join(filter(None, problems))
+
+    @property
+    def is_transparent(self) -> bool:
+        """Whether the proxy is a sidecar in transparent mode."""
+        return self.builder.transparent is not None and self.builder.transparent.is_active
+
+    @property
+    def on_demand(self) -> tuple[str, ...]:
+        """The names of the on-demand upstreams that a sidecar uses."""
+        transparent = self.builder.transparent
+        if transparent is None:
+            return ()
+        return tuple(name for name in transparent.wanted if name not in transparent.unused)
+
+    def used_upstreams(self) -> tuple[SidecarUpstream, ...]:
+        """Return the upstreams that were sent, except those that the sidecar only keeps in reserve."""
+        unused = self.builder.transparent.unused if self.builder.transparent is not None else ()
+        return tuple(item for item in self.sent.upstreams() if item.name not in unused)
+
+    def want_upstreams(self, names: Iterable[str]) -> None:
+        """Replace a sidecar's on-demand upstreams."""
+        if self.builder.transparent is not None:
+            self.builder.transparent.want(names)
+
+    @property
+    def exposes_checks(self) -> bool:
+        """Whether the registration or the defaults set ``Expose.Checks``."""
+        has_entries = "self" in self.sent.by_name  # their views do not exist until the feed runs
+        return self.builder.exposes_checks(with_defaults=has_entries)
+
+    def dependencies(self) -> Dependencies:
+        """Return the state of the upstreams, listeners and JWT providers in the sidecar's configuration."""
+        upstreams = [item for item in self.used_upstreams() if not (item.mirror_only or item.loopback_port)]
+        transparent = self.builder.transparent
+        return Dependencies(
+            tuple(
+                UpstreamState(item.name, item.destination, item.error, item.on_demand, item.port_name or UNSET)
+                for item in upstreams
+            ),
+            {item.name: item.problem for item in self.sent.by_name.get("jwt_providers", ())},
+            self.builder.providers.refresh_errors(),
+            unreadable=transparent.unreadable() if transparent is not None else (),
+            local_only=not self.proxy.capabilities.clusters and bool(self.sent.by_name),
+            narrow_token=transparent is not None and transparent.has_narrow_token,
+            config_errors=self.config_errors(),
+            default_port=default_port_name(self.proxy.settings.local_service_ports),
+            app_port=self.proxy.settings.local_service_port,
+            supports_authz=self.proxy.capabilities.external_authz,
+        )
+
+    @property
+    def version(self) -> int:
+        """Version of the last update."""
+        return self._version
+
+    def is_current(self, applied: int) -> bool:
+        """Whether a sidecar that has applied this version has the current configuration."""
+        return applied >= self._config_version
+
+    def update(self, row: ServiceInstance, exposed: Expose, gateway_modes: RegisteredModes) -> None:
+        """Apply a changed registration. The sidecar still belongs to the same instance."""
+        self.proxy.row, self.proxy.exposed, self.proxy.gateway_modes = row, exposed, gateway_modes
+        self._wake.set()
+
+    def refresh(self) -> None:
+        """Send changed sections now."""
+        self._wake.set()
+
+    def set_shares(self, shares: tuple[LimitShare, ...]) -> None:
+        """Send the sidecar its part of each shared rate limit."""
+        if shares != self._shares:
+            self._shares = shares
+            self._wake.set()
+
+    def request_probes(self, request: ProbeRequest) -> None:
+        """Ask the sidecar to run probes."""
+        self._probe_requests.append(request)
+        self._wake.set()
+
+    def request_count(self) -> None:
+        """Ask the sidecar to count its open calls."""
+        self._wants_count = True
+        self._wake.set()
+
+    def leave(self) -> None:
+        """Start the drain of a sidecar that was deregistered. Updates continue, so that denials still reach it."""
+        if self._left_at is None:
+            self._left_at = time.monotonic()
+        self._close_if_drained()
+        self._wake.set()
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether the sidecar was deregistered while this stream was open."""
+        return self._left_at is not None
+
+    def _remaining_drain_s(self) -> float:
+        return math.inf if self._left_at is None else self._left_at + self.sent.drain_s - time.monotonic()
+
+    def _close_if_drained(self) -> None:
+        if self._remaining_drain_s() <= 0:
+            self.close(deregistered=True)
+
+    def close(self, *, deregistered: bool = False) -> None:
+        """End the stream. If ``deregistered``, the last update tells the sidecar that it was deregistered."""
+        self._closed = True
+        self.is_cut_off |= deregistered
+        self._wake.set()
+
+    def suspend(self, token_error: str) -> None:
+        """End the stream because the sidecar's ACL token is no longer valid.
+
+        The last update makes the sidecar reject incoming calls, because it can no longer learn of revoked intentions.
+        """
+        self.token_error = token_error
+        self._suspended.set()
+        self.close(deregistered=True)
+
+    async def until_suspended(self) -> str:
+        """Wait until the stream is suspended, and return ``token_error``."""
+        await self._suspended.wait()
+        return self.token_error
+
+    def mark_starting(self, *, takes_over: bool) -> None:
+        """Record that the sidecar has no configuration yet, so that the cache is used if no server is reachable.
+
+        ``takes_over`` means that the sidecar replaces a process that is still serving. It then gets no configuration
+        until all sections are known.
+        """
+        self._views.is_starting, self._takes_over = True, takes_over
+
+    def refetch_keys(self, providers: Iterable[str]) -> None:
+        """Refetch the JWKS of providers for which the sidecar received JWTs signed by unknown keys."""
+        self.builder.providers.request_refetch(providers)
+
+    async def updates(self) -> AsyncGenerator[SidecarUpdate, None]:
+        """Yield the updates: first all sections, then changed ones, and an empty update as a heartbeat."""
+        leaf = self.builder.leaf_entry()
+        leaf.refcount += 1
+        stop_leaf = leaf.listen(self._wake.set)
+        try:
+            self.builder.open(leaf)
+            deadline = asyncio.get_running_loop().time() + FIRST_UPDATE_WAIT_S
+            providers_deadline: float | None = None
+            while not self._closed:
+                self._wake.clear()
+                self._close_if_drained()
+                now = asyncio.get_running_loop().time()
+                partial = now >= deadline and self._accepts_partial
+                sections = self._sections(partial=partial)
+                missing = self._views.describe_missing() if partial else ""
+                self._log_missing(missing)
+                complete = not missing and all(value is not None for value in sections.values())
+                complete = complete and not (now < deadline and self._is_restoring_upstreams)
+                if complete:
+                    if not self.is_replaced:
+                        self._views.complete(self.on_demand)
+                    self._was_complete = True
+                if not self.sent.by_name and (not complete or self.builder.has_pending_certificates):
+                    if now < deadline:
+                        await wait_for_event(self._wake, deadline - now)
+                        continue
+                    if self._takes_over:
+                        sections = {}
+                if not self.sent.by_name and now < deadline and self._is_preloading:
+                    await wait_for_event(self._wake, deadline - now)
+                    continue
+                if self.sent.by_name and sections.get("intentions") is not None and sections["jwt_providers"] is None:
+                    providers_deadline = providers_deadline or now + PROVIDERS_WAIT_S
+                    if now < providers_deadline:
+                        await wait_for_event(self._wake, providers_deadline - now)
+                        continue
+                else:
+                    providers_deadline = None
+                changed_sections = {
+                    name: value
+                    for name, value in sections.items()
+                    if value is not None and self.sent.by_name.get(name, msgspec.UNSET) != value
+                }
+                if changed_sections:
+                    self.sent.by_name.update(changed_sections)
+                    yield self._delta_encoder.encode_delta(
+                        self._update(changed_sections), self.proxy.capabilities.accepts
+                    )
+                    continue
+                if self._probe_requests:
+                    probes, self._probe_requests = tuple(self._probe_requests), []
+                    yield self._update({"probes": probes})
+                    continue
+                if self._wants_count:
+                    self._wants_count = False
+                    yield self._update({"count_calls": True})
+                    continue
+                delay_s = next_tick(self._updated_at, self._options.heartbeat_s) - self._updated_at
+                if self.watch is not None:
+                    delay_s = min(delay_s, self.watch.every_s)  # reports arrive with the acknowledgements
+                    if any(limit.shared for limit in self.sent.limits):
+                        delay_s = min(delay_s, DEMAND_REPORT_INTERVAL_S)
+                # Count from the last update: changes that send nothing must not postpone the heartbeat.
+                delay_s -= time.monotonic() - self._updated_at
+                delay_s = min(delay_s, self._remaining_drain_s())
+                if (delay_s <= 0 or not await wait_for_event(self._wake, delay_s)) and not self._closed:
+                    yield self._update({})
+            if self.is_cut_off:
+                yield self._update({"registered": False, "token_error": self.token_error or None})
+        finally:
+            stop_leaf()
+            leaf.refcount -= 1
+            await self.builder.close()
+
+    @property
+    def _accepts_partial(self) -> bool:
+        """Whether no process has a better configuration than an incomplete one, and no server can complete it."""
+        return not self._was_complete and not self._takes_over and self._views.is_starting_offline
+
+    @property
+    def _is_restoring_upstreams(self) -> bool:
+        """Whether on-demand upstreams are still loading from the cache.
+
+        A sidecar keeps only those in its first update, and without servers a dropped one cannot be loaded again.
+        """
+        transparent = self.builder.transparent
+        return transparent is not None and transparent.has_unknown_upstreams and self._views.is_starting_offline
+
+    @property
+    def _is_preloading(self) -> bool:
+        return self.builder.transparent is not None and self.builder.transparent.is_preloading
+
+    def _log_missing(self, missing: str) -> None:
+        if missing and missing != self._missing:
+            log.warning(
+                "%s is starting without a server, and the agent's cache is incomplete. Traffic that depends on the "
+                "missing data is rejected until a server is reachable. Waiting for: %s",
+                self.proxy.row.id,
+                missing,
+            )
+        self._missing = missing
+
+    def _sections(self, *, partial: bool) -> dict[str, Any]:
+        return {
+            **self.builder.build(partial=partial),
+            **({"shares": self._shares} if self._shares or self.sent.by_name.get("shares") else {}),
+            **({"watch": self.watch} if self.watch is not None else {}),
+            **({"leaving": True} if self.is_leaving else {}),
+        }
+
+    def _update(self, sections: dict[str, Any]) -> SidecarUpdate:
+        self._version += 1
+        self._updated_at = time.monotonic()
+        if sections.keys() - {"watch", "probes", "shares", "count_calls"}:
+            self._config_version = self._version
+        return SidecarUpdate(version=self._version, **sections)
+
+
+class SentConfig:
+    """The last version of each section that was sent to one sidecar."""
+
+    def __init__(self) -> None:
+        self.by_name: dict[str, Any] = {}
+        """By field name of `SidecarUpdate`; empty before the first update."""
+
+    @property
+    def mode(self) -> str:
+        """The intention mode that was sent to the sidecar."""
+        return str(self.by_name.get("mode", ENFORCE))
+
+    @property
+    def drain_s(self) -> float:
+        """The drain time that was sent to the sidecar."""
+        me = self.by_name.get("self")
+        return float(me.drain_s) if me is not None else 0.0
+
+    @property
+    def plaintext_port(self) -> int:
+        """The port at which the sidecar was told to accept plaintext; 0 in strict mode."""
+        if (me := self.by_name.get("self")) is None:
+            return 0
+        return int(me.plaintext_port or next((port.plaintext_port for port in me.ports), 0))
+
+    @property
+    def external_names(self) -> list[str]:
+        """The names of the external services sent to a terminating gateway."""
+        return [service.name for service in self.by_name.get("external") or ()]
+
+    @property
+    def limits(self) -> tuple[RequestLimits, ...]:
+        """The rate limits sent to the sidecar, including those of a gateway's external services."""
+        own_limits: tuple[RequestLimits, ...] = self.by_name.get("limits", ())
+        return (*own_limits, *_collect_field(self.by_name.get("external"), "limits"))
+
+    @property
+    def tests(self) -> tuple[RequestTests, ...]:
+        """The faults and mirrors sent to the sidecar, including those of a gateway's external services."""
+        own_tests: tuple[RequestTests, ...] = self.by_name.get("tests", ())
+        return (*own_tests, *_collect_field(self.by_name.get("external"), "tests"))
+
+    @property
+    def active_rule_names(self) -> str:
+        """The names of the entries that currently limit, delay, abort or mirror requests; empty if none do."""
+        tests = [test.display_name for test in self.tests if time.time() < test.until]
+        return " and ".join([*(limit.display_name for limit in self.limits), *tests])
+
+    def listeners(self) -> dict[str, SidecarUpstream]:
+        """Return a gateway's listeners as they were last sent, by name."""
+        upstreams = self.by_name.get("upstreams", ())
+        return {upstream.name: upstream for upstream in upstreams if upstream.listener is not None}
+
+    def upstreams(self) -> tuple[SidecarUpstream, ...]:
+        """Return the upstreams as they were last sent."""
+        return tuple(self.by_name.get("upstreams", ()))
+
+    def upstream(self, name: str) -> SidecarUpstream | None:
+        """Return an upstream as it was last sent."""
+        return next((item for item in self.by_name.get("upstreams", ()) if item.name == name), None)
+
+    def describe_tests(self, now: float) -> str:
+        """Describe the service's active faults and mirrors. ``now`` is in seconds since the epoch."""
+        return "; ".join(filter(None, (test.description(now) for test in self.tests)))
+
+
+def _collect_field(services: Iterable[ExternalService] | None, field: str) -> Iterable[Any]:
+    """Return the items in a field of all external services."""
+    return chain.from_iterable(map(attrgetter(field), services or ()))

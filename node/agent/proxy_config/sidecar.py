@@ -1,0 +1,130 @@
+"""The configuration of a sidecar: the common part, transparent mode and permissive mTLS."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from msgspec.structs import replace
+
+from node.agent.proxy_config.builder import ConfigBuilder, KindPart
+from node.agent.proxy_config.external_authz import local_upstreams, mesh_upstreams
+from node.agent.proxy_config.leaf import LeafEntry
+from node.agent.proxy_config.older_proxies import without_named_ports, without_port_numbers
+from node.agent.proxy_config.preloading import PreloadingFeed
+from node.agent.proxy_config.transparent import IntendedUpstreamsFeed, TransparentFeed
+from node.backend.selection.proxy_mode import with_mode
+from node.backend.state_reads.live_views import View
+from raftstate.acl import Authorizer
+from raftstate.entries.extensions import external_authz_of
+from raftstate.entries.permissive import is_permissive
+from raftstate.model.proxy.caller_address import CALLER_ADDRESS_KEY, CallerAddress
+from raftstate.model.proxy.sidecar import SidecarUpstream
+from raftstate.model.proxy.transparent import TRANSPARENT
+from raftstate.model.rows.new_defaults import REMOTE_CALLER_ADDRESS
+from raftstate.model.rows.ports import ServicePort
+from raftstate.model.values.address import LOOPBACK
+from raftstate.model.values.pod_identity import is_pod_identity
+from raftstate.model.values.pods import NAMESPACE_META, POD_UID_META
+
+
+class SidecarBuilder(ConfigBuilder):
+    """Builds the configuration of an app's sidecar."""
+
+    transparent: TransparentFeed
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        self._pod_ports: View | None = None
+        self.transparent = self._new_transparent_feed()
+        if not self.proxy.capabilities.is_envoy:
+            self.transparent.want(self._views.on_demand)
+
+    def _new_transparent_feed(self) -> TransparentFeed:
+        arguments = self._options, self._view_set, self._new_feed, self._on_change, self._authorizer
+        if self.proxy.capabilities.is_envoy:
+            return IntendedUpstreamsFeed(*arguments)
+        return PreloadingFeed(*arguments) if self.proxy.capabilities.preloading else TransparentFeed(*arguments)
+
+    def open(self, leaf: LeafEntry) -> None:
+        """Acquire the views."""
+        super().open(leaf)
+        app = self.proxy.app()
+        if isinstance(self.transparent, PreloadingFeed) and app is not None and POD_UID_META in app.meta:
+            self.transparent.namespace = app.meta.get(NAMESPACE_META, "")
+
+    def _authorizer(self) -> Authorizer:
+        return self.proxy.authorizer()  # set only once the stream is open
+
+    def _build_kind(self, partial: bool) -> KindPart:
+        proxy, settings = self.proxy, self.proxy.settings
+        upstreams = self._fixed_upstreams(partial)
+        entries = self._defaults.row, self._proxy_defaults.row
+        sections: dict[str, Any] = {}
+        if proxy.capabilities.transparent:
+            effective = replace(settings, mode=TRANSPARENT) if proxy.namespaced else settings
+            sections["transparent"] = (
+                self.transparent.config(effective, *entries, self._mesh.row) if self._entries_loaded else None
+            )
+        inputs = *entries, self._entries_loaded, proxy.gateway_modes, partial
+        on_demand = self.transparent.upstreams(
+            settings, lambda item: self._upstream(item, partial), inputs if proxy.capabilities.clusters else None
+        )
+        if not proxy.capabilities.ports:
+            on_demand = [_at_default_ports(item) for item in on_demand]
+        if not (proxy.capabilities.ports or proxy.capabilities.is_envoy):
+            on_demand = [item and without_port_numbers(item) for item in on_demand]
+        if self.transparent.wanted and not self._entries_loaded:  # the mode is not known yet
+            on_demand = [None]
+        return KindPart([*upstreams, *on_demand], sections)
+
+    def _app_address(self, config: Mapping[str, Any]) -> str:
+        """A pod registers its own address, so that it is called as without a sidecar. That is the source too."""
+        is_pod = is_pod_identity(self.proxy.settings.destination_service_name)
+        if is_pod and config.get(CALLER_ADDRESS_KEY) == CallerAddress.LOOPBACK:
+            return LOOPBACK
+        return super()._app_address(config)
+
+    def _fixed_upstreams(self, partial: bool) -> list[SidecarUpstream | None]:
+        """Return the declared upstreams, and those of the authorization servers."""
+        port = self.proxy.settings.local_service_port
+        servers = external_authz_of(self._service, self._defaults.row, self._proxy_defaults.row)
+        if not (port or self._further_ports(partial)):  # it accepts no calls
+            servers = ()
+        self._external_authz = servers
+        if self.cannot_authorize:
+            servers = ()
+        feeds = self._declared_upstreams() + self._authz_servers.update(mesh_upstreams(servers), port)
+        return [*self._configure(feeds, partial), *local_upstreams(servers)]
+
+    def _uses_remote_source(self, config: Mapping[str, Any]) -> bool:
+        if setting := config.get(CALLER_ADDRESS_KEY):
+            return bool(setting != CallerAddress.LOOPBACK)
+        mode = with_mode(self.proxy.settings, self._defaults.row, self._proxy_defaults.row).mode
+        if mode != TRANSPARENT and not self.proxy.namespaced:
+            return False
+        return REMOTE_CALLER_ADDRESS.name in (self._new_defaults.row or ())
+
+    def _further_ports(self, partial: bool) -> tuple[ServicePort, ...] | None:
+        if self._pod_ports is None:
+            app = self.proxy.app()
+            if app is None or POD_UID_META not in app.meta:
+                return ()
+            self._pod_ports = self._view_set.acquire("kubernetes.ports", {"node": app.node, "id": app.id})
+        return self._pod_ports.typed(ServicePort) if self._pod_ports.is_loaded or partial else None
+
+    @property
+    def _is_permissive(self) -> bool:
+        return is_permissive(self._defaults.row, self._proxy_defaults.row)
+
+    def _plaintext_port(self) -> int:
+        port = self.proxy.settings.local_service_port
+        if not (port and self._is_permissive):
+            return 0
+        app = self.proxy.app()
+        return (app.port if app is not None else 0) or port
+
+
+def _at_default_ports(upstream: SidecarUpstream | None) -> SidecarUpstream | None:
+    """Adapt a Kubernetes route, which has no plan and is not built by `ConfigBuilder._upstream`."""
+    return without_named_ports(upstream) if upstream is not None and upstream.plan is None else upstream

@@ -1,0 +1,451 @@
+"""The backend of a client agent: RPC to a server. If the server is lost, requests that are safe to retry go to the
+next server until they time out."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import uuid
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import AbstractAsyncContextManager, aclosing
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+import msgspec
+
+from node.agent.servers.query_cache import CachedQuery, QueryCache
+from node.agent.servers.retry_budget import RetryBudget
+from node.agent.servers.server_link import ServerLink
+from node.agent.servers.shared_calls import SharedCalls
+from node.agent.servers.subscriptions import Subscriptions
+from node.backend.acl.queries import query_spec
+from node.backend.acl.tokens import caller_token
+from node.backend.fairness.scheduler import charged_to
+from node.backend.interface import (
+    APPLY_TIMEOUT_S,
+    QUERY_TIMEOUT_S,
+    WAIT_S_MAX,
+    Applied,
+    Backend,
+    Contact,
+    QueryResult,
+    ReadMode,
+    ViewEvent,
+)
+from node.backend.overload.limits import is_limited
+from node.backend.protocol import wire
+from node.backend.protocol.callers import current_caller
+from node.backend.protocol.declarations import Retry, call_operator, decode_rpc, spec_of, with_request_id
+from node.backend.protocol.levels import check_leader, level_error, needed_by_encoded
+from node.backend.protocol.operator_rpcs import Block, GetKnownServers, RaiseFeatureLevel
+from node.backend.protocol.wire import (
+    ApplyReply,
+    ApplyRequest,
+    OperatorRequest,
+    QueryReply,
+    QueryRequest,
+    RestoreRequest,
+    SaveRequest,
+    SignRequest,
+    SubscribeRequest,
+    decode,
+    encode,
+)
+from node.backend.rpc import transfer
+from node.backend.rpc.call_timer import TRANSFER_S_MAX
+from node.backend.rpc.client import ClientConnection
+from node.backend.rpc.simulated_partitions import FaultFilter
+from node.backend.state_reads.large_results import LargeResults
+from node.backend.state_reads.page_transfer import fetch_pages
+from node.backend.state_reads.replies import SIGN_TIMEOUT_S, as_applied, as_result
+from node.backend.state_reads.views import Rows, as_delta, canonical, merge
+from node.errors import (
+    BadRequest,
+    Busy,
+    NodeError,
+    NoLeader,
+    Refused,
+    Stopped,
+    Throttled,
+    TimedOut,
+    UnknownOutcome,
+    Unreachable,
+    Unsupported,
+)
+from raftstate.backoff import Backoff
+from raftstate.model.levels import LEVEL, RequiredLevel
+from raftstate.model.reason_codes import PERMISSION_DENIED
+from raftstate.model.wire import to_msgpack
+from raftstate.state.levels import required_level
+
+if TYPE_CHECKING:
+    from node.multicluster.links.backend import RemoteBackends
+    from raftstate.state.commands import Command
+
+log = logging.getLogger("lictor.rpc")
+
+QUORUM_LOST_AFTER_S = 3.0
+"""If no server has known a leader for this long, the quorum is assumed to be lost."""
+RETRY_S_MIN, RETRY_S_MAX = 0.04, 0.25
+BUSY_RETRY_S_MAX = 4.0
+BUSY_ATTEMPTS_MAX = 4
+
+T = TypeVar("T")
+
+
+class ThroughServer:
+    """The `node.multicluster.links.backend.Route` of a client agent: its server relays the calls over its links."""
+
+    relay_s = TRANSFER_S_MAX
+
+    def __init__(self, link: ServerLink) -> None:
+        self._link = link
+
+    async def connection(self, datacenter: str, timeout_s: float) -> ClientConnection:
+        """See Route.connection."""
+        return await self._link.connection(timeout_s)
+
+    def bulk_connection(self, datacenter: str) -> AbstractAsyncContextManager[ClientConnection]:
+        """See Route.bulk_connection."""
+        return self._link.bulk_connection()
+
+
+class RpcBackend:
+    """Backend of a client agent. It tracks the highest index seen, so reads stay monotonic across servers."""
+
+    def __init__(self, link: ServerLink, *, node: str, faults: FaultFilter, datacenter: str = "dc1") -> None:
+        self.link, self.node = link, node
+        self._datacenter = datacenter.lower()
+        self._remote: RemoteBackends | None = None
+        self._faults = faults
+        self._seen_index = 0
+        self.cache = QueryCache(self._query_stale)
+        self._shared = SharedCalls()
+        self._large = LargeResults()
+        self.subscriptions = Subscriptions()
+        self._retry_budget = RetryBudget()
+        self.denial_note: Callable[[], str] = lambda: ""
+        """Returns what to add to the servers' "Permission denied" errors."""
+
+    def at(self, datacenter: str) -> Backend:
+        """See Backend.at."""
+        return self if datacenter.lower() in ("", self._datacenter) else self._remote_backends().get(datacenter)
+
+    def peer(self, name: str) -> Backend:
+        """See Backend.peer."""
+        return self._remote_backends().peer(name)
+
+    def _remote_backends(self) -> RemoteBackends:
+        if self._remote is None:  # imported late: most clusters have no links
+            from node.multicluster.links.backend import RemoteBackends
+
+            self._remote = RemoteBackends(ThroughServer(self.link), self.at)
+        return self._remote
+
+    def _token(self) -> str | None:
+        return caller_token.get() if self.link.sends_tokens() else None
+
+    async def _retry(
+        self,
+        attempt: Callable[[ClientConnection, float], Awaitable[T]],
+        timeout_s: float,
+        *,
+        write: bool,
+        once: bool = False,
+    ) -> T:
+        """Retry a request until it has a final result or times out.
+
+        With `once`, it is not retried after an attempt whose outcome is unknown. A retry needs the budget if the
+        server was busy, or if a read has failed before, since the read itself may be the cause.
+        """
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + timeout_s
+        outcome_unknown = False
+        backoff, busy_count = Backoff(RETRY_S_MIN, RETRY_S_MAX), 0
+        failed_reads = 0
+        last_error: NodeError = NoLeader()
+        while (remaining_s := deadline - loop.time()) > 0:
+            sent = False
+            try:
+                connection = await self.link.connection(remaining_s)
+                if failed_reads:
+                    await self.subscriptions.take_turn(connection)
+                sent = True
+                response = await attempt(connection, remaining_s)
+            except (Unreachable, TimedOut, UnknownOutcome, Stopped, NoLeader) as error:
+                last_error = error
+                outcome_unknown = outcome_unknown or (write and sent and not isinstance(error, NoLeader))
+                if once and outcome_unknown:
+                    break
+                if sent and not write and isinstance(error, Unreachable | TimedOut):
+                    failed_reads += 1
+                    if failed_reads > 1 and not self._retry_budget.withdraw(loop.time()):
+                        break
+                if (
+                    isinstance(error, NoLeader)
+                    and error.lost_quorum
+                    and self.link.leaderless_s() > QUORUM_LOST_AFTER_S
+                ):
+                    break  # until then, keep retrying: only this server may be partitioned
+            except Refused as error:
+                if error.reason == PERMISSION_DENIED and (note := self.denial_note()):
+                    text = f"{str(error).removesuffix('.')}. {note}"
+                    raise Refused(text, reason=error.reason, http_status=error.http_status) from None
+                raise
+            except Busy as error:
+                last_error = error
+                busy_count += 1
+                is_final = isinstance(error, Throttled) or busy_count >= BUSY_ATTEMPTS_MAX
+                if is_final or not self._retry_budget.withdraw(loop.time()):
+                    break
+            else:
+                self._retry_budget.record_success()
+                return response
+            await asyncio.sleep(max(0.0, min(backoff.next_s(), deadline - loop.time())))
+        raise UnknownOutcome() if outcome_unknown else last_error
+
+    async def apply(
+        self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
+    ) -> Applied:
+        """See Backend.apply."""
+        await self._require_level(required_level(command))
+        try:
+            raw = msgspec.Raw(to_msgpack(command))
+        except (TypeError, OverflowError) as error:
+            raise BadRequest(f"the command cannot be encoded: {error}") from None
+        body = encode(ApplyRequest(request_id or uuid.uuid4().hex, raw, token=self._token(), caller=current_caller()))
+        response = await self._retry(
+            lambda connection, remaining_s: connection.call(wire.APPLY, body, remaining_s), timeout_s, write=True
+        )
+        applied = as_applied(decode(response, ApplyReply))
+        self._seen_index = max(self._seen_index, applied.index)
+        return applied
+
+    async def _require_level(self, needed: RequiredLevel) -> None:
+        """Return once the cluster has reached the required feature level. Raises Refused.
+
+        Checked here, because a server of an older release would replicate the command without checking.
+        """
+        if needed.level:
+            try:
+                check_leader(needed, await call_operator(self, RaiseFeatureLevel(needed.level, needed.feature)))
+            except Unsupported:
+                raise level_error(needed.feature, {f"{self.link.server} or the leader": 0}) from None
+
+    async def query(
+        self,
+        name: str,
+        params: Mapping[str, Any] | None = None,
+        *,
+        mode: ReadMode = "default",
+        min_index: int = 0,
+        wait_s: float = 0.0,
+    ) -> QueryResult:
+        """See Backend.query. A blocking query waits here, on a cached query that all its readers share."""
+        params = params or {}
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + min(wait_s, WAIT_S_MAX)
+        while True:
+            result = await self._read(name, params, mode, is_blocking=min_index > 0)
+            self._seen_index = max(self._seen_index, result.index)
+            remaining_s = deadline - loop.time()
+            if min_index <= 0 or remaining_s <= 0 or result.ends_wait(min_index):
+                return result
+            cached = self.cache.get(name, params, _cache_token(name), follow=True)
+            if cached is None:
+                return await self._query_server(name, params, mode, min_index, remaining_s)
+            await cached.wait(min_index, remaining_s)
+
+    async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
+        """See Backend.wait_for_change."""
+        cached = self.cache.get(name, params, _cache_token(name), follow=True)
+        if cached is None:
+            await self._query_server(name, params, "stale", min_index, wait_s, omit_large=True)
+        else:
+            await cached.wait(min_index, wait_s)
+
+    async def _read(self, name: str, params: Mapping[str, Any], mode: ReadMode, *, is_blocking: bool) -> QueryResult:
+        cached = self.cache.get(name, params, _cache_token(name)) if mode == "stale" else None
+        if cached is None:
+            return await self._query_server(name, params, mode, 0, 0.0)
+        if (result := self._usable_result(cached)) is not None:
+            return result
+        if cached.result is not None and not (self.link.server or is_blocking):
+            age_ms = max(cached.outdated_ms(), self.link.last_contact_ms())
+            return replace(cached.result, known_leader=False, last_contact_ms=age_ms)
+        result = await self._query_server(name, params, mode, 0, 0.0)
+        cached.store(result)
+        return result
+
+    def contact(self) -> Contact:
+        """See Backend.contact."""
+        return Contact(self.link.known_leader, self.link.last_contact_ms())
+
+    def query_now(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
+        """See Backend.query_now."""
+        cached = self.cache.peek(name, params, _cache_token(name))
+        return None if cached is None else self._usable_result(cached)
+
+    def _usable_result(self, cached: CachedQuery) -> QueryResult | None:
+        """Return a cached result, unless it is older than what this node has seen."""
+        result = cached.result
+        if result is None or cached.is_outdated or (cached.applied_index < self._seen_index and self.link.server):
+            return None
+        leader, age_ms = self.link.known_leader, self.link.last_contact_ms()
+        return QueryResult(result.index, leader, age_ms, result.raw, "stale", cached.applied_index, result.filtered)
+
+    async def _query_stale(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> QueryResult:
+        """Run a query for the cache, retrying without a time limit until a server responds or rejects it.
+
+        A server rejects the query if its ACL token no longer exists. That error must reach the readers.
+        """
+        backoff = Backoff(RETRY_S_MAX, BUSY_RETRY_S_MAX)
+        while True:
+            try:
+                return await self._query_server(name, params, "stale", min_index, wait_s, omit_large=True)
+            except (Busy, TimedOut):
+                await asyncio.sleep(backoff.next_s())
+            except (BadRequest, Refused):
+                raise
+            except NodeError as error:
+                log.debug("rpc: cached query %s: %s", name, error)
+                await asyncio.sleep(RETRY_S_MAX * random.uniform(0.5, 1.0))
+
+    async def _query_server(
+        self,
+        name: str,
+        params: Mapping[str, Any],
+        mode: ReadMode,
+        min_index: int,
+        wait_s: float,
+        *,
+        omit_large: bool = False,
+    ) -> QueryResult:
+        """Query a server. If the server is lost, a blocking query continues its wait on the next one."""
+        loop = asyncio.get_running_loop()
+        wait_deadline = loop.time() + wait_s
+
+        async def attempt(connection: ClientConnection, remaining_s: float) -> QueryResult:
+            wait_remaining_s = max(0.0, wait_deadline - loop.time())
+            token = self._token() if query_spec(name).per_token or not self.link.sends_tokens() else ""
+            request = QueryRequest(
+                name, dict(params), mode, min_index, wait_remaining_s, self._seen_index,
+                token=token, accepts_pages=True, charged_to=charged_to(), is_limited=is_limited.get(),
+            )  # fmt: skip
+            if min_index > 0:
+                body = await connection.call(wire.QUERY, encode(request), remaining_s)
+            else:
+                body = await self._shared.query(connection, encode(request), remaining_s)
+            reply = decode(body, QueryReply)
+            result = as_result(reply, mode, name)
+            if omit_large or not reply.is_omitted:
+                return result
+            # The server has authorized this token, so it may have the rows that another one of its scope fetched.
+            key = (canonical(name, params), reply.scope)
+            request = msgspec.structs.replace(request, seen_index=reply.applied_index)
+            load = partial(fetch_pages, connection, request, reply.scope)
+            return (await self._large.get(key, connection, reply.applied_index, load)).fill(result)
+
+        return await self._retry(attempt, wait_s + QUERY_TIMEOUT_S, write=False)
+
+    async def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
+        """See Backend.subscribe. When another server sends the whole view, only the difference is passed on."""
+        rows: Rows | None = None
+        index, backoff = 0, Backoff(RETRY_S_MIN, RETRY_S_MAX, jitter=0.8)
+        while True:
+            rejection: Busy | None = None
+            try:
+                connection = await self.link.connection(3600.0)
+                if not query_spec(name).revokes_access:
+                    await self.subscriptions.take_turn(connection)
+                body = encode(
+                    SubscribeRequest(name, dict(params or {}), index, "" if self.link.sends_tokens() else None, LEVEL)
+                )
+                async with aclosing(cast(Any, connection.stream(wire.SUBSCRIBE, body, resumable=True))) as items:
+                    async for item in items:
+                        backoff.reset()
+                        event = ViewEvent.unpack(item)
+                        index = event.index
+                        delta = event if rows is None else as_delta(rows, event)
+                        rows = merge(rows or {}, event)
+                        if delta is not None:
+                            yield delta
+            except BadRequest:
+                raise
+            except Busy as error:
+                rejection = error
+            except (NodeError, msgspec.ValidationError) as error:
+                log.debug("rpc: stream of %s broke: %s", name, error)
+            finally:
+                if rejection is None:
+                    self.subscriptions.ended()
+            if rejection is not None:
+                await self.subscriptions.wait_for_room(rejection)
+                continue
+            await asyncio.sleep(backoff.next_s())
+
+    async def close(self) -> None:
+        """Stop all cached queries."""
+        await self.subscriptions.close()
+        await self.cache.close()
+        if self._remote is not None:
+            await self._remote.close()
+
+    async def sign_leaf(
+        self, csr_pem: str, *, service: str, instance: str = "", api_names: tuple[str, ...] = ()
+    ) -> str:
+        """See Backend.sign_leaf."""
+        body = encode(SignRequest(csr_pem, service, instance, token=self._token(), api_names=api_names))
+        response = await self._retry(
+            lambda connection, remaining_s: connection.call(wire.SIGN, body, remaining_s),
+            SIGN_TIMEOUT_S,
+            write=False,
+        )
+        return response.decode()
+
+    async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
+        """See Backend.operator. RPCs about this node are handled locally."""
+        params = with_request_id(rpc_name, params or {})
+        if rpc_name == Block.spec.name:
+            request = decode_rpc(Block, params)
+            return {"Blocked": self._faults.block(request.peers, one_way=request.one_way)}
+        if rpc_name == GetKnownServers.spec.name:
+            servers = [{"Node": name, "Address": address} for name, address in self.link.known.current().items()]
+            return {"Servers": servers, "Connected": self.link.server}
+        spec = spec_of(rpc_name, params)
+        if spec.carries_command:
+            await self._require_level(needed_by_encoded(params["command"]))
+        body = encode(OperatorRequest(rpc_name, params, token=self._token(), caller=current_caller()))
+        response = await self._retry(
+            lambda connection, remaining_s: connection.call(wire.OPERATOR, body, remaining_s),
+            spec.timeout_s,
+            write=spec.retry is not Retry.SAFE,
+            once=spec.retry is Retry.ONCE,
+        )
+        value = msgspec.msgpack.decode(response)
+        if spec.carries_command:
+            self._seen_index = max(self._seen_index, value["index"])
+        return value
+
+    async def snapshot_save(self, *, stale: bool = False) -> AsyncIterator[bytes]:
+        """See Backend.snapshot_save."""
+        request = encode(SaveRequest(self._token(), current_caller(), stale))
+        async with (
+            self.link.bulk_connection() as connection,
+            aclosing(transfer.download(connection, wire.SNAPSHOT_SAVE, request)) as chunks,
+        ):
+            async for chunk in chunks:
+                yield chunk
+
+    async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> None:
+        """See Backend.snapshot_restore."""
+        request = encode(RestoreRequest(foreign, self._token(), current_caller()))
+        async with self.link.bulk_connection() as connection:
+            await transfer.upload(connection, wire.SNAPSHOT_RESTORE, request, chunks)
+
+
+def _cache_token(query: str) -> str:
+    """Return the caller's token if the query's result depends on it; other tokens cannot share that result."""
+    return caller_token.get() if query_spec(query).per_token else ""

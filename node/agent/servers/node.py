@@ -1,0 +1,143 @@
+"""A client node: its connection to the servers, and the backend that uses it."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+from collections.abc import Callable
+
+from node.agent.servers.access_settings import AccessSettings
+from node.agent.servers.backend import RpcBackend
+from node.agent.servers.certificate import ClientCertificate
+from node.agent.servers.clone_guard import CloneGuard
+from node.agent.servers.known_servers import KnownServers
+from node.agent.servers.server_link import ServerLink
+from node.backend.acl.tokens import AgentTokens
+from node.backend.overload.limits import ConfiguredLimits
+from node.backend.protocol.access_settings import access_defaults
+from node.backend.protocol.wire import CERTIFICATE, CertificateRequest, HeartbeatReply, Versions, decode, encode
+from node.backend.rpc.simulated_partitions import FaultFilter
+from node.config.settings import ClusterConfig, NodeConfig
+from node.errors import ClonedHost
+from node.host.data_dir import node_id
+from node.host.directory import StateDirectory
+from node.host.files import write_private
+from node.jobs import AgentJob
+from node.security.tls import contexts as node_tls
+from node.security.tls.node_warnings import HostClock, NodeWarnings
+from node.security.tls.renewal import CertificateRenewal, CertificateReply
+from node.tasks import Tasks
+
+log = logging.getLogger("lictor.client")
+
+CERTIFICATE_TIMEOUT_S = 10.0
+
+
+class ClientNode:
+    """A client node. After `await start()` use its `backend`; end it with `await stop()`."""
+
+    def __init__(
+        self,
+        config: ClusterConfig,
+        node: NodeConfig,
+        *,
+        agent_tokens: AgentTokens | None = None,
+        on_heartbeat: Callable[[Versions], None] = lambda versions: None,
+        on_moved: Callable[[], None] = lambda: None,
+        on_copy: Callable[[ClonedHost], None] = lambda error: None,
+    ) -> None:
+        """``on_moved`` and ``on_copy``: see `CloneGuard`."""
+        self.config, self.node = config, node
+        self.faults = FaultFilter(enabled=config.fault_injection)
+        self.limits = ConfiguredLimits(config, node.name, is_server=False)
+        self._files = node_tls.TlsFiles(config.tls_dir)
+        self._is_secured = self._files.secured.exists()
+        self.certificate = ClientCertificate(
+            self._files, node, config.datacenter, self._request_certificate, self.use_new_certificate
+        )
+        own_id = node_id(node.data_dir)
+        self.guard = CloneGuard(node.data_dir, own_id, config.liveness.node_ttl_s, on_moved, on_copy)
+        self.link = ServerLink(
+            KnownServers(_endpoints(config), StateDirectory(node.data_dir).known_servers),
+            self._context(),
+            config.datacenter,
+            config.liveness,
+            node_id=own_id,
+            guard=self.guard,
+            blocked=self.faults.blocks,
+        )
+        self.backend = RpcBackend(self.link, node=node.name, faults=self.faults, datacenter=config.datacenter)
+        self.access_settings = AccessSettings(config)
+        self.backend.denial_note = self.access_settings.denial_note
+        self.clock = HostClock(node.name)
+        self.renewal = CertificateRenewal(
+            self._files,
+            self.certificate.name,
+            self._request_certificate,
+            self._use_renewed_certificate,
+            datacenter=config.datacenter,
+            spread_s=config.liveness.node_ttl_s,
+        )
+        self.node_warnings = NodeWarnings(self.renewal, self.clock)
+        self.link.trust = lambda: self.renewal.version
+        self.link.on_reply = self._on_heartbeat_reply
+        self.link.sends_tokens = lambda: agent_tokens is None or not agent_tokens.without_secret()
+        self._on_heartbeat = on_heartbeat
+        self._tasks = Tasks("client")
+
+    def _context(self) -> ssl.SSLContext:
+        return node_tls.client_context(self._files, self.certificate.name, node_tls.ALPN_RPC)
+
+    def _use_renewed_certificate(self) -> None:
+        self.link.set_tls_context(self._context())
+
+    def use_new_certificate(self) -> None:
+        """Connect with the certificate that a rename or a new join has written."""
+        self.renewal.set_node_name(self.certificate.name)
+        self._use_renewed_certificate()
+        self.link.reconnect("this node has a new certificate")
+
+    async def _request_certificate(self, csr_pem: str, name: str = "") -> CertificateReply:
+        connection = await self.link.connection(CERTIFICATE_TIMEOUT_S)
+        body = await connection.call(CERTIFICATE, encode(CertificateRequest(csr_pem, name)), CERTIFICATE_TIMEOUT_S)
+        return decode(body, CertificateReply)
+
+    def _on_heartbeat_reply(self, reply: HeartbeatReply, sent_s: float, received_s: float) -> None:
+        self.renewal.announce(reply.trust)
+        self._on_heartbeat(Versions(reply.external, reply.settings if reply.known_leader else None))
+        self.access_settings.compare(reply)
+        if reply.secured and not self._is_secured:
+            self._is_secured = True
+            self._tasks.spawn(asyncio.to_thread(write_private, self._files.secured, b""))
+        if reply.now:  # 0 from servers of older releases
+            self.clock.compare(reply.now, sent_s, received_s)
+
+    async def start(self) -> None:
+        """Start connecting to a server, without waiting."""
+        self.link.start()
+        self._tasks.start_job(AgentJob.NODE_CERTIFICATE, self.renewal.run)
+
+    def reload(self, config: ClusterConfig) -> None:
+        """Apply a changed configuration."""
+        self.config = config
+        self.access_settings.own = access_defaults(config, is_server=False)
+        self.link.known.configured = _endpoints(config)
+
+    def has_leader(self) -> bool:
+        """Whether this agent is connected to a server that knows a leader."""
+        return self.link.known_leader
+
+    def look_for_servers_at(self, addresses: list[str]) -> None:
+        """Also try these addresses while there is no leader."""
+        self.link.known.discovered = addresses
+
+    async def stop(self) -> None:
+        """Close the connection."""
+        await self._tasks.close()
+        await self.backend.close()
+        await self.link.stop()
+
+
+def _endpoints(config: ClusterConfig) -> dict[str, str]:
+    return {server.name: server.rpc_endpoint for server in config.servers()}

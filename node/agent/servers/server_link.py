@@ -1,0 +1,486 @@
+"""A client agent's connection to a server: chosen at random, and replaced as soon as it fails."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import ssl
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+
+from node.agent.servers.clone_guard import CloneGuard
+from node.agent.servers.known_servers import KnownServers
+from node.backend.interface import QUERY_TIMEOUT_S
+from node.backend.protocol.wire import HEARTBEAT, Heartbeat, HeartbeatReply, decode, encode
+from node.backend.rpc.client import ClientConnection, dial
+from node.config.settings import Liveness
+from node.errors import NodeError, OtherCluster, Overloaded, TimedOut, Unreachable, UntrustedServer
+from node.jobs import ClientJob
+from node.security.tls.contexts import ALPN_RPC, ALPN_RPC_PACED, offer_protocols
+from node.tasks import Tasks
+from proxy.net.jobs import record_success
+from raftstate.backoff import Backoff
+from raftstate.transport.link import server_address
+
+log = logging.getLogger("lictor.rpc")
+
+DIAL_TIMEOUT_S = 2.0
+RACE_AFTER_S = 0.15
+"""If a host has not accepted the connection within this time, another server is dialled in parallel."""
+RACE_AFTER_S_MAX = 1.0
+RACE_HANDSHAKE_AFTER_S = 1.0
+"""Replaces `RACE_AFTER_S` if the host has accepted the connection but not completed the handshake. Such a server is
+usually busy with other connections, so dialling another server too soon would double the load on all servers."""
+TIMEOUT_FACTOR_MAX = 4.0
+"""Each failed round of dialling doubles the timeout, up to this factor. When all agents reconnect at once, servers
+take longer to accept each agent. With a fixed timeout, agents would give up just before being served."""
+BACKOFF_S_MIN, BACKOFF_S_MAX = 0.05, 1.0
+OVERLOADED_S_MIN, OVERLOADED_S_MAX = 1.0, 4.0
+"""The backoff after servers report that they are overloaded."""
+HEARTBEAT_TIMEOUT_S = 1.0
+"""A server that sends nothing for this long after a heartbeat is slow or dead; see `ServerLink._is_only_slow`."""
+SILENCE_TTLS_MAX = 0.7
+"""The longest wait for a slow server, as a share of the time after which this node would count as failed."""
+SETTLE_S = 5.0
+"""If the next server falls silent this soon after the last one, this agent's own requests may be the cause."""
+HEARTBEAT_INTERVAL_S_MAX = 60.0
+REJECTED_BACKOFF_S_MAX = 30.0
+"""The maximum backoff while the servers close connections without responding."""
+REJECTIONS_BEFORE_WARNING = 3
+NO_LEADER_HEARTBEATS_MAX = 2
+"""A server that knows no leader for this many heartbeats may be partitioned, so another is tried."""
+REBALANCE_S = 300.0
+"""The average time after which an agent moves to another server, to rebalance the agents after a failure. Moving is
+cheap, because streams resume from their current index."""
+MOVED_ADVICE = "If the servers have moved or were replaced, see docs/tasks/operations.md#find-the-servers-again"
+UNTRUSTED_ADVICE = (
+    "If this node has missed a rotation of the node CA, see docs/tasks/node-certificates.md#troubleshooting"
+)
+
+
+class ServerLink:
+    """The connection to one of the `known` servers."""
+
+    def __init__(
+        self,
+        known: KnownServers,
+        context: ssl.SSLContext,
+        datacenter: str,
+        liveness: Liveness,
+        *,
+        node_id: str = "",
+        guard: CloneGuard | None = None,
+        blocked: Callable[[str], bool] = lambda node: False,
+    ) -> None:
+        self.known = known
+        self._cluster_id = known.cluster_id
+        """The ID of this agent's cluster, once a server has reported it."""
+        self._other_cluster: OtherCluster | None = None
+        """Set if the last round of dialling reached a server of another cluster."""
+        self.untrusted = asyncio.Event()
+        """Set when a server presents a certificate from an unknown node CA."""
+        self._advice = MOVED_ADVICE
+        """What to do about the last round of dialling."""
+        self._failures: list[str] = []
+        """Why there is no connection: each server's last dial error, or why the previous connection ended."""
+        self._datacenter, self._liveness = datacenter, liveness
+        self.set_tls_context(context)
+        self._node_id = node_id
+        self._guard = guard
+        self._blocked = blocked
+        self._connection: ClientConnection | None = None
+        self._draining: list[ClientConnection] = []
+        """Connections to previous servers that still have calls in flight."""
+        self._bulk_connections: set[ClientConnection] = set()
+        self._connected = asyncio.Event()
+        self._lost = asyncio.Event()
+        self._tasks = Tasks("server link")
+        self._avoid = ""
+        self._overloaded = False
+        """Whether a server rejected the last attempt because it was overloaded."""
+        self.sends_tokens: Callable[[], bool] = lambda: True
+        """Whether calls carry tokens. False while the agent has only its token's hash, saved by an older release."""
+        self.trust: Callable[[], str] = lambda: ""
+        """Returns the version of the trusted node CAs that this node uses."""
+        self.on_reply: Callable[[HeartbeatReply, float, float], None] = lambda reply, sent_s, received_s: None
+        """Called with each heartbeat response, and the wall clock times before and after the call."""
+        self.known_leader = False
+        self._leader_known_at = asyncio.get_running_loop().time()
+        self._reported_contact_ms = 0
+        self._responded = False
+        """Whether the server has responded on this connection."""
+        self._timed_out = False
+        """Whether this connection was given up because a heartbeat got no response."""
+        self._left_silent_server_at = float("-inf")
+        self._last_response_at = asyncio.get_running_loop().time()
+
+    @property
+    def server(self) -> str:
+        """The name of the connected server; empty while there is none."""
+        return self._connection.peer.node if self._connection is not None else ""
+
+    def leaderless_s(self) -> float:
+        """Return how long ago any server last reported a leader."""
+        return asyncio.get_running_loop().time() - self._leader_known_at
+
+    def last_contact_ms(self) -> int:
+        """Return how stale the server's data may be, in milliseconds: Consul's ``X-Consul-LastContact``."""
+        since_ms = int((asyncio.get_running_loop().time() - self._last_response_at) * 1000)
+        return self._reported_contact_ms + (since_ms if self._connection is None else 0)
+
+    def start(self) -> None:
+        """Start looking for a server."""
+        self._tasks.start_job(ClientJob.SERVER_LINK, self._maintain_connection)
+
+    async def stop(self) -> None:
+        """Close the connection."""
+        await self._tasks.close()
+        for draining in self._draining:
+            draining.close()
+
+    def open_connection(self) -> ClientConnection | None:
+        """Return the live connection if there is one."""
+        return self._connection if self._connection is not None and not self._connection.closed else None
+
+    async def connection(self, timeout_s: float) -> ClientConnection:
+        """Return the live connection, waiting for one. Raises Unreachable."""
+        if (connection := self.open_connection()) is not None:
+            return connection
+        try:
+            async with asyncio.timeout(timeout_s):
+                while True:
+                    await self._connected.wait()
+                    if (connection := self.open_connection()) is not None:
+                        return connection
+                    self._connected.clear()
+        except TimeoutError:
+            reason = f"no server can be reached: {self._failures[0]}" if self._failures else ""
+            raise Unreachable(reason) from None
+
+    @asynccontextmanager
+    async def bulk_connection(self) -> AsyncIterator[ClientConnection]:
+        """Open a dedicated connection to the current server for a snapshot. Raises Unreachable.
+
+        It carries no heartbeats, so a brief stall of the server or the network does not abort the transfer.
+        """
+        current = await self.connection(QUERY_TIMEOUT_S)
+        connection = await dial(
+            current.peer_address, self._context, self._datacenter,
+            expect_node=current.peer.node, timeout_s=QUERY_TIMEOUT_S, blocked=self._blocked,
+        )  # fmt: skip
+        self._bulk_connections.add(connection)
+        try:
+            connection.allow_long_pauses()
+            yield connection
+        finally:
+            self._bulk_connections.discard(connection)
+            connection.close()
+
+    def set_tls_context(self, context: ssl.SSLContext) -> None:
+        """Use this TLS context for new connections."""
+        self._context = context
+        self._set_cluster_id(self._cluster_id)
+
+    def _set_cluster_id(self, cluster_id: str) -> None:
+        self._cluster_id = cluster_id
+        offer_protocols(self._context, (ALPN_RPC_PACED, ALPN_RPC), cluster_id)
+
+    def replace(self, connection: ClientConnection, reason: str) -> None:
+        """Close a connection whose server is slow, partitioned or stopping, and connect to another."""
+        if connection is self._connection and not connection.closed:
+            log.info("rpc: leaving server %s: %s", connection.peer.node, reason)
+            self._avoid = connection.peer.node
+            self._failures = [f"left server {connection.peer.node}: {reason}"]
+            connection.abort()
+
+    def move(self, connection: ClientConnection, reason: str) -> None:
+        """Connect to another server. Calls in flight, such as a restore, finish on the old connection."""
+        if connection is self._connection and not connection.closed:
+            log.info("rpc: leaving server %s: %s", connection.peer.node, reason)
+            self._avoid = connection.peer.node
+            self._draining = [item for item in self._draining if not item.closed] + [connection]
+            self._connection = None  # new calls wait for the next connection
+            self._connected.clear()
+            self._lost.set()
+            connection.drain()
+
+    def reconnect(self, reason: str) -> None:
+        """Drain the current connection, if there is one, and connect again."""
+        if self._connection is not None:
+            self.move(self._connection, reason)
+
+    # -- staying connected -----------------------------------------------------------------------------------------
+
+    async def _maintain_connection(self) -> None:
+        failures = rejections = 0
+        unreachable, overloaded = Backoff(BACKOFF_S_MIN, BACKOFF_S_MAX), Backoff(OVERLOADED_S_MIN, OVERLOADED_S_MAX)
+        while True:
+            connection = await self._dial_any(min(2.0**failures, TIMEOUT_FACTOR_MAX))
+            if connection is None or not await self._passes_guard(connection):
+                failures += 1
+                if self._other_cluster is not None:
+                    log.warning(
+                        "rpc: no server of cluster %s responds, but %s: trying that "
+                        "cluster. If it rejects this agent, as a restarted -dev server does, delete the agent's "
+                        "data directory and join again",
+                        self._cluster_id,
+                        self._other_cluster,
+                    )
+                    self._set_cluster_id("")
+                if failures == 1:
+                    log.warning(
+                        "rpc: no server responds; will keep trying: %s. %s", "; ".join(self._failures), self._advice
+                    )
+                await asyncio.sleep((overloaded if self._overloaded else unreachable).delay_s(failures))
+                continue
+            failures = 0
+            self._failures = [f"lost the connection to server {connection.peer.node}"]
+            if not rejections:
+                log.info("rpc: connected to server %s", connection.peer.node)
+            record_success()
+            await self._use(connection)
+            self._avoid = self._avoid or connection.peer.node
+            if self._responded:
+                rejections = 0
+                log.info("rpc: lost the connection to server %s; connecting to another", connection.peer.node)
+                continue
+            if self._timed_out:  # the server is busy, and this agent's deadline is running
+                await asyncio.sleep(overloaded.delay_s(0))
+                continue
+            # With TLS 1.3, a server rejects a certificate only after the client has completed its handshake.
+            rejections += 1
+            if rejections == REJECTIONS_BEFORE_WARNING:
+                log.warning(
+                    "rpc: the servers reject this node's connections; see their logs for the reason. Will keep trying"
+                )
+            await asyncio.sleep(Backoff(BACKOFF_S_MIN, REJECTED_BACKOFF_S_MAX).delay_s(rejections))
+
+    async def _passes_guard(self, connection: ClientConnection) -> bool:
+        """Return whether a new connection may be used. If not, it is closed."""
+        has_passed = False
+        try:
+            if self._guard is not None and not connection.closed:
+                await self._guard.check(connection)
+            has_passed = True
+        except NodeError as error:
+            self._failures = [str(error)]
+        finally:
+            if not has_passed:
+                connection.close()
+        return has_passed
+
+    async def _use(self, connection: ClientConnection) -> None:
+        """Send heartbeats and calls on a connection, until it is lost or replaced."""
+        self._lost.clear()
+        self._connection = connection
+        # The heartbeat goes first, because its reply has the ACL policy for the requests that are waiting.
+        heartbeats = self._tasks.start_job(ClientJob.HEARTBEATS, partial(self._heartbeat_loop, connection))
+        self._connected.set()
+        self._responded = False
+        self._timed_out = False
+        try:
+            if not connection.closed:
+                await self._lost.wait()
+        except BaseException:
+            connection.close()
+            raise
+        finally:
+            heartbeats.cancel()
+            self._connection = None
+            self.known_leader = False
+            self._connected.clear()
+
+    def _on_connection_closed(self, connection: ClientConnection) -> None:
+        if connection is self._connection:
+            self._lost.set()
+
+    async def _dial_any(self, timeout_factor: float) -> ClientConnection | None:
+        """Dial the servers in random order, and return the first connection that succeeds.
+
+        The server that was just lost is tried last. If a server is slow, the next server is dialled in parallel.
+        """
+        race_after_s = min(RACE_AFTER_S * timeout_factor**2, RACE_AFTER_S_MAX)
+        candidates = self.known.candidates()
+        random.shuffle(candidates)
+        current = self.known.current()
+        candidates.sort(key=lambda item: (item[0] == self._avoid, current.get(item[0]) != item[1]))
+        self._avoid = ""
+        self._overloaded = False
+        self._other_cluster = None
+        self._advice = MOVED_ADVICE
+        failures: list[str] = []
+        attempts: set[asyncio.Task[ClientConnection]] = set()
+        try:
+            for name, address in candidates:
+                reached = asyncio.Event()
+                attempt = self._dial(name, address, DIAL_TIMEOUT_S * timeout_factor, reached.set)
+                attempts.add(asyncio.get_running_loop().create_task(attempt))
+                done, attempts = await asyncio.wait(
+                    attempts, timeout=race_after_s, return_when=asyncio.FIRST_COMPLETED
+                )
+                if not done and reached.is_set():
+                    extra_wait_s = max(0.0, RACE_HANDSHAKE_AFTER_S - race_after_s)
+                    done, attempts = await asyncio.wait(
+                        attempts, timeout=extra_wait_s, return_when=asyncio.FIRST_COMPLETED
+                    )
+                if (winner := self._winner(done, failures)) is not None:
+                    return winner
+            while attempts:
+                done, attempts = await asyncio.wait(attempts, return_when=asyncio.FIRST_COMPLETED)
+                if (winner := self._winner(done, failures)) is not None:
+                    return winner
+            self._failures = failures
+            return None
+        finally:
+            for task in attempts:
+                task.cancel()
+                task.add_done_callback(_close_unused)
+
+    async def _dial(
+        self, name: str, address: str, timeout_s: float, on_reached: Callable[[], None] = lambda: None
+    ) -> ClientConnection:
+        return await dial(
+            server_address(address),
+            self._context,
+            self._datacenter,
+            # Any server of the cluster will do, also one that has replaced this one at its address.
+            expect_node=name if self._blocked(name) else None,
+            timeout_s=timeout_s,
+            blocked=self._blocked,
+            on_end=self._on_connection_closed,
+            on_reached=on_reached,
+        )
+
+    def _winner(self, done: set[asyncio.Task[ClientConnection]], failures: list[str]) -> ClientConnection | None:
+        winner: ClientConnection | None = None
+        for task in done:
+            error = task.exception()
+            if error is not None:
+                self._overloaded |= isinstance(error, Overloaded)
+                if isinstance(error, UntrustedServer):
+                    self.untrusted.set()
+                    self._advice = UNTRUSTED_ADVICE
+                if isinstance(error, OtherCluster):
+                    self._other_cluster = error
+                failures.append(str(error))
+                log.debug("rpc: %s", error)
+            elif winner is None and not task.result().closed:
+                winner = task.result()
+            else:
+                task.result().close()
+        return winner
+
+    # -- heartbeats ----------------------------------------------------------------------------------------------
+
+    async def _heartbeat_loop(self, connection: ClientConnection) -> None:
+        """Send heartbeats, and replace a server that does not respond or knows no leader."""
+        leaderless_beats = 0
+        silent_since = float("-inf")
+        move_at = asyncio.get_running_loop().time() + REBALANCE_S * random.uniform(0.75, 1.25)
+        while not connection.closed:
+            sent_at = asyncio.get_running_loop().time()
+            if self._last_read_at(connection) >= silent_since:
+                silent_since = sent_at
+            try:
+                reply = await self._heartbeat(connection)
+            except NodeError as error:
+                if isinstance(error, TimedOut) and self._last_read_at(connection) > sent_at:
+                    continue  # a transfer has delayed the response; the server needs the next heartbeat anyway
+                self._timed_out = isinstance(error, TimedOut)
+                if self._timed_out:
+                    if await self._is_only_slow(connection, silent_since):
+                        continue
+                    self._left_silent_server_at = asyncio.get_running_loop().time()
+                self.replace(connection, str(error))
+                return
+            if reply.servers and reply.cluster_id != self._cluster_id:
+                self._set_cluster_id(reply.cluster_id)
+            await self._learn_servers(reply)
+            self.known_leader, self._reported_contact_ms = reply.known_leader, reply.last_contact_ms
+            self._last_response_at = asyncio.get_running_loop().time()
+            if reply.known_leader:
+                self._leader_known_at = self._last_response_at
+            leaderless_beats = 0 if reply.known_leader else leaderless_beats + 1
+            if leaderless_beats >= NO_LEADER_HEARTBEATS_MAX and await self._other_server_has_leader(connection):
+                self.replace(connection, "it has no leader, but another server does")
+                return
+            record_success()
+            interval_s = max(self._liveness.heartbeat_s, min(reply.beat_every_s, HEARTBEAT_INTERVAL_S_MAX))
+            await asyncio.sleep(interval_s * random.uniform(0.8, 1.2))
+            if len(self.known.current()) > 1 and asyncio.get_running_loop().time() > move_at:
+                self.move(connection, "rebalancing")
+                return
+
+    async def _is_only_slow(self, connection: ClientConnection, silent_since: float) -> bool:
+        """Return whether to keep waiting for a silent server, because moving would only repeat this agent's load.
+
+        That is the case if no other server responds with a leader, or if the previous one has just fallen silent too.
+        The heartbeat with which this tests another server also keeps the node alive.
+        """
+        silent_s = asyncio.get_running_loop().time() - silent_since
+        if not self._responded or silent_s + HEARTBEAT_TIMEOUT_S > SILENCE_TTLS_MAX * self._liveness.node_ttl_s:
+            return False
+        self.known_leader = False
+        has_alternative = False
+        with suppress(TimeoutError):
+            async with asyncio.timeout(HEARTBEAT_TIMEOUT_S):
+                has_alternative = await self._other_server_has_leader(connection)
+        if self._last_read_at(connection) > silent_since:
+            return True
+        return not has_alternative or silent_since - self._left_silent_server_at < SETTLE_S
+
+    async def _learn_servers(self, reply: HeartbeatReply) -> None:
+        if not reply.known_leader:
+            self.known.unconfirmed = dict(reply.servers)
+        elif self.known.learn(dict(reply.servers), reply.cluster_id):
+            await asyncio.to_thread(self.known.save)
+
+    def _last_read_at(self, connection: ClientConnection) -> float:
+        """Return when this connection's server last sent data. It also acknowledges the data that it receives."""
+        return max(
+            item.last_read_at for item in (connection, *self._bulk_connections) if item.peer == connection.peer
+        )
+
+    async def _heartbeat(self, connection: ClientConnection) -> HeartbeatReply:
+        sent_s = time.time()
+        heartbeat = Heartbeat(self.sends_tokens(), self._node_id, self.trust())
+        try:
+            # The call's own timeout pauses while its response is queued.
+            async with asyncio.timeout(HEARTBEAT_TIMEOUT_S):
+                body = await connection.call(HEARTBEAT, encode(heartbeat), HEARTBEAT_TIMEOUT_S)
+        except TimeoutError:
+            node = connection.peer.node
+            raise TimedOut(f"{node} did not respond to {HEARTBEAT} within {HEARTBEAT_TIMEOUT_S:g} s") from None
+        reply = decode(body, HeartbeatReply)
+        self._responded = True
+        self.on_reply(reply, sent_s, time.time())
+        return reply
+
+    async def _other_server_has_leader(self, connection: ClientConnection) -> bool:
+        """Return whether another server knows a leader. If none does, switching would not give fresher reads."""
+        others = [item for item in self.known.candidates() if item[0] != connection.peer.node]
+        random.shuffle(others)
+        others.sort(key=lambda item: item not in self.known.current().items())
+        for name, address in others:
+            other: ClientConnection | None = None
+            try:
+                other = await self._dial(name, address, HEARTBEAT_TIMEOUT_S)
+                reply = await self._heartbeat(other)
+            except NodeError:
+                continue
+            finally:
+                if other is not None:
+                    other.close()
+            if reply.known_leader:
+                await self._learn_servers(reply)
+                return True
+        return False
+
+
+def _close_unused(task: asyncio.Task[ClientConnection]) -> None:
+    """Close a connection that completed after another one had won."""
+    if not task.cancelled() and task.exception() is None:
+        task.result().close()

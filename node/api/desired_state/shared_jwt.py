@@ -1,0 +1,55 @@
+"""The JWT requirement that all sources of a service share, and that its ``service-intentions`` entry can store."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from node.api.client.client import ApiClient
+from node.api.client.errors import Rejected
+from node.api.desired_state.plan import Change
+from node.api.desired_state.rows import INTENTION, Row, batch_operation, entry_jwt_row
+from raftstate.model.rows.intention import DENY
+
+
+def shared_jwt_changes(api: ApiClient, changes: Iterable[Change]) -> list[Change]:
+    """If all imported sources of a service share a JWT, return the change that sets it on the entry."""
+    sources = by_destination(change.after for change in changes if change.after is not None)
+    shared_jwts = {name: jwt for name, rows in sources.items() if ":" not in name and (jwt := shared_jwt_of(rows))}
+    if not shared_jwts or not can_store_jwt(api, min(shared_jwts)):
+        return []
+    return [Change(None, entry_jwt_row(name, jwt)) for name, jwt in shared_jwts.items()]
+
+
+def can_store_jwt(api: ApiClient, service: str) -> bool:
+    """Whether the agent and all servers are new enough to store a top-level JWT separately from the sources."""
+    try:
+        api.put("/v1/batch/check", [batch_operation(entry_jwt_row(service, None))])
+    except Rejected as error:
+        return error.status not in (400, 409)  # a token that may only read gets 403, also in a dry run
+    return True
+
+
+def shared_jwt_of(sources: Iterable[Row]) -> Any:
+    """Return the requirement of every source that allows calls; None if they differ."""
+    jwts = [row.fields.get("JWT") for row in sources if allows(row)]
+    return jwts[0] if jwts and all(jwt == jwts[0] for jwt in jwts) else None
+
+
+def by_destination(rows: Iterable[Row]) -> dict[str, list[Row]]:
+    """Return the intentions among the rows by destination."""
+    groups: dict[str, list[Row]] = {}
+    for row in rows:
+        if row.kind == INTENTION:
+            groups.setdefault(destination_of(row), []).append(row)
+    return groups
+
+
+def allows(row: Row) -> bool:
+    """Whether a row is an intention that allows some calls."""
+    return row.kind == INTENTION and row.fields.get("Action") != DENY
+
+
+def destination_of(row: Row) -> str:
+    """Return an intention's destination."""
+    return row.name.partition(" => ")[2]

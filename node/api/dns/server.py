@@ -1,0 +1,264 @@
+"""DNS for the mesh's names on UDP and TCP."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import struct
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any
+
+from dnslib import QTYPE, RCODE, DNSError, DNSHeader, DNSRecord
+
+from node.agent.agent import LocalAgent
+from node.api.dns.answers import Zone
+from node.api.dns.directory import CLIENT_AUTHORIZER, ViewDirectory
+from node.api.dns.message import Reply
+from node.api.dns.recursion import Recursors
+from node.api.dns.response_cache import ResponseCache, begin_entry
+from node.backend.acl.tokens import AccessControl
+from node.backend.interface import Backend
+from node.config.settings import DnsSettings
+from node.errors import NodeError
+from node.host.draining import drain
+from node.host.inherited_listeners import LISTENERS, is_plain_ip, listen_args
+from node.tasks import Tasks
+from raftstate.acl import Authorizer
+from raftstate.loop_load import LOOP
+from raftstate.metrics import counter, timing
+from raftstate.model.proxy.transparent import DnsMessage
+
+if TYPE_CHECKING:
+    from node.api.dns.datacenters import OtherDatacenters
+    from node.multicluster.consul_fallback.client import ConsulFallback
+
+log = logging.getLogger("lictor.dns")
+
+UDP_INFLIGHT_MAX = 1024
+TCP_CONNECTIONS_MAX = 256
+TCP_IDLE_S = 10.0
+REQUEST_MAX = 4096
+
+_QUERIES = counter("lictor_dns_queries_total", "DNS queries answered.", "type", "status")
+
+_SECONDS = timing(
+    "lictor_dns_query_seconds",
+    "Time to answer DNS queries: ptr for reverse lookups, domain for all others.",
+    "kind",
+    consul={"domain": "consul.dns.domain_query", "ptr": "consul.dns.ptr_query"},
+)
+
+
+class DnsServer:
+    """One node's DNS server. ``await start(address, port)``, ``await stop()``; port 0 picks a free port."""
+
+    def __init__(
+        self,
+        backend: Backend,
+        agent: LocalAgent,
+        *,
+        domain: str = "consul",
+        settings: DnsSettings | None = None,
+        access: AccessControl | None = None,
+        fallback: ConsulFallback | None = None,
+    ) -> None:
+        self._backend, self._agent, self._domain = backend, agent, domain
+        self._directory = ViewDirectory(
+            backend,
+            agent.views,
+            agent.dns_cache,
+            agent.options.datacenter,
+            agent.node_row(),
+            agent.mesh_reports.denied_lookups,
+            access,
+        )
+        self._directory.translate_wan_addrs = agent.options.translate_wan_addrs
+        agent.dns_cache.access = access
+        self._access, self._fallback = access, fallback
+        self.configure(settings or DnsSettings())
+        self._tasks = Tasks("dns")
+        self._udp: asyncio.DatagramTransport | None = None
+        self._tcp: asyncio.Server | None = None
+        self._inflight = 0
+        self._connections: set[asyncio.StreamWriter] = set()
+        self._busy: set[asyncio.StreamWriter] = set()
+        """The connections that have a query in flight, or have not sent their first one yet."""
+        self._draining_udp: socket.socket | None = None
+        """Sends the last replies, after the transport was closed to leave new queries to the next process."""
+
+    def configure(self, settings: DnsSettings) -> None:
+        """Apply these settings to new queries."""
+        self._settings, options = settings, self._agent.options
+        options.dns_domain = self._domain
+        options.dns_alt_domain = settings.alt_domain
+        options.dns_recursors = settings.recursors
+        self._response_cache = ResponseCache()
+        self._directory.only_passing = settings.only_passing
+        self._directory.max_stale_s = settings.max_stale_s
+        self._zone = Zone(
+            self._directory,
+            options.datacenter,
+            (self._domain, settings.alt_domain),
+            node=options.node,
+            settings=settings,
+            resolver=Recursors(settings.recursors, settings.recursor_timeout_s) if settings.recursors else None,
+            others=cache(partial(self._other_datacenters, settings)),
+        )
+
+    def _other_datacenters(self, settings: DnsSettings) -> OtherDatacenters:
+        from node.api.dns.datacenters import OtherDatacenters  # imported late: most clusters have no links
+
+        others = OtherDatacenters(self._backend, self._agent.options, self._access, self._fallback)
+        others.only_passing, others.max_stale_s = settings.only_passing, settings.max_stale_s
+        return others
+
+    @property
+    def port(self) -> int:
+        """The listening port."""
+        return int(self._tcp.sockets[0].getsockname()[1]) if self._tcp is not None else 0
+
+    async def start(self, address: str, port: int) -> None:
+        """Listen on UDP and TCP. Raises OSError."""
+        self._directory.start()
+        self._tcp = await asyncio.start_server(
+            self._serve_tcp, **listen_args("dns", address, port), limit=REQUEST_MAX * 2
+        )
+        udp: dict[str, Any] = (
+            {"sock": LISTENERS.udp("dns", address, self.port)}
+            if is_plain_ip(address)
+            else {"local_addr": (address, self.port)}
+        )
+        self._udp, _ = await asyncio.get_running_loop().create_datagram_endpoint(
+            lambda: _Datagrams(self._on_datagram), **udp
+        )
+
+    async def stop(self) -> None:
+        """Stop listening, answer the queries in flight, and close all connections."""
+        if self._udp is not None and not self._udp.is_closing():
+            self._draining_udp = self._udp.get_extra_info("socket").dup()
+            self._udp.close()
+        if self._tcp is not None:
+            self._tcp.close()
+        await drain(self._connections, lambda: bool(self._inflight or self._busy))
+        if self._draining_udp is not None:
+            self._draining_udp.close()
+        for writer in tuple(self._connections):
+            writer.close()
+        await self._tasks.close()
+        self._directory.stop()
+
+    async def respond(
+        self, data: bytes, *, udp: bool, client: str = "", upstreams: set[str] | None = None
+    ) -> bytes | None:
+        """Return the reply to a message; None if the message is itself a reply, or is shorter than a header.
+
+        ``client``: the source address. ``upstreams``: see `Zone.answer`.
+        """
+        try:
+            request = DNSRecord.parse(data)
+        except (DNSError, struct.error, ValueError, IndexError, KeyError):
+            return _malformed(data)
+        if request.header.qr:
+            return None
+        kind = str(QTYPE.get(request.q.qtype))
+        entry = begin_entry()
+        with _SECONDS.labels("ptr" if kind == "PTR" else "domain").measure():
+            reply = await self._reply(request, udp=udp, client=client, upstreams=upstreams)
+        rcode = reply[3] & 15
+        counter = _QUERIES.labels(kind, str(RCODE.get(rcode)))
+        counter.add()
+        if udp and rcode in (RCODE.NOERROR, RCODE.NXDOMAIN) and CLIENT_AUTHORIZER.get() is None:
+            self._response_cache.store(data, reply, entry, counter)
+        return reply
+
+    async def respond_as(self, authorizer: Authorizer, query: DnsMessage, aliases: bool) -> DnsMessage:
+        """Like `respond`, but with a client's permissions in place of the DNS token's. ``aliases``: use them."""
+        upstreams = set[str]() if aliases else None
+        previous = CLIENT_AUTHORIZER.set(authorizer)
+        try:
+            reply = await self.respond(query.message, udp=query.datagram, upstreams=upstreams)
+            return DnsMessage(reply or b"", upstreams=None if upstreams is None else tuple(upstreams))
+        finally:
+            CLIENT_AUTHORIZER.reset(previous)
+
+    async def _reply(self, request: DNSRecord, *, udp: bool, client: str, upstreams: set[str] | None) -> bytes:
+        try:
+            if self._is_stale():
+                raise NodeError("this node has not heard from the servers for longer than max_stale")
+            return await self._zone.answer(request, udp=udp, client=client, upstreams=upstreams)
+        except NodeError as error:
+            log.info("cannot answer %s: %s", request.q.qname, error)
+        except (DNSError, struct.error, ValueError) as error:
+            # A name or address in the catalog that DNS cannot encode must not crash the server.
+            log.warning("cannot encode the response for %s: %s", request.q.qname, error)
+        error_reply = Reply(request, udp=True)
+        error_reply.rcode = RCODE.SERVFAIL
+        return error_reply.pack()
+
+    def _is_stale(self) -> bool:
+        return self._backend.contact().last_contact_ms > self._settings.max_stale_s * 1000
+
+    def _on_datagram(self, data: bytes, sender: Any) -> None:
+        if self._inflight >= UDP_INFLIGHT_MAX or self._udp is None or self._udp.is_closing():
+            return
+        if (reply := self._response_cache.find(data)) is not None and not self._is_stale():
+            self._udp.sendto(reply, sender)
+            return
+        self._inflight += 1
+        self._tasks.spawn(self._answer_datagram(data, sender))
+
+    async def _answer_datagram(self, data: bytes, sender: Any) -> None:
+        try:
+            reply = await self.respond(data, udp=True, client=str(sender[0]))
+            if reply is not None and (udp := self._draining_udp or self._udp) is not None:
+                with suppress(OSError):
+                    udp.sendto(reply, sender)
+        finally:
+            self._inflight -= 1
+
+    async def _serve_tcp(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if len(self._connections) >= TCP_CONNECTIONS_MAX:
+            writer.close()
+            return
+        self._connections.add(writer)
+        self._busy.add(writer)
+        client = str((writer.get_extra_info("peername") or ("",))[0])
+        try:
+            while True:
+                async with asyncio.timeout(TCP_IDLE_S):
+                    (length,) = struct.unpack("!H", await reader.readexactly(2))
+                    self._busy.add(writer)
+                    if length > REQUEST_MAX:
+                        return
+                    data = await reader.readexactly(length)
+                reply = await self.respond(data, udp=False, client=client)
+                if reply is None:
+                    return
+                writer.write(struct.pack("!H", len(reply)) + reply)
+                await writer.drain()
+                self._busy.discard(writer)
+        except (asyncio.IncompleteReadError, ConnectionError, TimeoutError):
+            return
+        finally:
+            self._connections.discard(writer)
+            self._busy.discard(writer)
+            writer.close()
+
+
+class _Datagrams(asyncio.DatagramProtocol):
+    def __init__(self, on_datagram: Callable[[bytes, Any], None]) -> None:
+        self._on_datagram = on_datagram
+
+    def datagram_received(self, data: bytes, addr: Any) -> None:
+        LOOP.requests += 1
+        self._on_datagram(data, addr)
+
+
+def _malformed(data: bytes) -> bytes | None:
+    if len(data) < 12 or data[2] & 0x80:
+        return None
+    header = DNSHeader(id=int.from_bytes(data[:2], "big"), qr=1, ra=0, rcode=RCODE.FORMERR)
+    return bytes(DNSRecord(header).pack())

@@ -1,0 +1,65 @@
+"""What an intention allows, as RBAC permissions. Each distinct list of L7 permissions is compiled only once."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from dataclasses import dataclass
+from weakref import WeakValueDictionary
+
+from node.api.envoy.jwt import has_valid_jwt
+from node.api.envoy.permissions import first_match_rules, for_plain_paths, headers_used
+from node.api.envoy.types import ANY, EnvoyConfig, SharedRules
+from raftstate.model.rows.intention import Permission
+from raftstate.model.rows.jwt import JwtRequirement
+from raftstate.model.wire import to_msgpack
+
+
+@dataclass(frozen=True)
+class Grant:
+    """The requests that a caller may make. It is shared, and its rules must not be modified."""
+
+    rules: list[EnvoyConfig]
+    """RBAC permissions, one of which must match; none if the caller is denied."""
+    parts: frozenset[str]
+    """Identifies each alternative in ``rules``. A grant allows at least as much as one with a subset of its parts."""
+    headers: frozenset[str] = frozenset()
+    """The names of the headers that the permissions depend on."""
+    by_method: bool = False
+    """Whether the permissions depend on the method."""
+
+
+def _single(rule: EnvoyConfig) -> Grant:
+    return Grant([rule], frozenset({json.dumps(rule, sort_keys=True)}))
+
+
+NOTHING, EVERYTHING = Grant([], frozenset()), _single(ANY)
+_in_use: WeakValueDictionary[tuple[tuple[Permission, ...], JwtRequirement | None], Grant] = WeakValueDictionary()
+"""A grant stays cached while any Envoy's configuration uses it, so a change compiles only the sources that
+changed."""
+
+
+def grant_of(permissions: tuple[Permission, ...], jwt: JwtRequirement | None) -> Grant:
+    """Return the grant of an intention that is not a denial."""
+    if not permissions and jwt is None:
+        return EVERYTHING
+    if (grant := _in_use.get((permissions, jwt))) is None:
+        grant = _single(has_valid_jwt(jwt)) if jwt is not None and not permissions else _compile(permissions, jwt)
+        _in_use[permissions, jwt] = grant
+    return grant
+
+
+def _digest(value: object) -> str:
+    return hashlib.blake2b(to_msgpack(value), digest_size=16).hexdigest()
+
+
+def _compile(permissions: tuple[Permission, ...], jwt: JwtRequirement | None) -> Grant:
+    rules = first_match_rules(permissions, jwt)
+    shared = SharedRules([for_plain_paths(rules)] if rules else [])
+    shared.digest = _digest(shared)
+    return Grant(
+        shared,
+        frozenset(map(_digest, rules)),
+        frozenset(headers_used(permissions)),
+        any(permission.http.methods for permission in permissions),
+    )

@@ -1,0 +1,303 @@
+"""Compiles intentions and revocations to Envoy RBAC. Pure.
+
+Lictor applies only the intention with the highest precedence, while RBAC with action ALLOW admits a caller that any
+policy covers. Each allowing intention therefore becomes a policy for its sources, minus those that an intention of
+higher precedence covers.
+
+A service is matched by its URI SAN (SPIFFE ID), an instance by its certificate's subject, and a certificate by its
+serial number. The listener stores the subject and serial number in filter state for RBAC (:data:`SUBJECT_KEY`,
+:data:`SERIAL_KEY`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+from cryptography import x509
+from cryptography.x509.oid import NameOID
+
+from node.api.envoy.grants import NOTHING, Grant, grant_of
+from node.api.envoy.permissions import headers_used
+from node.api.envoy.snapshot import Snapshot
+from node.api.envoy.types import ANY, NETWORK_RBAC_TYPE, EnvoyConfig
+from raftstate.model.proxy.sidecar import Endpoint
+from raftstate.model.rows.certificates import Revocation
+from raftstate.model.rows.hosts import ANY_SUFFIX
+from raftstate.model.rows.intention import ALLOW, ALLOW_JWT, DENY, WILDCARD, Intention, precedence
+from raftstate.model.rows.jwt import JwtForwarding, JwtRequirement
+from raftstate.model.values.identity import SpiffeId
+
+Source = tuple[str, str]
+"""(service, instance id); the instance is empty for a whole service, and the service is ``*`` for anyone."""
+
+SUBJECT_KEY, SERIAL_KEY = "lictor.peer_subject", "lictor.peer_serial"
+ANY_CALLER: Source = (WILDCARD, "")
+
+
+class Decision(msgspec.Struct, frozen=True):
+    """The access that the highest-precedence intention grants to a source."""
+
+    source: Source
+    grant: Grant
+    per_request: bool
+    """Whether the decision is made for each request instead of for the connection."""
+    shadows: tuple[Source, ...]
+    """Narrower sources that a higher-precedence intention overrides."""
+
+
+class Access(msgspec.Struct, frozen=True):
+    """Callers that may reach this instance."""
+
+    policies: dict[str, EnvoyConfig]
+    """RBAC policies with action ALLOW, by a name that identifies the source."""
+    http: bool
+    """Whether a policy depends on requests."""
+    headers: bool
+    """Whether a policy depends on headers."""
+    sources: tuple[str, ...] | None
+    """SPIFFE IDs that some policy may admit; None if that is the whole trust domain."""
+    decisions: tuple[Decision, ...] = ()
+
+
+def decisions(snapshot: Snapshot) -> list[Decision]:
+    """Return the decisions about callers; the first that covers a caller applies."""
+    result: list[Decision] = []
+    decided_sources: dict[Source, None] = {}
+    by_service: dict[str, list[Source]] = {}
+    providers = {provider.name for provider in snapshot.jwt_providers}
+    intentions = [_fail_closed(item, providers) for item in _applicable_intentions(snapshot)]
+    rules = [(_source(item), _action(item), item.permissions, item.jwt) for item in intentions]
+    if snapshot.default_allow:
+        rules.append((ANY_CALLER, ALLOW, (), None))
+    for source, action, permissions, jwt in rules:
+        service, instance = source
+        if source in decided_sources or (service, "") in decided_sources or ANY_CALLER in decided_sources:
+            continue
+        shadows = (
+            tuple(decided_sources) if source == ANY_CALLER else () if instance else tuple(by_service.get(service, ()))
+        )
+        decided_sources[source] = None
+        by_service.setdefault(service, []).append(source)
+        grant = NOTHING if action == DENY else grant_of(permissions, jwt)
+        result.append(Decision(source, grant, bool(permissions or jwt), shadows))
+    return result
+
+
+def _fail_closed(intention: Intention, providers: set[str]) -> Intention:
+    """Return an intention without ``AllowMissing`` where it names a provider that is not known yet.
+
+    Envoy does not look for such a provider's JWTs, so it would treat an invalid one as missing.
+    """
+
+    def strict(required: JwtRequirement | None) -> JwtRequirement | None:
+        if required is None or all(use.name in providers for use in required.providers):
+            return required
+        return msgspec.structs.replace(required, allow_missing=False)
+
+    if intention.jwt is None and not any(item.jwt for item in intention.permissions):
+        return intention
+    permissions = tuple(msgspec.structs.replace(item, jwt=strict(item.jwt)) for item in intention.permissions)
+    return msgspec.structs.replace(intention, permissions=permissions, jwt=strict(intention.jwt))
+
+
+def policies_for(service: str, decided: Iterable[Decision], snapshot: Snapshot) -> dict[str, EnvoyConfig]:
+    """Return RBAC policies with action ALLOW. If ``service`` is set, return only those for its instances."""
+    return {
+        _label(item.source): {
+            "permissions": item.grant.rules,
+            "principals": [
+                _excluding(
+                    principal(item.source, snapshot),
+                    [principal(source, snapshot) for source in item.shadows if service in ("", source[0])],
+                )
+            ],
+        }
+        for item in decided
+        if (not service or item.source[0] in (service, WILDCARD)) and item.grant.rules
+    }
+
+
+def access(snapshot: Snapshot) -> Access:
+    """Compile the intentions of this instance."""
+    sources: set[str] | None = set()
+    http = False
+    headers = any(provider.forwarding != JwtForwarding() for provider in snapshot.jwt_providers)
+    all_decisions = decisions(snapshot)
+    for item in all_decisions:
+        http, headers = http or item.per_request, headers or bool(item.grant.headers)
+        if not item.grant.rules:
+            continue
+        if item.source == ANY_CALLER:
+            sources = None
+        elif sources is not None and not is_revoked(item.source[0], "", snapshot.revocations):
+            sources.add(spiffe_uri(item.source[0], snapshot))
+    policies = policies_for("", all_decisions, snapshot)
+    return Access(policies, http, headers, None if sources is None else tuple(sorted(sources)), tuple(all_decisions))
+
+
+def matched_headers(snapshot: Snapshot) -> set[str]:
+    """Return the names of the headers that this instance's intentions depend on, whether enforced or audited."""
+    return headers_used(permission for item in _applicable_intentions(snapshot) for permission in item.permissions)
+
+
+def shadow(snapshot: Snapshot, *, http: bool) -> list[Decision]:
+    """Return the decisions that would apply without audit mode.
+
+    If ``http`` is false, L7 intentions allow nothing, because there are no requests to authorize.
+    """
+    return [
+        decision if http or not decision.per_request else msgspec.structs.replace(decision, grant=NOTHING)
+        for decision in decisions(snapshot)
+    ]
+
+
+def revoked(snapshot: Snapshot, service: str = "") -> dict[str, EnvoyConfig]:
+    """Return RBAC policies with action DENY for revoked identities. For ``service``, see :func:`policies_for`."""
+    policies = {}
+    for revocation in snapshot.revocations:
+        revoked_service = (
+            revocation.value
+            if revocation.kind == "service"
+            else revocation.service
+            if revocation.kind == "instance"
+            else ""
+        )
+        if service and revoked_service not in ("", service):
+            continue
+        principals = _revoked_principals(revocation, snapshot)
+        if principals:
+            source = (revocation.service, revocation.value) if revocation.service else (revocation.value, "")
+            policies[f"{revocation.kind} {_label(source)}"] = {
+                "permissions": [ANY],
+                "principals": principals,
+            }
+    return policies
+
+
+def denial_filter(policies: dict[str, EnvoyConfig]) -> EnvoyConfig:
+    """Return the configuration of the network filter that closes the connections which match a policy."""
+    return {"@type": NETWORK_RBAC_TYPE, "stat_prefix": "revoked", "rules": {"action": "DENY", "policies": policies}}
+
+
+def is_revoked(service: str, instance: str, revocations: Iterable[Revocation]) -> bool:
+    """Whether an instance is revoked."""
+    return any(
+        (revocation.kind == "service" and revocation.value == service)
+        or (revocation.kind == "instance" and revocation.value == instance and revocation.service in ("", service))
+        for revocation in revocations
+    )
+
+
+def is_endpoint_revoked(endpoint: Endpoint, snapshot: Snapshot) -> bool:
+    """Whether an upstream's instance is revoked by its own cluster."""
+    revocations = snapshot.revocations_of(endpoint.cluster)
+    if any(row.is_for(endpoint.node, endpoint.service_id) for row in revocations):
+        return True
+    return is_revoked(endpoint.service, endpoint.service_id, revocations)
+
+
+def principal(source: Source, snapshot: Snapshot) -> EnvoyConfig:
+    """Return the RBAC principal of a source."""
+    service, instance = source
+    if source == ANY_CALLER:
+        return ANY
+    service_principal = _uri_is(spiffe_uri(service, snapshot))
+    if not instance:
+        return service_principal
+    return {"and_ids": {"ids": [service_principal, instance_is(service, instance)]}}
+
+
+def spiffe_uri(service: str, snapshot: Snapshot) -> str:
+    """Return the URI SAN of the service's certificates."""
+    sidecar = snapshot.self
+    return SpiffeId(trust_domain=sidecar.trust_domain, service=service, datacenter=sidecar.datacenter).uri()
+
+
+def subject(service: str, instance: str) -> str:
+    """Return the subject of an instance's certificate as Envoy prints it (RFC 2253: last part first)."""
+    return _format_subject(
+        x509.NameAttribute(NameOID.COMMON_NAME, service[:64]), x509.NameAttribute(NameOID.USER_ID, instance)
+    )
+
+
+def _format_subject(*parts: x509.NameAttribute[str]) -> str:
+    """Return a subject as Envoy's BoringSSL prints it: non-ASCII characters as hexadecimal bytes of UTF-8."""
+    text = x509.Name(parts).rfc4514_string()
+    return "".join(item if item.isascii() else "".join(f"\\{byte:02X}" for byte in item.encode()) for item in text)
+
+
+def _applicable_intentions(snapshot: Snapshot) -> list[Intention]:
+    sidecar = snapshot.self
+    applicable = [
+        intention
+        for intention in snapshot.intentions
+        if not intention.source_peer  # see `node.api.envoy.remote_callers`
+        if intention.destination_name == WILDCARD
+        or (not intention.destination_service and intention.destination_name == sidecar.service)
+        or (intention.destination_service == sidecar.service and intention.destination_name == sidecar.service_id)
+    ]
+    return sorted(applicable, key=lambda item: (-precedence(item), _source(item), _strictness(item)))
+
+
+def _strictness(item: Intention) -> int:
+    return 0 if _action(item) == DENY else 1 if item.permissions else 2
+
+
+def _action(item: Intention) -> str:
+    """Return allow or deny; an intention with neither action nor permissions denies."""
+    allows = item.action == ALLOW or (item.action == ALLOW_JWT and item.jwt is not None)
+    return ALLOW if allows or (item.permissions and item.action != DENY) else DENY
+
+
+def _source(item: Intention) -> Source:
+    if item.source_name == WILDCARD:
+        return ANY_CALLER
+    return (item.source_service, item.source_name) if item.source_service else (item.source_name, "")
+
+
+def _label(source: Source) -> str:
+    """Return a unique name for a source: names may contain colons."""
+    service, instance = (part.replace("\\", "\\\\").replace(":", "\\:") for part in source)
+    return f"{service}:{instance}" if instance else service
+
+
+def _excluding(rule: EnvoyConfig, others: list[EnvoyConfig]) -> EnvoyConfig:
+    if not others:
+        return rule
+    excluded = others[0] if len(others) == 1 else {"or_ids": {"ids": others}}
+    return {"and_ids": {"ids": [rule, {"not_id": excluded}]}}
+
+
+def _revoked_principals(item: Revocation, snapshot: Snapshot) -> list[EnvoyConfig]:
+    if item.kind == "service":
+        return [_uri_is(spiffe_uri(item.value, snapshot))]
+    if item.kind == "serial" and item.value.endswith(ANY_SUFFIX):
+        return [_filter_state_is(SERIAL_KEY, {"prefix": item.value.removesuffix(ANY_SUFFIX).replace(":", "")})]
+    if item.kind == "serial":
+        digits = item.value.replace(":", "").lower()
+        # Envoy prints the number without separators, and may omit a leading zero.
+        return [_filter_state_is(SERIAL_KEY, {"exact": form}) for form in sorted({digits, digits.lstrip("0")})]
+    if item.kind == "instance" and item.service:
+        return [principal((item.service, item.value), snapshot)]
+    if item.kind == "instance":
+        # Match any service: the subject is UID=<instance>,CN=<service>, and the UID is escaped.
+        uid = _format_subject(x509.NameAttribute(NameOID.USER_ID, item.value))
+        return [
+            _filter_state_is(SUBJECT_KEY, {"prefix": uid + ",CN="}),
+            _filter_state_is(SUBJECT_KEY, {"exact": uid}),
+        ]
+    return []
+
+
+def instance_is(service: str, instance: str) -> EnvoyConfig:
+    """Return the RBAC principal of an instance of any service, by its certificate's subject."""
+    return _filter_state_is(SUBJECT_KEY, {"exact": subject(service, instance)})
+
+
+def _uri_is(uri: str) -> EnvoyConfig:
+    return {"authenticated": {"principal_name": {"exact": uri}}}
+
+
+def _filter_state_is(key: str, match: EnvoyConfig) -> EnvoyConfig:
+    return {"filter_state": {"key": key, "string_match": match}}

@@ -1,0 +1,125 @@
+"""The ACL middleware: resolves the request's token, checks its permissions, and filters what the handler can read."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any, cast
+
+from aiohttp import web
+from aiohttp.typedefs import Middleware
+
+from node.api.http.acl.anonymous import mask_filtering
+from node.api.http.acl.filtered_context import filtered_context
+from node.api.http.acl.host_operator import host_operator, is_host_operator
+from node.api.http.requests.body import Body
+from node.api.http.requests.context import OPEN, REQUEST_CONTEXT, Context, Route
+from node.api.http.requests.cross_site import cross_site_error
+from node.api.http.requests.errors import HttpError
+from node.api.http.requests.permit import (
+    COMMAND_AUTHORIZED,
+    PERMISSIONS,
+    PRINCIPAL,
+    TOKEN_WATCHED,
+    require_permissions,
+)
+from node.backend.acl.permissions import denial_message, first_missing
+from node.backend.acl.reading import UNPRIVILEGED, Reader
+from node.backend.acl.tokens import AccessControl, Principal, bearer_token, caller_token, is_anonymous
+from node.errors import Refused
+from raftstate.acl import DENY
+
+log = logging.getLogger("lictor.acl")
+
+Next = Callable[[web.Request], Awaitable[web.StreamResponse]]
+DEFAULT_POLICY_HEADER = "X-Consul-Default-ACL-Policy"
+_BLOCKING_PARAMS = ("index", "hash")
+_NO_ACCESS_RULE = "this endpoint declares no required permissions; please report this bug"
+
+
+def request_token(request: web.Request) -> str:
+    """Return the token secret sent with a request, or an empty string."""
+    return bearer_token(request.headers, request.query.get("token", ""))
+
+
+def create_acl_middleware(ctx: Context, control: AccessControl, routes: Mapping[str, Route]) -> Middleware:
+    """Return the middleware. It must run inside the middleware that converts errors to responses.
+
+    ``routes``: see `routes_by_name`.
+    """
+
+    @web.middleware
+    async def enforce(request: web.Request, handler: Next) -> web.StreamResponse:
+        resource = request.match_info.route.resource
+        if resource is None:
+            return await handler(request)  # 404 or 405, whatever the token
+        route = routes.get(f"{request.method} {resource.canonical}")
+        access = route.access if route is not None else None
+        if route is None or access is None:
+            raise HttpError(403, f"Permission denied: {_NO_ACCESS_RULE}")
+        secret = request_token(request)
+        if not secret and (
+            rejection := cross_site_error(
+                request.method, request.headers, ctx.options.allowed_hosts, tls=request.secure
+            )
+        ):
+            # Without a token the request could come from a web page.
+            raise HttpError(403, rejection)
+        caller_token.set(control.secret_for(secret))  # for this request's task: the servers check the token too
+        if access.kind == OPEN.kind:
+            if not access.unfiltered:
+                request[REQUEST_CONTEXT] = filtered_context(ctx, UNPRIVILEGED)
+            return await handler(request)
+        resolve = partial(control.principal, secret)
+        if is_host_operator(ctx, request, secret):
+            resolve = partial(host_operator, control, secret, ctx.agent.options.node)
+        principal = await resolve()
+        secret_hash = control.hash_for(secret)
+        request[PRINCIPAL] = principal
+        if access.permissions is not None:
+            require_permissions(request, *access.permissions(ctx, request))
+            request[COMMAND_AUTHORIZED] = access.kind == "path"
+        is_blocking = any(name in request.query for name in _BLOCKING_PARAMS)
+        if not access.unfiltered and (is_blocking or not principal.authorizer.allows_everything):
+            request[REQUEST_CONTEXT] = filtered_context(ctx, Reader(principal, resolve))
+        if route.streams and request.method != "PUT":  # a restore may replace its own token
+            return await _run_while_authorized(control, secret, request, handler)
+        response = await handler(request)
+        if is_blocking:
+            # A blocking query may have waited for minutes: check the token's current permissions.
+            principal = await resolve()
+            if missing := first_missing(principal, request.get(PERMISSIONS, ())):
+                raise Refused(denial_message(principal, missing), http_status=403)
+        if is_anonymous(principal):
+            mask_filtering(request, response, principal.authorizer)
+        if "X-Consul-Index" in response.headers:
+            response.headers[DEFAULT_POLICY_HEADER] = "deny" if control.tokens.default == DENY else "allow"
+        content = cast(Any, request.content)
+        if isinstance(content, Body) and content.recorded_query is not None:
+            content.still_authorized = partial(control.has_same_principal, principal, secret, secret_hash)
+        return response
+
+    return enforce
+
+
+async def _run_while_authorized(
+    control: AccessControl, secret: str, request: web.Request, handler: Next
+) -> web.StreamResponse:
+    """Run a streaming handler, and close the connection when the token loses a permission that it needs."""
+
+    def still_authorized(principal: Principal) -> bool:
+        return request[PRINCIPAL].operates_host or first_missing(principal, request.get(PERMISSIONS, ())) is None
+
+    async def watch() -> None:
+        reason = await control.tokens.until_revoked(control.hash_for(secret), still_authorized)
+        if request.transport is not None and not request.get(TOKEN_WATCHED):
+            log.info("%s %s was closed: its token %s", request.method, request.path, reason)
+            request.transport.close()
+
+    watcher = asyncio.get_running_loop().create_task(watch())
+    try:
+        return await handler(request)
+    finally:
+        watcher.cancel()

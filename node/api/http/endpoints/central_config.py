@@ -1,0 +1,73 @@
+"""``?merge-central-config``: services as their sidecars see them, with defaults from configuration entries.
+
+A blocking query wakes when the instances change, but not when the entries change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, TypeVar
+
+import msgspec
+from aiohttp import web
+
+from node.api.http.requests.context import Context
+from node.backend.selection.proxy_mode import with_mode
+from node.backend.selection.proxy_settings import default_protocol, protocol_of, sidecar_config, upstream_config
+from raftstate.model.rows.catalog import CatalogService, InstanceHealth, ServiceInstance, ServiceProxy, Upstream
+
+Entry = Mapping[str, Any]
+Row = TypeVar("Row", InstanceHealth, CatalogService, ServiceInstance)
+
+
+async def central_config(ctx: Context, request: web.Request) -> Callable[[Any], Any] | None:
+    """Return a function that merges the entries' defaults into a row, or None if the request does not ask for it."""
+    if "merge-central-config" not in request.query or request.query.get("peer"):  # local defaults do not apply there
+        return None
+    entries = (await ctx.backend.query("config.list", {"kind": "service-defaults"})).value
+    proxy_defaults = (await ctx.backend.query("config.get", {"kind": "proxy-defaults", "name": "global"})).value
+    defaults = {str(entry["Name"]): entry for entry in entries}
+    return lambda row: merge_defaults(row, defaults, proxy_defaults)
+
+
+def merge_defaults(row: Row, defaults: Mapping[str, Entry], proxy_defaults: Entry | None) -> Row:
+    """Return a row merged with the entries' defaults. Registered values take precedence. Pure."""
+    if isinstance(row, InstanceHealth):
+        return msgspec.structs.replace(row, service=merge_defaults(row.service, defaults, proxy_defaults))
+    if isinstance(row, CatalogService):
+        proxy = _proxy(row.service_name, row.service_proxy, defaults, proxy_defaults)
+        return msgspec.structs.replace(row, service_proxy=proxy)
+    return msgspec.structs.replace(row, proxy=_proxy(row.service, row.proxy, defaults, proxy_defaults))
+
+
+def _proxy(
+    service: str, registered: ServiceProxy | None, defaults: Mapping[str, Entry], proxy_defaults: Entry | None
+) -> ServiceProxy | None:
+    proxy = registered or ServiceProxy()
+    service_defaults = defaults.get(proxy.destination_service_name or service)
+    config = _with_protocol(
+        sidecar_config(proxy.config, service_defaults, proxy_defaults),
+        protocol_of(proxy.config),
+        service_defaults,
+        proxy_defaults,
+    )
+    if registered is None and not config:
+        return None
+
+    def upstream(item: Upstream) -> Upstream:
+        name = item.destination_name
+        config = upstream_config(item.config, name, service_defaults, item.destination_peer.lower())
+        return msgspec.structs.replace(
+            item, config=_with_protocol(config, protocol_of(config), defaults.get(name), proxy_defaults)
+        )
+
+    if registered is not None:
+        proxy = with_mode(proxy, service_defaults, proxy_defaults)
+    return msgspec.structs.replace(proxy, config=config, upstreams=tuple(map(upstream, proxy.upstreams)))
+
+
+def _with_protocol(
+    config: dict[str, Any], declared: str, defaults: Entry | None, proxy_defaults: Entry | None
+) -> dict[str, Any]:
+    protocol = declared or default_protocol(defaults, proxy_defaults)
+    return {**config, "protocol": protocol} if protocol else config

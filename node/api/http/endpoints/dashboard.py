@@ -1,0 +1,135 @@
+"""The data behind the web UI's gateway pages, charts and labels (Lictor extension)."""
+
+from __future__ import annotations
+
+import contextlib
+
+import msgspec
+from aiohttp import web
+
+from node.api.http.endpoints.mesh_status import collector_of
+from node.api.http.requests.context import Context
+from node.api.http.requests.errors import HttpError
+from node.api.http.requests.options import path_part
+from node.api.http.responses.respond import filtered_by_acls, json_response
+from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.reports import GetBreakdown, GetHistory
+from node.backend.selection.gateways import certificate_statuses_of, entries_of
+from node.errors import NoLeader, Refused, Unsupported
+from node.observability.diagnosis.collector import RESTRICTED
+from node.observability.diagnosis.collector.mesh import collect_mesh
+from node.observability.diagnosis.gateway_view import GatewayViews
+from node.observability.diagnosis.objects import object_states
+from node.observability.diagnosis.sliced import diagnose
+from node.observability.traffic.breakdown import ServiceBreakdown
+from node.observability.traffic.history import ServiceHistory
+from raftstate.entries.destination import stored_destination
+from raftstate.entries.gateway_status import Entries
+from raftstate.entries.kinds.service_defaults import SERVICE_DEFAULTS
+from raftstate.model.proxy.breakdown import node_in
+from raftstate.model.proxy.external import GatewayLink
+from raftstate.model.rows.catalog import ALL_GATEWAYS, KIND_TERMINATING_GATEWAY
+from raftstate.model.values.clusters import split_qualified_name
+
+EXTERNAL = "external"
+_UNKNOWN_RPC = (Unsupported, Refused)
+"""What an older server returns for an unknown RPC: Unsupported if ACLs are disabled, and Refused otherwise."""
+
+
+async def history(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Call rate, errors and latency of a service or an ingress gateway over the last hour."""
+    rpc = GetHistory(path_part(request, "service", "service name"))
+    try:
+        return json_response(await call_operator(ctx.unfiltered, rpc))
+    except _UNKNOWN_RPC:
+        return json_response(ServiceHistory())
+
+
+async def breakdown(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """The recent calls to a service by subset, instance and route, and the callers that are not counted."""
+    rpc = GetBreakdown(path_part(request, "service", "service name"))
+    if not _may_read_service(ctx, rpc.service):
+        raise HttpError(403, "Permission denied: the token lacks service:read")
+    try:
+        whole = msgspec.convert(await call_operator(ctx.unfiltered, rpc), ServiceBreakdown)
+    except Unsupported:
+        raise HttpError(400, "the server runs a release before 0.7.0, which has no breakdown: upgrade it") from None
+    visible = msgspec.structs.replace(
+        whole,
+        instances=tuple(row for row in whole.instances if ctx.may_read("node", node_in(row.name))),
+        uncounted=tuple(row for row in whole.uncounted if _may_read_service(ctx, row.service)),
+        silent=tuple(node for node in whole.silent if ctx.may_read("node", node)),
+    )
+    return json_response(visible, headers=filtered_by_acls(visible != whole))
+
+
+def _may_read_service(ctx: Context, name: str) -> bool:
+    """``web@dc2`` also needs the permission for ``web``."""
+    return ctx.may_read("service", name) and ctx.may_read("service", split_qualified_name(name)[0])
+
+
+async def gateways(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """All gateways, with the state and traffic of their listeners, routes and certificates."""
+    return await _gateway_response(ctx, "")
+
+
+async def gateway(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """One gateway, with the state and traffic of its listeners, routes and certificates."""
+    return await _gateway_response(ctx, path_part(request, "gateway", "gateway name"))
+
+
+async def service_kinds(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Map each gateway's name to its kind, and each external service's name to ``external``."""
+    entries = await entries_of(ctx.backend, mode="stale")
+    kinds = await _gateway_kinds(ctx, entries)
+    external = [
+        name for (kind, name), entry in entries.items() if kind == SERVICE_DEFAULTS.name and stored_destination(entry)
+    ]
+    for name, kind in kinds.items():
+        external += await _external_services(ctx, kind, name)
+    return json_response(dict.fromkeys(sorted(external), EXTERNAL) | kinds)
+
+
+async def _gateway_response(ctx: Context, only: str) -> web.StreamResponse:
+    """Respond with the gateway named ``only``, or with the list of all gateways if it is empty."""
+    entries = await entries_of(ctx.backend, mode="stale")
+    kinds = {name: kind for name, kind in (await _gateway_kinds(ctx, entries)).items() if only in ("", name)}
+    if only and not kinds:
+        raise HttpError(404, f"there is no gateway named {only[:80]!r}: it has no entry and is not registered")
+    views = await _views(ctx, entries, only) if kinds else GatewayViews(entries)
+    gateway_views = [
+        views.view(kind, name, await _external_services(ctx, kind, name)) for name, kind in kinds.items()
+    ]
+    return json_response(
+        gateway_views[0] if only else gateway_views, headers=filtered_by_acls(not collector_of(ctx).sees_everything)
+    )
+
+
+async def _gateway_kinds(ctx: Context, entries: Entries) -> dict[str, str]:
+    """Return the kind of each gateway that has an entry or is registered, sorted by name."""
+    proxies = (await collector_of(ctx).traffic()).proxies
+    registered = {proxy.service: proxy.kind for proxy in proxies if proxy.kind in ALL_GATEWAYS}
+    return dict(sorted((registered | {name: kind for kind, name in entries if kind in ALL_GATEWAYS}).items()))
+
+
+async def _external_services(ctx: Context, kind: str, gateway: str) -> list[str]:
+    if kind != KIND_TERMINATING_GATEWAY:
+        return []
+    links = await ctx.unfiltered.query("gateway.services", {"gateway": gateway}, mode="stale")
+    return [link.service for link in links.decode(list[GatewayLink]) if ctx.may_read("service", link.service)]
+
+
+async def _views(ctx: Context, entries: Entries, gateway: str) -> GatewayViews:
+    """Collect the states and the traffic of one gateway, or of all."""
+    services = sorted((await ctx.backend.query("catalog.services", {}, mode="stale")).raw)
+    collector = collector_of(ctx)
+    traffic = await collector.route_traffic(gateway)
+    if ctx.backend.contact().known_leader:
+        with contextlib.suppress(NoLeader):
+            evidence, _ = await collect_mesh(collector)
+            objects = list(object_states(await diagnose(evidence)).values())
+            acme = await certificate_statuses_of(ctx.unfiltered, entries)
+            return GatewayViews(
+                entries, services, objects, "" if collector.sees_everything else RESTRICTED, acme, traffic
+            )
+    return GatewayViews(entries, services, unverified="there is no leader", traffic=traffic)

@@ -1,0 +1,122 @@
+"""``/v1/event``: user events, visible to every agent.
+
+Consul distributes events by gossip, which Lictor does not use. Each event is stored as a key under :data:`PREFIX`,
+which every agent can read. The last :data:`EVENTS_MAX` are kept.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+
+import msgspec
+from aiohttp import web
+
+from node.api.http.requests.context import FILTER, Context, Routes, requires_write
+from node.api.http.requests.errors import BadRequest
+from node.api.http.requests.options import path_part, read_options
+from node.api.http.responses.respond import filtered_by_acls, json_response
+from node.api.http.writes.ids import new_id
+from node.api.http.writes.writing import read_body, write
+from raftstate.entries.http_validation import regex_problem
+from raftstate.model.rows.kv import KVEntry
+from raftstate.model.values.regex import compile_regex
+from raftstate.model.wire import Wire
+from raftstate.state import commands
+
+routes = Routes("event", read=FILTER)
+
+PREFIX = "_lictor/events/"
+EVENTS_MAX = 256
+PAYLOAD_MAX = 512
+"""Consul's events must fit in a UDP packet. The same limit keeps them small here."""
+
+
+class Event(Wire, frozen=True):
+    """A user event. ``payload`` is base64, null when there is none."""
+
+    id: str
+    name: str
+    payload: str | None = None
+    node_filter: str = ""
+    service_filter: str = ""
+    tag_filter: str = ""
+    version: int = 1
+    l_time: int = msgspec.field(default=0, name="LTime")
+
+
+@routes.add("PUT", "/v1/event/fire/{name:.*}", access=requires_write("event", "name"), body=bytes, response=Event)
+async def fire(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Fire an event. ``?node=``, ``?service=`` and ``?tag=`` are regular expressions that select recipients."""
+    name, query = path_part(request, "name", "name"), request.query
+    if query.get("tag") and not query.get("service"):
+        raise BadRequest("Cannot provide tag filter without service filter")
+    payload = await read_body(request, PAYLOAD_MAX)
+    event = Event(
+        id=new_id(request, "event"),
+        name=name,
+        payload=base64.b64encode(payload).decode() if payload else None,
+        node_filter=_pattern(query.get("node", "")),
+        service_filter=_pattern(query.get("service", "")),
+        tag_filter=_pattern(query.get("tag", "")),
+    )
+    await write(ctx, request, commands.KVSet(key=PREFIX + event.id, value=msgspec.json.encode(event)))
+    existing = (await ctx.unfiltered.query("kv.list", {"prefix": PREFIX})).decode(list[KVEntry])
+    oldest_first = sorted(existing, key=lambda entry: entry.create_index)
+    for entry in oldest_first[: max(len(existing) - EVENTS_MAX, 0)]:
+        await ctx.unfiltered.apply(commands.KVDelete(key=entry.key))
+    return json_response(event)
+
+
+def _pattern(text: str) -> str:
+    if len(text) > 256:
+        raise BadRequest("an event filter must be at most 256 characters long")
+    if problem := regex_problem(text):
+        raise BadRequest(f"Invalid filter {problem}")
+    return text
+
+
+def _matches(pattern: str, text: str) -> bool:
+    return compile_regex(pattern).search(text) is not None
+
+
+def targets_this_node(ctx: Context, event: Event) -> bool:
+    """Whether an event is for this node."""
+    if event.node_filter and not _matches(event.node_filter, ctx.agent.options.node):
+        return False
+    if not event.service_filter:
+        return True
+    return any(
+        _matches(event.service_filter, service.row.service)
+        and (not event.tag_filter or any(_matches(event.tag_filter, tag) for tag in service.row.tags))
+        for service in ctx.local.services.values()
+    )
+
+
+@routes.add("GET", "/v1/event/list", response=list[Event])
+async def list_all(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Recent events for this node, oldest first, filtered by ``?name=``. Supports blocking queries."""
+    options, name_filter = read_options(request.query, request.headers), request.query.get("name", "")
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + options.wait_s
+    while True:
+        result, events, hidden = await ctx.unfiltered.query("kv.list", {"prefix": PREFIX}), [], False
+        for entry in sorted(result.decode(list[KVEntry]), key=lambda entry: entry.create_index):
+            event = msgspec.json.decode(entry.value or b"{}", type=Event)
+            if not ctx.may_read("event", event.name):
+                hidden = True
+            elif targets_this_node(ctx, event) and (not name_filter or event.name == name_filter):
+                events.append(msgspec.structs.replace(event, l_time=entry.create_index))
+        index = index_of(events[-1].id) if events else 1
+        remaining_s = deadline - loop.time()
+        if index != options.min_index or remaining_s <= 0:
+            break
+        await ctx.backend.wait_for_change("kv.list", {"prefix": PREFIX}, result.index, remaining_s)
+    return json_response(events, headers={"X-Consul-Index": str(index), **filtered_by_acls(hidden)})
+
+
+def index_of(event_id: str) -> int:
+    """Return the ``X-Consul-Index`` of a list that ends with this event. Consul clients compute it from the ID
+    too."""
+    digits = event_id.replace("-", "")
+    return int(digits[:16], 16) ^ int(digits[16:], 16)

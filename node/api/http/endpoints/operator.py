@@ -1,0 +1,309 @@
+"""``/v1/operator``: Raft membership, autopilot, usage, and fault injection for local clusters."""
+
+from __future__ import annotations
+
+from typing import TypedDict
+
+from aiohttp import web
+
+from node.api.http.reads.instances import CatalogInstances
+from node.api.http.reads.reading import headers_of
+from node.api.http.requests.body import IndexedBody
+from node.api.http.requests.context import OPERATOR_READ, OPERATOR_WRITE, Context, Routes
+from node.api.http.requests.errors import BadRequest, HttpError
+from node.api.http.requests.options import cas_index, query_bool
+from node.api.http.responses.common import FreshnessRow
+from node.api.http.responses.respond import freshness, json_response
+from node.api.http.writes.writing import body_as, write
+from node.backend.overload.callers import load_request
+from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.levels import finalize_error
+from node.backend.protocol.load_rpcs import CALLERS_MAX, Load, ServerLoad
+from node.backend.protocol.operator_rpcs import (
+    AddPeer,
+    AutopilotHealth,
+    AutopilotSettings,
+    Block,
+    Blocked,
+    FinalizeResult,
+    FinalizeUpgrade,
+    GetAutopilotHealth,
+    GetAutopilotSettings,
+    GetRaftConfiguration,
+    GetRaftStatus,
+    RaftConfiguration,
+    RemovePeer,
+    TransferLeader,
+)
+from node.backend.selection.server_names import SERVER_SERVICE
+from node.config.input.consul_json import Duration
+from node.errors import NodeError, Unsupported
+from node.server.backend.raft_servers import raft_servers
+from node.server.membership.autopilot import DEFAULTS, state
+from raftstate.model.rows.autopilot import AutopilotConfig
+from raftstate.model.rows.catalog import Node
+from raftstate.model.values.durations import format_duration
+from raftstate.model.values.input_warnings import warn
+from raftstate.model.wire import Wire
+from raftstate.state.commands import SetAutopilot
+
+
+class TransferResponse(TypedDict):
+    """``/v1/operator/raft/transfer-leader``."""
+
+    Success: bool
+
+
+class AutopilotStateServer(TypedDict):
+    """A server as autopilot's state shows it."""
+
+    ID: str
+    Name: str
+    Address: str
+    NodeStatus: str
+    Version: str
+    LastContact: str
+    LastTerm: int
+    LastIndex: int
+    Healthy: bool
+    StableSince: str
+    ReadReplica: bool
+    Status: str
+    Meta: dict[str, str]
+    NodeType: str
+
+
+class AutopilotState(TypedDict):
+    """``/v1/operator/autopilot/state``."""
+
+    Healthy: bool
+    FailureTolerance: int
+    OptimisticFailureTolerance: int
+    Servers: dict[str, AutopilotStateServer]
+    Leader: str
+    Voters: list[str]
+
+
+class UsageRow(TypedDict):
+    """Counts of one datacenter."""
+
+    Nodes: int
+    Services: int
+    ServiceInstances: int
+    ConnectServiceInstances: dict[str, int]
+    BillableServiceInstances: int
+    """Consul's name for the instances that are neither proxies, gateways nor servers."""
+
+
+class Usage(FreshnessRow):
+    """``/v1/operator/usage``."""
+
+    Usage: dict[str, UsageRow]
+
+
+_MESH_KINDS = (
+    "api-gateway", "connect-native", "connect-proxy", "ingress-gateway", "mesh-gateway", "terminating-gateway",
+)  # fmt: skip
+routes = Routes("operator", read=OPERATOR_READ, write=OPERATOR_WRITE)
+
+
+@routes.add("GET", "/v1/operator/raft/configuration", response=RaftConfiguration)
+async def configuration(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """The Raft peers. With ``?stale``, any server responds, even without a leader."""
+    if "stale" in request.query:
+        status = await call_operator(ctx.backend, GetRaftStatus())
+        members = ((member["id"], member["address"], member["voter"]) for member in status["members"])
+        names = {member["id"]: member.get("node", member["id"]) for member in status["members"]}
+        return json_response({"Servers": raft_servers(members, status["leader"], names), "Index": 0})
+    raft_configuration = await call_operator(ctx.backend, GetRaftConfiguration())
+    return json_response(raft_configuration | {"Index": 0})  # Consul's is always 0
+
+
+@routes.add("DELETE", "/v1/operator/raft/peer", response=bool)
+async def remove_peer(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Remove a server: ``?id=`` or ``?address=``. ``?force=true`` removes it even if that loses the quorum."""
+    provided = {name: request.query[name] for name in ("id", "address") if request.query.get(name)}
+    if len(provided) != 1:
+        raise BadRequest("Must specify either ?id with the server's ID or ?address with IP:port of peer to remove")
+    try:
+        await call_operator(ctx.backend, RemovePeer(**provided, force=query_bool(request, "force")))
+    except NodeError as error:
+        if error.http_status != 404:
+            raise
+        ((name, value),) = provided.items()
+        raise HttpError(500, f'{name} "{value}" was not found in the Raft configuration: {error}') from error
+    return json_response(True)
+
+
+@routes.add("PUT", "/v1/operator/raft/peer", response=bool)
+async def add_peer(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Add a running server by ``?id=`` (its node name) and ``?address=``. It votes once it has caught up.
+
+    A Lictor extension, which must be called on a server. A server with ``join = true`` does this automatically.
+    """
+    provided = {name: request.query.get(name, "") for name in ("id", "address")}
+    if not all(provided.values()):
+        raise BadRequest("Must specify ?id with the server's node name and ?address with its RPC host:port")
+    await call_operator(ctx.backend, AddPeer(**provided))
+    return json_response(True)
+
+
+@routes.add("POST PUT", "/v1/operator/raft/transfer-leader", response=TransferResponse)
+async def transfer_leader(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Transfer leadership to another server."""
+    await call_operator(ctx.backend, TransferLeader(request.query.get("id", "")))
+    return json_response({"Success": True})
+
+
+@routes.add("GET", "/v1/operator/autopilot/health", response=AutopilotHealth, statuses=(200, 429))
+async def autopilot_health(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """The servers' health and failure tolerance. Returns 429 if the cluster is unhealthy."""
+    health = await call_operator(ctx.backend, GetAutopilotHealth())
+    return json_response(health, status=200 if health.get("Healthy") else 429)
+
+
+@routes.add("GET", "/v1/operator/autopilot/state", response=AutopilotState)
+async def autopilot_state(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """The autopilot state: the leader, the voters, and each server's health."""
+    body = state(await call_operator(ctx.backend, GetAutopilotHealth()))
+    nodes = await ctx.backend.query("catalog.nodes", {}, mode="stale")
+    node_ids = {row.node: row.id or row.node for row in nodes.decode(list[Node])}
+    ids = {id: node_ids.get(row["Name"], id) for id, row in body["Servers"].items()}
+    body["Servers"] = {ids.get(id, id): row | {"ID": ids.get(id, id)} for id, row in body["Servers"].items()}
+    body["Leader"] = ids.get(body["Leader"], body["Leader"])
+    body["Voters"] = [ids.get(id, id) for id in body["Voters"]]
+    return json_response(body)
+
+
+@routes.add("GET", "/v1/operator/autopilot/configuration", response=AutopilotSettings)
+async def autopilot_configuration(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """The autopilot configuration: dead server cleanup and health thresholds."""
+    return json_response(await call_operator(ctx.backend, GetAutopilotSettings()))
+
+
+class AutopilotBody(IndexedBody, frozen=True):
+    """``PUT /v1/operator/autopilot/configuration``. Omitted fields are reset to their defaults."""
+
+    cleanup_dead_servers: bool = DEFAULTS.cleanup_dead_servers
+    max_trailing_logs: int = DEFAULTS.max_trailing_logs
+    min_quorum: int = DEFAULTS.min_quorum
+    last_contact_threshold: Duration = 0.0
+    server_stabilization_time: Duration = 0.0
+    redundancy_zone_tag: str = ""
+    disable_upgrade_migration: bool = False
+    upgrade_version_tag: str = ""
+    remove_server_after: str | None = None
+
+
+@routes.add("PUT", "/v1/operator/autopilot/configuration", body=AutopilotBody, response=bool)
+async def set_autopilot_configuration(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Update the autopilot configuration. With ``?cas=``, only if its ModifyIndex matches."""
+    body = await body_as(ctx, request, AutopilotBody)
+    current = await call_operator(ctx.backend, GetAutopilotSettings())
+    if body.remove_server_after and body.remove_server_after != current["RemoveServerAfter"]:
+        raise BadRequest(
+            f"RemoveServerAfter can only be {current['RemoveServerAfter']!r} here: it is set by "
+            "liveness.remove_server_after in cluster.toml"
+        )
+    # Clients send back what they read, including defaults. Do not store those, so that the write also works while
+    # older servers cannot store these fields.
+    stored = (await ctx.unfiltered.query("operator.autopilot", {})).decode(AutopilotConfig)
+    threshold_s = body.last_contact_threshold
+    if format_duration(threshold_s) == current["LastContactThreshold"]:
+        threshold_s = stored.last_contact_threshold_s
+    disable_migration = body.disable_upgrade_migration
+    if disable_migration == current["DisableUpgradeMigration"]:
+        disable_migration = stored.disable_upgrade_migration
+    config = AutopilotConfig(
+        body.cleanup_dead_servers,
+        body.max_trailing_logs or DEFAULTS.max_trailing_logs,  # Go clients send 0 for an unset field
+        body.min_quorum,
+        last_contact_threshold_s=threshold_s,
+        server_stabilization_time_s=body.server_stabilization_time,
+        redundancy_zone_tag=body.redundancy_zone_tag,
+        disable_upgrade_migration=disable_migration,
+        upgrade_version_tag=body.upgrade_version_tag,
+    )
+    if config.redundancy_zone_tag:
+        warn("RedundancyZoneTag has no effect: there are no redundancy zones, and every server becomes a voter")
+    if config.upgrade_version_tag:
+        warn("UpgradeVersionTag has no effect: there is no automated upgrade migration")
+    return json_response(await write(ctx, request, SetAutopilot(config, cas_index(request))))
+
+
+@routes.add("GET", "/v1/operator/usage", response=Usage)
+async def usage(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Counts of nodes, services and instances."""
+    nodes = await ctx.backend.query("catalog.nodes", {})
+    services = await ctx.backend.query("catalog.services", {})
+    mesh = dict.fromkeys(_MESH_KINDS, 0)
+    instances = applications = 0
+    async for row in CatalogInstances(ctx, services.raw):
+        service = row.service
+        instances += 1
+        applications += not service.kind and service.service != SERVER_SERVICE
+        if kind := service.kind or ("connect-native" if service.connect_native else ""):
+            mesh[kind] = mesh.get(kind, 0) + 1
+    entry: UsageRow = {
+        "Nodes": len(nodes.raw),
+        "Services": len(services.raw),
+        "ServiceInstances": instances,
+        "ConnectServiceInstances": mesh,
+        "BillableServiceInstances": applications,
+    }
+    body: Usage = {
+        "Usage": {ctx.datacenter: entry},
+        **freshness(ctx.backend.contact(), "leader", index=max(nodes.index, services.index, 1)),
+    }
+    return json_response(body, headers=headers_of(max(nodes, services, key=lambda result: result.index)))
+
+
+class Partition(Wire, frozen=True):
+    """``PUT /v1/operator/debug/partition``."""
+
+    peers: tuple[str, ...] = ()
+    one_way: bool = False
+
+
+@routes.add("PUT", "/v1/operator/debug/partition", response=Blocked)
+async def partition(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Simulate a network partition between this node and the named nodes (local clusters only).
+
+    With ``OneWay``, only incoming frames are dropped. An empty list ends the partition.
+    """
+    if not ctx.options.fault_injection:
+        raise HttpError(403, "fault injection is off: set fault_injection = true in cluster.toml")
+    body = await body_as(ctx, request, Partition, optional=True)
+    try:
+        return json_response(await call_operator(ctx.backend, Block(list(body.peers), body.one_way)))
+    except NodeError as error:
+        raise HttpError(error.http_status, str(error)) from error
+
+
+@routes.add("GET", "/v1/operator/new-defaults", response=list[str])
+async def new_defaults(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """The names of the changed defaults that apply to this cluster."""
+    result = await ctx.backend.query("config.new_defaults", {})
+    return json_response(result.decode(list[str]))
+
+
+@routes.add("PUT", "/v1/operator/upgrade/finalize", response=FinalizeResult)
+async def finalize_upgrade(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Finalize an upgrade: enable all of this release's features, and give up the rollback."""
+    try:
+        return json_response(await call_operator(ctx.backend, FinalizeUpgrade()))
+    except Unsupported:
+        raise finalize_error({"a server": 0}) from None
+
+
+@routes.add("GET", "/v1/operator/callers", response=Load)
+async def callers(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """The costliest callers of the servers and of this agent, and each server's stalls. Works without a leader."""
+    limit = request.query.get("limit", "20")
+    if not (limit.isdecimal() and len(limit) < 10 and 1 <= int(limit) <= CALLERS_MAX):
+        raise BadRequest(f"limit must be a number from 1 to {CALLERS_MAX}")
+    rpc = load_request(ctx.agent.options, ctx.datacenter, int(limit))
+    try:
+        return json_response(await call_operator(ctx.backend, rpc))
+    except Unsupported:  # release 0.6.0
+        return json_response(Load(servers=(ServerLoad("all servers", error="a server runs an older release"),)))

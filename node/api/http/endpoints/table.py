@@ -1,0 +1,35 @@
+"""All endpoints of the API, in matching order."""
+
+from __future__ import annotations
+
+import importlib
+
+from aiohttp import web
+
+from node.api.http.requests.context import Route
+
+ENDPOINT_MODULES = (
+    "status", "agent", "metrics", "monitor", "agent_services", "agent_checks", "agent_connect", "catalog", "health",
+    "gateways", "intentions", "certificate_authority", "operator", "kv", "session", "txn", "batch", "config", "event",
+    "coordinate", "snapshot", "prepared_queries", "acl.policies", "acl.templated_policies", "acl.auth_methods",
+    "acl.login", "replication", "acl.tokens", "node_certificates", "internal", "discovery", "mesh", "diagnosis",
+    "external", "acme", "federation", "ports", "sidecar_startup", "kubernetes", "open_calls", "settings",
+    "virtual_addresses", "peering", "cluster_keys", "audit_log", "migration", "canary", "openapi", "unsupported",
+)  # fmt: skip
+"""The modules of this package that define ``routes``."""
+
+
+def all_routes() -> list[Route]:
+    """Return every route, including those of the web UI."""
+    modules = (*(f"node.api.http.endpoints.{name}" for name in ENDPOINT_MODULES), "node.api.http.ui.files")
+    return [route for module in modules for route in importlib.import_module(module).routes.table]
+
+
+def canonical(path: str) -> str:
+    """Return a route's path as aiohttp names its resource: parameters without their patterns."""
+    return str(web.UrlDispatcher().add_resource(path).canonical)
+
+
+def routes_by_name() -> dict[str, Route]:
+    """Return every endpoint by method and path, such as ``GET /v1/kv/{key}``."""
+    return {f"{method} {canonical(route.path)}": route for route in all_routes() for method in route.methods}

@@ -1,0 +1,1 @@
+"""What read endpoints share: blocking queries, filters and lists."""

@@ -1,0 +1,140 @@
+"""Validates filter expressions against the type of an endpoint's rows, and applies them in slices.
+
+An expression with an unknown field would never match, and its empty result would look like a valid one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import cache, partial
+from time import perf_counter
+from types import NoneType, UnionType
+from typing import Any, Literal, NotRequired, Union, get_args, get_origin, get_type_hints, is_typeddict
+
+from msgspec import Struct, to_builtins
+
+from node.backend.fairness.scheduler import pause
+from raftstate.model.values.filter import BadFilter, Branch, Comparison, compile_in_steps
+
+RowFilter = Callable[[Any], Awaitable[bool]]
+
+PAUSE_EVERY_S = 0.0002
+"""`pause` reads the CPU clock, which costs more than most comparisons."""
+EXPRESSION_CHARS_MAX = 64 * 1024
+"""Generated filters, such as Dapr's, have a comparison for each service."""
+FILTERS_MAX = 256
+CACHED_CHARS_MAX = 1024 * 1024
+_FILTERS: dict[tuple[str, Any], RowFilter] = {}
+"""The most recently compiled filters."""
+_field_types = cache(get_type_hints)
+
+_BOOLEANS = frozenset({"true", "false", "1", "0", "t", "f"})
+_UNTYPED = (Any, object)
+
+_UNFILTERED = frozenset({"Definition"})
+"""Fields that Consul's filters do not support either, because their content varies from row to row."""
+
+
+async def row_filter(expression: str, row: Any) -> RowFilter:
+    """Return the predicate of an expression. ``row``: the rows' type, a TypedDict or a Struct.
+
+    Raises BadFilter unless each comparison fits the type.
+    """
+    if known := _FILTERS.get((expression, row)):
+        return known
+    first = None
+    for step in compile_in_steps(expression, partial(_validate, row=row), length_max=EXPRESSION_CHARS_MAX):
+        first = step
+        await pause()
+    pause_at = 0.0
+
+    async def matches(item: Any) -> bool:
+        nonlocal pause_at
+        fields = to_builtins(item)
+        outcome = first
+        while isinstance(outcome, Branch):
+            outcome = outcome.follow(fields)
+            if perf_counter() >= pause_at:
+                await pause()
+                pause_at = perf_counter() + PAUSE_EVERY_S
+        return bool(outcome)
+
+    _FILTERS[expression, row] = matches
+    while len(_FILTERS) > FILTERS_MAX or sum(len(text) for text, _ in _FILTERS) > CACHED_CHARS_MAX:
+        del _FILTERS[next(iter(_FILTERS))]
+    return matches
+
+
+async def matching(items: Sequence[Any], matches: RowFilter | None) -> Sequence[Any]:
+    """Return the items that pass a filter, if there is one."""
+    return items if matches is None else [item for item in items if await matches(item)]
+
+
+def _validate(comparison: Comparison, row: Any) -> Any:
+    """Validate a comparison. Raises BadFilter.
+
+    Rows may omit a numeric or boolean field whose value is zero. For such a field, return that value.
+    """
+    kind, is_struct_field = row, True
+    for depth, part in enumerate(comparison.path):
+        is_struct_field = is_struct_field and _has_fields(kind)
+        kind = _field(kind, part)
+        if kind is None:
+            raise BadFilter(f'Selector "{".".join(comparison.path[: depth + 1])}" is not valid')
+    _check_value(comparison, kind)
+    return kind() if is_struct_field and kind in (bool, int, float) else None
+
+
+def _field(kind: Any, name: str) -> Any:
+    """Return the type of a field, or None if it does not exist. For a list, look in its element type."""
+    if kind in _UNTYPED:
+        return Any
+    origin, arguments = get_origin(kind), get_args(kind)
+    if origin in (list, tuple):
+        return arguments[0] if name.isascii() and name.isdigit() else _field(arguments[0], name)
+    if origin is dict:
+        return arguments[1]
+    if not _has_fields(kind) or name in _UNFILTERED:
+        return None
+    fields = (
+        {} if is_typeddict(kind) else dict(zip(kind.__struct_encode_fields__, kind.__struct_fields__, strict=True))
+    )
+    hint = _field_types(kind).get(fields.get(name, name))
+    return None if hint is None else _unwrap(hint)
+
+
+def _has_fields(kind: Any) -> bool:
+    return is_typeddict(kind) or (isinstance(kind, type) and issubclass(kind, Struct))
+
+
+def _unwrap(kind: Any) -> Any:
+    """Return a type without ``NotRequired`` and ``None``."""
+    if get_origin(kind) is NotRequired:
+        kind = get_args(kind)[0]
+    if get_origin(kind) in (Union, UnionType):
+        return next((arg for arg in get_args(kind) if arg is not NoneType), Any)
+    return kind
+
+
+def _check_value(comparison: Comparison, kind: Any) -> None:
+    """Reject a comparison that no value of the type can satisfy."""
+    path, operator, text = ".".join(comparison.path), comparison.operator, comparison.text
+    if kind in _UNTYPED or operator == "empty":
+        return
+    composite = _has_fields(kind) or get_origin(kind) in (dict, list, tuple)
+    if composite and operator in ("equal", "matches"):
+        raise BadFilter(f'Invalid match operator "{_OPERATOR_NAMES[operator]}" for selector "{path}"')
+    if operator != "equal" or kind is str or get_origin(kind) is Literal:
+        return
+    if kind is bool and text.lower() not in _BOOLEANS:
+        raise BadFilter(f'Failed to coerce value "{text[:40]}" for selector "{path}": expected true or false')
+    if kind in (int, float):
+        try:
+            kind(text)
+        except ValueError:
+            raise BadFilter(
+                f'Failed to coerce value "{text[:40]}" for selector "{path}": expected a number'
+            ) from None
+
+
+_OPERATOR_NAMES = {"equal": "Equal", "matches": "Matches"}

@@ -1,0 +1,78 @@
+"""Buffered request bodies, and the exception that a handler raises to park (suspend) a blocking query."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Mapping
+from typing import Any
+
+from aiohttp import web
+
+from node.backend.fairness.scheduler import scheduler
+from node.backend.interface import Reads
+from raftstate.model.wire import Wire
+
+
+class Body:
+    """A buffered request body with aiohttp's read methods. It also carries the state that `record_query` saves for
+    response caching."""
+
+    __slots__ = ("_data", "may_block", "recorded_query", "still_authorized")
+
+    def __init__(self, data: bytes, *, may_block: bool = True) -> None:
+        self._data = data
+        self.may_block = may_block
+        """False if a blocking query has timed out, so the handler must respond with the current data."""
+        self.recorded_query: tuple[str, Mapping[str, Any], Any] | None = None
+        self.still_authorized: Callable[[], bool] | None = None
+        """Whether the request's token still has the permissions it had when this response was built."""
+
+    def is_eof(self) -> bool:
+        return not self._data
+
+    def read_all(self) -> bytes:
+        data, self._data = self._data, b""
+        return data
+
+    async def iter_any(self) -> AsyncIterator[bytes]:
+        if self._data:
+            yield self.read_all()
+
+    async def readany(self) -> bytes:
+        return self.read_all()
+
+
+class IndexedBody(Wire, frozen=True):
+    """Base class of bodies that clients copy from a response. The indexes that they send back are ignored."""
+
+    create_index: int = 0
+    modify_index: int = 0
+
+
+class Parked(Exception):
+    """Raised by a handler whose blocking query has nothing newer than the request's index. Not an error."""
+
+    def __init__(
+        self,
+        name: str,
+        params: Mapping[str, Any],
+        min_index: int,
+        wait_s: float,
+        *,
+        stale: bool,
+        remote: Reads | None = None,
+    ) -> None:
+        super().__init__(name)
+        self.work = scheduler().current
+        """The request, whose share the wait uses too."""
+        self.remote = remote
+        """The backend to wait on, if the query is for another datacenter."""
+        self.name, self.params, self.min_index, self.wait_s = name, params, min_index, wait_s
+        self.stale = stale
+        """Whether this is a `?stale` read. If so, this node's local state decides whether to wait."""
+
+
+def record_query(request: web.Request, name: str, params: Mapping[str, Any], raw: Any) -> None:
+    """Record the query behind the response to a stale read, and the query's result."""
+    content: Any = request.content
+    if isinstance(content, Body):
+        content.recorded_query = name, params, raw

@@ -1,0 +1,322 @@
+"""The live traffic of the mesh."""
+
+from __future__ import annotations
+
+from typing import NotRequired, TypedDict
+
+from node.backend.protocol.migration_rpcs import MigrationStatus
+from node.backend.protocol.operator_rpcs import PendingUpgrade
+from node.observability.diagnosis.clusters import DatacenterRow, PeeringSummary
+from node.observability.diagnosis.events import FindingEvent
+from node.observability.diagnosis.findings import ObjectState, Problem, Reason, Step
+from node.observability.traffic.breakdown import Figures
+from raftstate.entries.ingress_paths import IngressPath
+from raftstate.model.proxy.jobs import JobStatus
+from raftstate.model.proxy.observations import Dependencies, FailureStreak, ProxyObservations
+from raftstate.model.proxy.permissive import PlaintextReport
+from raftstate.model.proxy.request_tests import MirrorCounts
+from raftstate.model.proxy.sidecar import ProbeResult
+from raftstate.model.proxy.traffic import Refusal, RefusalCause
+
+
+class PairTraffic(TypedDict):
+    """Calls from one service to another."""
+
+    Source: str
+    Destination: str
+    Protocol: str
+    CallsPerSecond: float
+    ErrorsPerSecond: float
+    RefusalsPerSecond: float
+    Active: int
+    P50Ms: float
+    P99Ms: float
+    Calls: int
+    Errors: int
+    Refusals: int
+    LastCall: str
+    LastRefusal: str
+    RefusedBy: Refusal
+    RefusalCause: RefusalCause
+    Audited: int
+    LastAudited: str
+    AuditedBy: Refusal
+    RecentCalls: int
+    RecentErrors: int
+    LastError: str
+    FailedBy: str
+    FailedOn: NotRequired[str]
+    FailureReason: str
+
+
+class LeftOut(TypedDict):
+    """An instance that a caller has temporarily ejected because calls to it failed."""
+
+    Service: str
+    Instance: str
+    Reason: str
+    Until: str
+    Cause: NotRequired[str]
+    Node: NotRequired[str]
+
+
+class OutsideState(TypedDict):
+    """An external service, as reported by a terminating gateway."""
+
+    Service: str
+    Places: list[str]
+    """The service's endpoints."""
+    TLS: bool
+    CertificateNames: list[str]
+    CertificateExpires: str
+    Trouble: str
+
+
+class SidecarState(TypedDict):
+    """A sidecar and its problems."""
+
+    Service: str
+    Instance: str
+    Node: str
+    Kind: str
+    Ready: bool
+    ReportsCalls: bool
+    """False for Envoy. Traffic to its service then includes only HTTP requests sent by Lictor's proxies."""
+    ReportPending: NotRequired[bool]
+    """Whether it has just connected to its agent, and has not sent its first report yet."""
+    Starting: NotRequired[bool]
+    """Whether it or its application was registered less than a minute ago, and has not become healthy yet; or its
+    agent has just started, and waits for it to reconnect."""
+    CertificateExpires: str
+    Trouble: str
+    Intentions: str
+    Connected: bool | None
+    """Whether a process holds its configuration stream; null if the agent does not report this."""
+    Transparent: NotRequired[bool]
+    Redirection: NotRequired[str]
+    """Its redirection rules: ``verified``, ``missing``, ``loop`` or ``unverified``; empty if it needs none."""
+    Configuration: str
+    Tested: str
+    """A description of its active fault injection and mirroring."""
+    TestedBy: str
+    Copied: list[MirrorCounts]
+    """The results of its mirrored requests."""
+    Outside: list[OutsideState]
+    LeftOut: list[LeftOut]
+    Observations: ProxyObservations | None
+    Dependencies: Dependencies | None
+    Plaintext: PlaintextReport | None
+    """With permissive mTLS: its plaintext callers."""
+
+
+class EgressRow(TypedDict):
+    """A service's intercepted connections to one destination that is not in the mesh."""
+
+    Source: str
+    Host: str
+    """A hostname or an IP address; empty for the destinations beyond a sidecar's limit."""
+    Port: int
+    Connections: int
+    """Connections that were passed through."""
+    Failed: int
+    """Those of them that could not be established."""
+    Active: int
+    LastConnection: str
+    Blocked: int
+    LastBlocked: str
+    BlockedBy: str
+    """``mesh-only``, ``local-host``, ``unknown-address``, ``unreadable`` or ``no-upstream``."""
+    BlockedText: str
+
+
+class UnappliedSetting(TypedDict):
+    """A setting of the cluster for which an agent has another value."""
+
+    Node: str
+    Setting: str
+
+
+class DifferingSetting(TypedDict):
+    """An access setting in which an agent differs from the strictest server."""
+
+    Node: str
+    Setting: str
+    Value: str
+
+
+class DeniedLookup(TypedDict):
+    """DNS lookups at one agent whose answers ACLs keep hiding."""
+
+    Node: str
+    Streak: FailureStreak
+
+
+class FailingJob(TypedDict):
+    """A node's background job that keeps failing."""
+
+    Node: str
+    Job: JobStatus
+
+
+class ExpiringToken(TypedDict):
+    """Something on a node that depends on an ACL token with an expiration time."""
+
+    Node: str
+    Kind: str
+    """``sidecar``, ``gateway``, ``registration`` or ``agent``."""
+    Name: str
+    """The instance; for an agent, the kind of token."""
+    Service: str
+    Expires: str
+
+
+class ServiceLatency(TypedDict):
+    """The percentiles of the calls from all callers to a service, or through a gateway."""
+
+    Service: str
+    P50Ms: float
+    P99Ms: float
+
+
+class MeshTraffic(TypedDict):
+    """``/v1/mesh/traffic``."""
+
+    Pairs: list[PairTraffic]
+    Sidecars: list[SidecarState]
+    Silent: list[str]
+    """The nodes whose agents have not reported recently."""
+    Egress: NotRequired[list[EgressRow]]
+    ExpiringTokens: NotRequired[list[ExpiringToken]]
+    UnappliedSettings: NotRequired[list[UnappliedSetting]]
+    DifferingSettings: NotRequired[list[DifferingSetting]]
+    DeniedLookups: NotRequired[list[DeniedLookup]]
+    FailingJobs: NotRequired[list[FailingJob]]
+    TrustingNodes: NotRequired[list[str]]
+    """The nodes whose agents run with ``LICTOR_TRUST_NETWORK``."""
+    Latencies: NotRequired[list[ServiceLatency]]
+    KubernetesServices: NotRequired[list[Figures]]
+    """The calls to each Service, by its mesh name. ``Pairs`` has the same calls by the pods' identities."""
+
+
+class MeshStatus(TypedDict):
+    """``/v1/mesh/status``: counts of the mesh's members, and its problems, worst first."""
+
+    Servers: int
+    Agents: int
+    Services: int
+    Sidecars: int
+    ExternalNodes: int
+    Troubles: list[Problem]
+    Healthy: bool
+    Unverified: str
+    Migration: NotRequired[MigrationStatus]
+    Upgrade: NotRequired[PendingUpgrade]
+    UnverifiedCalls: list[str]
+    Restricted: bool
+    """Whether some checks were skipped because the token may not read their data."""
+    Notes: list[str]
+    Objects: list[ObjectState]
+    Events: list[FindingEvent]
+    Datacenters: list[DatacenterRow]
+    Peerings: list[PeeringSummary]
+    DefaultIntentionPolicy: str
+
+
+class InstanceProbe(ProbeResult, frozen=True, kw_only=True):
+    """A probe of one instance. An empty cause means that a call would be accepted."""
+
+    instance: str
+    node: str
+
+
+class Why(Reason, frozen=True, kw_only=True):
+    """``/v1/mesh/why``: the first problem that blocks calls."""
+
+    status: int
+    tried: tuple[InstanceProbe, ...]
+    """The probe result of each instance that was probed."""
+    troubles: list[str]
+    """The problems of individual instances."""
+    steps: tuple[Step, ...] = ()
+    """For a URL: the stages that the request passes."""
+    changes: list[str] = []
+    """From the audit log: the recent changes to its ``objects``, the newest first."""
+
+
+class IngressRouteStatus(IngressPath, frozen=True, kw_only=True):
+    """``/v1/mesh/outside``: an ingress route to a service, and any problem that blocks it."""
+
+    cause: str
+    text: str
+    remedy: str
+    status: int
+    gates: tuple[str, ...] = ()
+    """The settings on the route that admit only some clients, such as ``JWT``."""
+    changes: list[str] = []
+    """See `Why`."""
+
+
+class PortProbe(TypedDict):
+    """A test connection from another host to a sidecar. An empty cause means that it succeeded."""
+
+    From: str
+    Service: str
+    Instance: str
+    Address: str
+    Cause: str
+    Text: str
+
+
+class SeenRequest(TypedDict):
+    """Requests with one method and path. Both are empty for requests whose details were not recorded."""
+
+    Method: str
+    Path: str
+    LastSeen: str
+
+
+class SeenPair(TypedDict):
+    """Calls from one service to another, as far back as the agents' records go."""
+
+    Source: str
+    Destination: str
+    Protocol: str
+    Calls: int
+    Refusals: int
+    Audited: int
+    Active: int
+    LastCall: str
+    LastRefusal: str
+    LastAudited: str
+    Requests: list[SeenRequest]
+
+
+class TokenUser(TypedDict):
+    """A ``sidecar``, ``gateway``, ``registration`` or ``agent``. ``Name`` is the instance, or the kind of token."""
+
+    Node: str
+    Kind: str
+    Name: str
+    AccessorID: str
+
+
+class MeshTokens(TypedDict):
+    """``/v1/mesh/tokens``. ``Unknown``: the nodes whose agents do not report their tokens."""
+
+    Users: list[TokenUser]
+    Unknown: list[str]
+
+
+class MeshSeen(TypedDict):
+    """``/v1/mesh/seen``. ``Since``: when each node's agent started recording. ``Uncounted``: services with a sidecar
+    that does not report the calls it admits, such as Envoy.
+    """
+
+    Pairs: list[SeenPair]
+    Since: dict[str, str]
+    Silent: list[str]
+    """The nodes whose agents have not reported recently."""
+    Uncounted: list[str]
+    Egress: NotRequired[list[EgressRow]]
+    Unchecked: dict[str, str]
+    """With ``?shared``: the error of each datacenter whose calls are missing."""

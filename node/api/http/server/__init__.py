@@ -1,0 +1,1 @@
+"""The listener, and what happens to a request before its handler runs."""

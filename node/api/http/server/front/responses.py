@@ -1,0 +1,89 @@
+"""Encodes HTTP responses with the same headers and order as aiohttp. Pure, except for the Date header."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from aiohttp import web
+from aiohttp.helpers import rfc822_formatted_time
+from aiohttp.http import SERVER_SOFTWARE
+
+from node.api.http.reads.lists import StreamedList
+from raftstate.model.reason_codes import INTERNAL, REASON_HEADER, TIMEOUT
+
+_BODILESS = frozenset({204, 304})
+
+
+def head_bytes(status: int, reason: str, headers: Mapping[str, str]) -> bytes:
+    """Return the status line and headers. Raises ValueError if a name or value contains a line break."""
+    text = f"HTTP/1.1 {status} {reason}\r\n"
+    for name, value in headers.items():
+        text += name + ": " + value + "\r\n"
+    line_count = len(headers) + 1
+    if text.count("\n") != line_count or text.count("\r") != line_count or "\x00" in text:
+        raise ValueError("a header name or value contains a line break")
+    return (text + "\r\n").encode()
+
+
+class StreamHead(bytes):
+    """The head of a response whose chunked body is yet to be produced."""
+
+    body: StreamedList
+
+
+def encode(response: web.StreamResponse, *, closing: bool) -> tuple[bytes, bool]:
+    """Return a response's bytes, and whether to close the connection. Raises TypeError for a handler's stream."""
+    if not isinstance(response, (web.Response, StreamedList)) or response.prepared:
+        raise TypeError(f"{type(response).__name__} is a streamed response; mark its route with streams=True")
+    body = response.body if isinstance(response, web.Response) else None
+    if body is not None and not isinstance(body, bytes | bytearray):
+        raise TypeError(f"cannot encode a response body of type {type(body).__name__}")
+    headers = response.headers
+    if response.status in _BODILESS:
+        body = None
+        headers.popall("Content-Length", None)
+    elif type(response) is StreamedList:
+        headers["Transfer-Encoding"] = "chunked"
+    elif "Content-Length" not in headers:
+        headers["Content-Length"] = str(len(body) if body else 0)
+    if body:
+        headers.setdefault("Content-Type", "application/octet-stream")
+    if "Date" not in headers:
+        headers["Date"] = rfc822_formatted_time()
+    headers.setdefault("Server", SERVER_SOFTWARE)
+    if closing:
+        headers.setdefault("Connection", "close")
+    closes = headers.get("Connection", "").lower() == "close"
+    head = head_bytes(response.status, response.reason, headers)
+    if type(response) is StreamedList:
+        head = StreamHead(head)
+        head.body = response
+    return head + body if body else head, closes
+
+
+def json_ok(body: bytes) -> bytes:
+    """Return a 200 JSON response, identical to what `encode` returns for a keep-alive connection."""
+    lines = f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\nDate: {rfc822_formatted_time()}\r\n"
+    return f"HTTP/1.1 200 OK\r\n{lines}Server: {SERVER_SOFTWARE}\r\n\r\n".encode() + body
+
+
+def closing_response(status: int, reason: str, text: str) -> bytes:
+    """Return a short plain-text response that closes the connection."""
+    body = text.encode() + b"\n"
+    headers = {
+        "Content-Type": "text/plain; charset=utf-8",
+        "Content-Length": str(len(body)),
+        "Date": rfc822_formatted_time(),
+        "Server": SERVER_SOFTWARE,
+        "Connection": "close",
+    }
+    return head_bytes(status, reason, headers) + body
+
+
+def failure(status: int) -> web.Response:
+    """Return the response to a request whose handler failed."""
+    reason = "504 Gateway Timeout" if status == 504 else "500 Internal Server Error"
+    headers = {REASON_HEADER: TIMEOUT if status == 504 else INTERNAL}
+    return web.Response(
+        status=status, text=f"{reason}: see the agent's log", headers=headers, content_type="text/plain"
+    )

@@ -1,0 +1,99 @@
+"""The runner that serves an aiohttp application through this package's connections instead of aiohttp's."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from typing import Any, cast
+
+from aiohttp import web
+
+from node.api.http.requests.context import CONTEXT
+from node.api.http.server.front.connection import LONG_HEAD_BYTES_MAX, Connection
+from node.api.http.server.front.guards import FrontOptions
+from node.api.http.server.front.listener import HttpListener
+from node.api.http.server.front.long_heads import handle_if_bounded
+from node.api.http.server.front.writes import CommandBuilder, FastWrites
+from node.api.http.server.middleware import guard
+from node.backend.interface import Submitting
+
+AIOHTTP_IDLE_S = 120.0
+"""aiohttp closes its own connections this long after the last response, unless a complete head has arrived."""
+
+
+class FrontRunner(web.AppRunner):
+    """An aiohttp application runner whose sites serve each client with a `Connection`."""
+
+    def __init__(
+        self,
+        app: web.Application,
+        options: FrontOptions,
+        streams: tuple[str, ...],
+        builders: Mapping[tuple[str, str], CommandBuilder],
+    ) -> None:
+        # A handler is cancelled when its client hangs up: a blocking query ends, and the end of a sidecar's stream
+        # is seen at once.
+        super().__init__(
+            app,
+            handler_cancellation=True,
+            access_log=None,
+            shutdown_timeout=1.0,
+            keepalive_timeout=AIOHTTP_IDLE_S,
+            max_line_size=LONG_HEAD_BYTES_MAX,
+            max_field_size=LONG_HEAD_BYTES_MAX,
+            auto_decompress=False,  # `read_body` decompresses; aiohttp would return 500 for a corrupt body
+        )
+        self._options, self._streams, self._builders = options, streams, builders
+        self._listener: HttpListener | None = None
+        self._factory: Any = None
+
+    @property
+    def server(self) -> Any:
+        """The protocol factory that sites listen with; None before `setup`."""
+        return self._factory
+
+    @property
+    def listener(self) -> HttpListener:
+        """The state shared by all connections. Call `setup` first."""
+        assert self._listener is not None
+        return self._listener
+
+    async def setup(self) -> None:
+        """Create the listener."""
+        await super().setup()
+        # The fast paths for writes and repeated reads bypass the middleware, so they are enabled only if all
+        # middleware is known. With ACLs, a cached response is used only after its token has been checked again.
+        ctx = self.app[CONTEXT]
+        backend = ctx.unfiltered
+        expected = [guard] if ctx.access is None else [guard, ctx.enforcer]
+        is_standard = list(self.app.middlewares) == expected
+        acls_disabled = is_standard and ctx.access is None
+        stale_read = backend.query_now if is_standard else None
+        writes = FastWrites(ctx, backend, self._builders) if is_standard and isinstance(backend, Submitting) else None
+        server = cast(web.Server, super().server)
+        server.request_handler = partial(handle_if_bounded, server.request_handler)
+        self._listener = HttpListener(
+            self.app,
+            server,
+            self._options,
+            self._streams,
+            stale_read,
+            backend.wait_for_change,
+            writes,
+            acls_disabled=acls_disabled,
+        )
+        self._factory = partial(Connection, self._listener)
+
+    async def cleanup(self) -> None:
+        """Stop accepting, and drain before aiohttp's own shutdown, which discards whatever arrives during it."""
+        for site in self.sites:
+            await site.stop()
+        if self._listener is not None:
+            await self._listener.drain()
+        await super().cleanup()
+
+    async def shutdown(self) -> None:
+        """End streams, then all other connections."""
+        await super().shutdown()
+        if self._listener is not None:
+            await self._listener.shutdown(1.0)

@@ -1,0 +1,100 @@
+"""The HTTP API's listen addresses: HTTP on loopback, a Unix socket and the container network; HTTPS elsewhere."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import logging
+import os
+import socket
+import ssl
+from pathlib import Path
+
+from aiohttp import web
+
+from node.api.http.server.front.listener import Network
+from node.config.settings import NodeConfig
+from node.errors import PkiError
+from node.host.directory import HostDirectory
+from node.host.inherited_listeners import BACKLOG, LISTENERS, is_plain_ip
+
+log = logging.getLogger("lictor.http")
+
+SOCKET_MODE = 0o660
+RETRY_S = 5.0
+
+
+def open_host_socket(directory: Path) -> socket.socket | None:
+    """Listen on the host socket, if ``lictor setup`` manages the directory. Raises OSError."""
+    files = HostDirectory(directory)
+    return LISTENERS.unix("host socket", files.socket) if files.is_set_up() else None
+
+
+async def serve_host_socket(runner: web.AppRunner, sock: socket.socket) -> None:
+    """Serve the API on the result of `open_host_socket`."""
+    await web.SockSite(runner, sock, backlog=BACKLOG).start()
+
+
+async def start_sites(runner: web.AppRunner, node: NodeConfig, https: ssl.SSLContext | None) -> None:
+    """Listen on all configured addresses except the container address. Raises OSError, PkiError."""
+    if node.http_port:
+        for address in (node.http_address, *node.http_more_addresses):
+            await _site(runner, "http", address, node.http_port).start()
+    if node.https_port:
+        await _site(runner, "https", node.https_address, node.https_port, https).start()
+    if node.http_socket:
+        _remove_old_socket(node.http_socket)
+        await web.UnixSite(runner, node.http_socket, backlog=BACKLOG).start()
+        os.chmod(node.http_socket, SOCKET_MODE)
+
+
+def _site(
+    runner: web.AppRunner, kind: str, address: str, port: int, tls: ssl.SSLContext | None = None
+) -> web.BaseSite:
+    """Return the site for an address, reusing any socket inherited from the previous agent. Raises OSError."""
+    if is_plain_ip(address):
+        return web.SockSite(runner, LISTENERS.tcp(kind, address, port), ssl_context=tls, backlog=BACKLOG)
+    return web.TCPSite(runner, address, port, ssl_context=tls, backlog=BACKLOG)  # a name may have several addresses
+
+
+def _remove_old_socket(name: str) -> None:
+    """Remove the socket of an earlier run; no other agent can be using it, since we hold the data directory lock."""
+    path = Path(name)
+    if path.exists() and not path.is_socket():
+        raise PkiError(f"http_socket {path} exists and is not a socket; remove it, or choose another path")
+    path.unlink(missing_ok=True)
+
+
+async def serve_containers(runner: web.AppRunner, node: NodeConfig, networks: dict[str, Network]) -> None:
+    """Serve this host's containers once their network's address exists, since the container daemon may start later.
+
+    The network is added to ``networks`` so that the listener rejects other clients: a host also accepts traffic for
+    this address on its other interfaces.
+    """
+    address, warned = node.container_address, False
+    while True:
+        network = network_of(address)
+        if network is not None:
+            networks[address] = network
+            await _site(runner, "http", address, node.http_port).start()
+            log.info("http: serving the API to containers in %s at %s:%d", network, address, node.http_port)
+            return
+        if not warned:
+            warned = True
+            log.warning(
+                "http: container_address %s is not assigned to any interface of this host yet; retrying", address
+            )
+        await asyncio.sleep(RETRY_S)
+
+
+def network_of(address: str) -> Network | None:
+    """Return the network of one of this host's addresses; None if no interface has it."""
+    import psutil  # imported late: few agents have a container_address
+
+    for addresses in psutil.net_if_addrs().values():
+        for item in addresses:
+            if item.address.partition("%")[0] == address and item.netmask:
+                mask = item.netmask
+                length = bin(int(ipaddress.ip_address(mask))).count("1")
+                return ipaddress.ip_network(f"{address}/{length}", strict=False)
+    return None

@@ -1,0 +1,1 @@
+"""What write endpoints share: reading a body, checking it, and applying a command."""

@@ -1,0 +1,26 @@
+"""The limits on the size of entries, checked by the agent that receives a write.
+
+The leader enforces them too (`node.server.backend.admission`). This check is needed for dry runs, and for clusters
+whose leader runs an older release.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from node.api.http.requests.context import Context
+from node.api.http.requests.errors import BadRequest
+from node.tasks import VALIDATION
+from raftstate.entries.entry_limits import limit_problem
+from raftstate.state.commands import SetConfigEntry
+
+
+async def require_within_limits(ctx: Context, *changes: Any) -> None:
+    """Reject entries that are above a limit and larger than the stored ones. Raises BadRequest."""
+    for change in changes:
+        if not isinstance(change, SetConfigEntry):
+            continue
+        if await VALIDATION.run(limit_problem, change.kind, change.name, change.entry):
+            stored = (await ctx.unfiltered.query("config.get", {"kind": change.kind, "name": change.name})).value
+            if problem := await VALIDATION.run(limit_problem, change.kind, change.name, change.entry, stored):
+                raise BadRequest(problem)

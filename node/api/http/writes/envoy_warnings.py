@@ -1,0 +1,128 @@
+"""Warns of writes that remove no access, but that Envoy can apply only by closing connections."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from node.api.http.requests.context import Context
+from raftstate.model.proxy.sidecar import settings_of
+from raftstate.model.proxy.sidecar_facts import facts_in
+from raftstate.model.rows.catalog import SIDECAR_SUFFIX, Check
+from raftstate.model.rows.intention import Intention
+from raftstate.model.values.wording import join_names
+
+Entries = Mapping[tuple[str, str], Any]
+"""By kind and name; None for a deleted one."""
+
+_ALL = "connections"
+_INBOUND = "inbound connections"
+_HTTP = "HTTP connections"
+_INBOUND_HTTP = "inbound HTTP connections"
+_CLOSED_BY_SETTING = {
+    "proxy-defaults": {
+        "AccessLogs": _HTTP,
+        "Config.balance_inbound_connections": _INBOUND,
+        "Config.bind_address": _INBOUND,
+        "Config.bind_port": _INBOUND,
+        "Config.envoy_listener_tracing_json": _HTTP,
+        "Config.envoy_public_listener_json": _INBOUND,
+        "Config.envoy_tracing_json": _HTTP,
+        "Config.handshake_timeout_ms": _INBOUND,
+        "Config.local_request_timeout_ms": _INBOUND_HTTP,
+        "Config.protocol": _ALL,
+        "EnvoyExtensions": _INBOUND,
+        "Mode": _ALL,
+        "TransparentProxy.OutboundListenerPort": _ALL,
+    },
+    "service-defaults": {
+        "BalanceInboundConnections": _INBOUND,
+        "EnvoyExtensions": _INBOUND,
+        "LocalRequestTimeoutMs": _INBOUND_HTTP,
+        "Mode": _ALL,
+        "Protocol": "connections to it",
+        "TransparentProxy.OutboundListenerPort": _ALL,
+        "UpstreamConfig.Defaults.BalanceOutboundConnections": _ALL,
+        "UpstreamConfig.Defaults.Protocol": _ALL,
+        "UpstreamConfig.Overrides.BalanceOutboundConnections": _ALL,
+        "UpstreamConfig.Overrides.Protocol": _ALL,
+    },
+    "mesh": {"HTTP.Incoming.RequestNormalization": _INBOUND_HTTP, "TLS.Incoming.ECDHCurves": _INBOUND},
+}
+"""The settings that `node.api.envoy.listeners` puts in a listener or a filter chain."""
+
+
+async def envoy_warnings(
+    ctx: Context, stored: Entries, entries: Entries, intentions: Sequence[Intention]
+) -> list[str]:
+    """Return the warnings about entries and intentions that have not been written yet."""
+    settings = [
+        (kind, name, path, closed)
+        for (kind, name), entry in entries.items()
+        for path, closed in _CLOSED_BY_SETTING.get(kind, {}).items()
+        if _value_at(stored.get((kind, name)), path) != _value_at(entry, path)
+    ]
+    if not (settings or _features(intentions)):
+        return []
+    with_sidecar, with_envoy = await _services_with_proxies(ctx)
+    warnings = []
+    for kind, name, path, closed in settings:
+        affected = with_envoy
+        affects_callers = path == "Protocol" and name in with_sidecar
+        if kind == "service-defaults" and not affects_callers:
+            affected = with_envoy & {name}
+        if affected:
+            warnings.append(_warning(f"{kind} {name!r}: changing {path}", affected, closed))
+    for name in sorted(with_envoy & {item.destination_name for item in intentions}):
+        if not ctx.may_read("intention", name):
+            continue
+        current = await ctx.backend.query("intentions.match", {"by": "destination", "name": name})
+        written = _features(item for item in intentions if item.destination_name == name)
+        if added := sorted(written - _features(current.decode(list[Intention]))):
+            warnings.append(_warning(f"the first intention with {join_names(added)}", {name}, _INBOUND))
+    return warnings
+
+
+def _warning(change: str, services: set[str], closed: str) -> str:
+    return (
+        f"{change} makes the Envoy sidecars of {join_names(sorted(services))} close any {closed} after Envoy's "
+        "--drain-time-s; calls that take longer fail"
+    )
+
+
+def _value_at(value: Any, path: str) -> Any:
+    """Return the value at a path of keys, which continues in each item of a list; None if it is empty."""
+    if not path:
+        return value if value and (not isinstance(value, Mapping) or any(value.values())) else None
+    if isinstance(value, list):
+        return [found for item in value if (found := _value_at(item, path))] or None
+    key, _, rest = path.partition(".")
+    return _value_at(settings_of(value).get(key.lower()), rest)
+
+
+def _features(intentions: Iterable[Intention]) -> set[str]:
+    """Return what the intentions require of every inbound filter chain."""
+    features = set()
+    for intention in intentions:
+        matches = [permission.http for permission in intention.permissions if permission.http is not None]
+        if intention.jwt or any(permission.jwt for permission in intention.permissions):
+            features.add("JWTs")
+        if any(match.header for match in matches):
+            features.add("headers")
+        if any(match.methods for match in matches):
+            features.add("methods")
+    return features
+
+
+async def _services_with_proxies(ctx: Context) -> tuple[set[str], set[str]]:
+    """Return the readable services that have a sidecar, and those that have an Envoy."""
+    checks = (await ctx.backend.query("health.state", {"state": "any"})).decode(list[Check])
+    with_sidecar = set()
+    with_envoy = set()
+    for check in checks:
+        service = check.service_name.removesuffix(SIDECAR_SUFFIX)
+        if service != check.service_name and ctx.may_read("service", service):
+            with_sidecar.add(service)
+            if (facts := facts_in(check)) is not None and facts.is_envoy:
+                with_envoy.add(service)
+    return with_sidecar, with_envoy

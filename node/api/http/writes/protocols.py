@@ -1,0 +1,215 @@
+"""Validates that features which require HTTP, such as splits and L7 intentions, are not used on TCP services.
+
+Consul rejects them too. With a server-first protocol, the sidecar would wait for a request while the caller waits for
+the service. Lictor is more lenient in one case. If no protocol is declared, an intention's permissions imply HTTP, so
+``lictor intentions create -verb`` needs no configuration entry. ``service-intentions`` entries are
+validated as in Consul, where the service's defaults must be written first.
+
+Validation happens where writes arrive, so data that is already stored keeps working and can be changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+from node.api.http.requests.context import Context
+from node.api.http.requests.errors import BadRequest
+from raftstate.entries import INTENTIONS, KINDS
+from raftstate.entries.extensions import EXT_AUTHZ, declared_authz
+from raftstate.entries.kinds.api_gateway import API_GATEWAY
+from raftstate.entries.kinds.ingress_gateway import INGRESS_GATEWAY
+from raftstate.entries.kinds.request_tests import REQUEST_TESTS
+from raftstate.entries.kinds.service_defaults import port_protocols
+from raftstate.entries.rate_limits import rate_limits
+from raftstate.model.proxy.plan import HTTP_PROTOCOLS
+from raftstate.model.rows.intention import WILDCARD, Intention
+from raftstate.state import commands as c
+
+SERVICE_DEFAULTS, PROXY_DEFAULTS, ROUTER = "service-defaults", "proxy-defaults", "service-router"
+GATEWAYS = {API_GATEWAY.name: "http", INGRESS_GATEWAY.name: "tcp"}
+"""The ingress gateway kinds, each with its default listener protocol."""
+Entries = Mapping[tuple[str, str], Mapping[str, Any]]
+
+
+async def validate_protocols(ctx: Context, *changes: Any) -> None:
+    """Reject commands that would leave an HTTP-only feature on a non-HTTP service. Raises BadRequest."""
+    if not any(map(_can_violate, changes)):
+        return
+    stored = (await ctx.unfiltered.query("config.list", {})).value
+    entries = {(entry["Kind"], entry["Name"]): entry for entry in stored}
+    rows = (await ctx.unfiltered.query("intentions.list", {})).decode(list[Intention])
+    l7_services = {row.id: row.destination_service or row.destination_name for row in rows if _is_l7(row)}
+    before, l7_names = violations(entries, l7_services.values()), {WILDCARD, *l7_services.values()}
+    for change in changes:
+        await _apply(ctx, change, entries, l7_services)
+    new = violations(entries, l7_services.values()) - before
+    for change in filter(_has_l7_rules, changes):
+        if change.name not in l7_names and not _protocol(entries, change.name):
+            new.add(_not_http_reason(change.name, "tcp"))
+    if new:
+        raise BadRequest(min(new))
+
+
+async def _apply(ctx: Context, change: Any, entries: dict[tuple[str, str], Any], l7_services: dict[str, str]) -> None:
+    """Apply a change to ``entries`` and to ``l7_services``, which maps the IDs of L7 intentions to their services."""
+    match change:
+        case c.SetConfigEntry(kind=kind, name=name) if kind == INTENTIONS:
+            for id in [id for id, service in l7_services.items() if service == name]:
+                del l7_services[id]
+            if _has_l7_rules(change):
+                l7_services[f"entry {name}"] = name
+        case c.SetConfigEntry(kind=kind, name=name, entry=entry):
+            entries[kind, name] = entry
+        case c.DeleteConfigEntry(kind=kind, name=name):
+            entries.pop((kind, name), None)
+        case c.UpsertIntention(intention=row) if _is_l7(row):
+            l7_services[row.id] = await _destination(ctx, change)
+        case c.UpsertIntention(intention=row):
+            l7_services.pop(row.id, None)
+        case c.DeleteIntention(id=id):
+            l7_services.pop(id, None)
+
+
+def violations(entries: Entries, l7_services: Iterable[str]) -> set[str]:
+    """Return an error message for each violation. ``l7_services``: the services that have L7 intentions. Pure."""
+    messages = set()
+    for kind, name in entries:
+        reason = KINDS[kind].needs_http if kind in KINDS else ""
+        if kind == SERVICE_DEFAULTS and rate_limits(entries[kind, name]):
+            reason = "RateLimits apply only to HTTP requests"
+        if kind == REQUEST_TESTS.name and not any(map(entries[kind, name].get, ("Faults", "Mirrors"))):
+            continue  # Connections apply to any protocol
+        if not reason or (ROUTER, name) in entries:  # with a router, the state machine rejects it
+            continue
+        if (protocols := _listener_protocols(entries, name)) is not None:
+            if protocols == {"tcp"}:
+                text = f"{name!r} has only 'tcp' listeners, and {reason}"
+                messages.add(f"{kind} {name!r}: {text}: set Protocol http on a listener first")
+            continue
+        if kind != REQUEST_TESTS.name and _has_http_port(entries, name):
+            continue
+        if (protocol := _protocol(entries, name) or "tcp") not in HTTP_PROTOCOLS:
+            messages.add(
+                f"{kind} {name!r}: the protocol of {name!r} is {protocol!r}, and {reason}: "
+                "set Protocol to http, http2 or grpc in its service-defaults first"
+            )
+    for (kind, name), entry in entries.items():
+        if kind == REQUEST_TESTS.name:
+            messages |= _request_test_violations(entries, name, entry)
+        messages.update(f"{kind} {name!r}: {EXT_AUTHZ} {text}" for text in _authz_violations(entries, kind, name))
+    for name in l7_services:
+        protocol = _protocol(entries, name)
+        if name != WILDCARD and protocol and protocol not in HTTP_PROTOCOLS and not _has_http_port(entries, name):
+            messages.add(_not_http_reason(name, protocol))
+    return messages
+
+
+def _has_http_port(entries: Entries, name: str) -> bool:
+    return any(protocol in HTTP_PROTOCOLS for _, protocol in port_protocols(entries.get((SERVICE_DEFAULTS, name))))
+
+
+def _authz_violations(entries: Entries, kind: str, name: str) -> Iterator[str]:
+    """Yield why an entry's external authorization cannot be enforced."""
+    entry = entries[kind, name]
+    servers = declared_authz(kind, name, entry)
+    if not servers:
+        return
+    if kind == PROXY_DEFAULTS:
+        if _protocol(entries, WILDCARD) not in HTTP_PROTOCOLS:
+            yield "authorizes only HTTP requests: set Config.protocol to http, http2 or grpc"
+    elif _listener_protocols(entries, name) is not None:
+        yield "applies only to sidecars: at a gateway, use ForwardAuth in the http-route"
+    elif entry.get("Destination"):
+        yield "applies only to sidecars, which an external service does not have"
+    elif any(item.service == name for item in servers):
+        yield "cannot ask the service that it protects: name another Service, or use a URI"
+    elif _protocol(entries, name) not in HTTP_PROTOCOLS and not _has_http_port(entries, name):
+        yield "authorizes only HTTP requests: set Protocol to http, http2 or grpc"
+
+
+def _request_test_violations(entries: Entries, name: str, entry: Mapping[str, Any]) -> set[str]:
+    """Return why a ``request-tests`` entry cannot be applied."""
+    kind, mirror_targets = REQUEST_TESTS.name, list(REQUEST_TESTS.references(entry))
+    if name in mirror_targets:
+        return {f"{kind} {name!r}: Mirrors: {name!r} cannot mirror requests to itself; specify another service"}
+    is_gateway = _listener_protocols(entries, name) is not None
+    if entry.get("Connections") and (is_gateway or _is_external(entries, name)):
+        return {f"{kind} {name!r}: Connections apply only to services with a sidecar: use Faults instead"}
+    parts = (*(entry.get("Faults") or ()), *(entry.get("Mirrors") or ()))
+    if is_gateway and any(part.get("Callers") for part in parts):
+        return {f"{kind} {name!r}: Callers: the clients of a gateway are not services: use Match instead"}
+    mirrored = () if is_gateway else (name,)  # a gateway has its listeners' protocols
+    return {
+        f"{kind} {name!r}: Mirrors need HTTP services, and {item!r} is not one: "
+        "set Protocol to http, http2 or grpc in its service-defaults first"
+        for item in ((*mirrored, *mirror_targets) if mirror_targets else ())
+        if _protocol(entries, item) not in HTTP_PROTOCOLS
+    }
+
+
+def _is_external(entries: Entries, name: str) -> bool:
+    gateways = (entry for (kind, _), entry in entries.items() if kind == "terminating-gateway")
+    is_linked = any(service.get("Name") == name for entry in gateways for service in entry.get("Services") or ())
+    return is_linked or bool(entries.get((SERVICE_DEFAULTS, name), {}).get("Destination"))
+
+
+def _not_http_reason(service: str, protocol: str) -> str:
+    return (
+        f"service {service!r} has protocol {protocol!r}, which is incompatible with L7 intentions permissions "
+        "and JWT: use an Action, or set Protocol to http, http2 or grpc in its service-defaults first"
+    )
+
+
+def _can_violate(change: Any) -> bool:
+    """Whether a command can cause a violation."""
+    if isinstance(change, c.UpsertIntention):
+        return _is_l7(change.intention)
+    if isinstance(change, c.SetConfigEntry):
+        if change.kind in KINDS and KINDS[change.kind].needs_http:
+            return True
+        return change.kind in (SERVICE_DEFAULTS, PROXY_DEFAULTS, *GATEWAYS) or _has_l7_rules(change)
+    return isinstance(change, c.DeleteConfigEntry) and change.kind in (SERVICE_DEFAULTS, PROXY_DEFAULTS)
+
+
+def _is_l7(row: Intention) -> bool:
+    """Whether an intention needs HTTP. A JWT requirement without providers only removes a stored requirement."""
+    return bool(row.permissions or (row.jwt is not None and row.jwt.providers))
+
+
+def _has_l7_rules(change: Any) -> bool:
+    """Whether a command writes a ``service-intentions`` entry with permissions or a JWT requirement."""
+    if not isinstance(change, c.SetConfigEntry) or change.kind != INTENTIONS:
+        return False
+    sources = change.entry.get("Sources") or ()
+    return bool(change.entry.get("JWT")) or any(source.get("Permissions") for source in sources)
+
+
+def _protocol(entries: Entries, service: str) -> str:
+    """Return the protocol from the service's defaults or else the global defaults; empty if neither declares one."""
+    service_protocol = _field(entries.get((SERVICE_DEFAULTS, service)), "protocol")
+    declared = service_protocol or _field(_field(entries.get((PROXY_DEFAULTS, "global")), "config"), "protocol")
+    return declared.lower() if isinstance(declared, str) else ""
+
+
+def _listener_protocols(entries: Entries, name: str) -> set[str] | None:
+    """Return the protocols of a gateway's listeners; None if the service is not a gateway."""
+    for kind, default in GATEWAYS.items():
+        if (entry := entries.get((kind, name))) is not None:
+            return {(_field(item, "protocol") or default).lower() for item in _field(entry, "listeners") or ()}
+    return None
+
+
+def _field(entry: Any, name: str) -> Any:
+    """Return a field, matching its name case-insensitively."""
+    fields = entry if isinstance(entry, Mapping) else {}
+    return next((value for key, value in fields.items() if key.lower() == name), "")
+
+
+async def _destination(ctx: Context, change: c.UpsertIntention) -> str:
+    """Return the service that an intention is for."""
+    row = change.intention
+    if row.destination_service or not change.resolve:
+        return row.destination_service or row.destination_name
+    resolution = (await ctx.unfiltered.query("intentions.resolve", {"reference": row.destination_name})).value
+    return str(resolution.get("Service", row.destination_name))

@@ -1,0 +1,198 @@
+"""Helpers for write endpoints: read a request body, and apply a command through the backend."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import zlib
+from contextlib import nullcontext
+from typing import Any, TypeVar
+
+from aiohttp import web
+
+from node.api.http.requests.body import Body
+from node.api.http.requests.context import CONTEXT, REQUEST_BODY, Context
+from node.api.http.requests.errors import BadRequest, HttpError
+from node.api.http.writes.certificate_keys import with_sealed_keys
+from node.api.http.writes.entry_limits import require_within_limits
+from node.api.http.writes.protocols import validate_protocols
+from node.api.http.writes.write_permissions import authorize_command
+from node.backend.fairness.scheduler import scheduler
+from node.config.input.consul_json import BadJson, loads
+from raftstate.model.values.input_warnings import warn
+from raftstate.state.request_ids import digest_of_request
+
+T = TypeVar("T")
+REQUEST_ID_HEADER = "X-Lictor-Request-Id"
+_UNWRITTEN_BYTES = web.RequestKey("lictor.unwritten_bytes", int)
+"""The size of the decompressed body. The first write of a request is charged for it."""
+_REQUEST_ID = re.compile(r"[A-Za-z0-9._:-]{8,128}")
+
+_CHARSET_PARAMETER = re.compile(r';\s*charset\s*=\s*"?([^\s";]+)', re.IGNORECASE)
+"""aiohttp parses ``Content-Type`` with the email package, which can take over a second for one header."""
+_CHARSET = re.compile(r"us-ascii|utf-?(?:16|32).*|iso-8859-[0-9]{1,2}|windows-125[0-8]", re.IGNORECASE)
+"""Charsets accepted in addition to UTF-8. Python's other codecs are not worth their cost."""
+
+
+def request_id(request: web.Request) -> str | None:
+    """Return the client's id of this write. Retries under the same id are applied once."""
+    provided = request.headers.get(REQUEST_ID_HEADER)
+    if provided is not None and not _REQUEST_ID.fullmatch(provided):
+        raise BadRequest(
+            f"Invalid {REQUEST_ID_HEADER}: must be 8 to 128 characters, using only letters, digits and . _ : -"
+        )
+    return provided
+
+
+def request_digest(request: web.Request) -> str:
+    """Return a digest of a request that has an ID, after its body was read. See `raftstate.state.request_ids`."""
+    if REQUEST_ID_HEADER not in request.headers:
+        return ""
+    return digest_of_request(
+        f"{request.method} {request.rel_url.raw_path} ".encode() + request.get(REQUEST_BODY, b"")
+    )
+
+
+async def write(ctx: Context, request: web.Request, command: Any, *, step: str = "") -> Any:
+    """Apply a command and return its value. Raises Refused (403 without permission), or the backend's errors.
+
+    A request id covers one command, so each further command of a request needs its own ``step``.
+    """
+    if ctx.access is not None:
+        await authorize_command(ctx, request, command)
+    await require_within_limits(ctx, command)
+    await validate_protocols(ctx, command)
+    command = await with_sealed_keys(ctx.backend, command)
+    id = request_id(request)
+    work = scheduler().current
+    size = request.pop(_UNWRITTEN_BYTES, 0)
+    async with nullcontext() if work is None else request.app[CONTEXT].large_writes.turn(work.party, size):
+        return (await ctx.unfiltered.apply(command, request_id=f"{id}/{step}" if id and step else id)).unwrap()
+
+
+async def read_body(request: web.Request, limit: int) -> bytes:
+    """Return the body, decompressed.
+
+    Raises HttpError: 413 above ``limit`` bytes, 408 on a timeout, and 400 or 415 for an invalid or unsupported
+    ``Content-Encoding``.
+    """
+    body = await _read_body(request, limit)
+    request[_UNWRITTEN_BYTES] = len(body)
+    return body
+
+
+async def _read_body(request: web.Request, limit: int) -> bytes:
+    if request.content_length is not None and request.content_length > limit:
+        raise _too_large(limit)
+    content: Any = request.content
+    if isinstance(content, Body):
+        return content.read_all()
+    data = bytearray()
+    try:
+        async with asyncio.timeout(request.app[CONTEXT].options.body_timeout_s):
+            async for chunk in request.content.iter_any():
+                data += chunk
+                if len(data) > limit:
+                    raise _too_large(limit)
+    except TimeoutError:
+        raise body_timeout() from None
+    return decode_content(bytes(data), request.headers.get("Content-Encoding", ""), limit)
+
+
+def body_timeout() -> HttpError:
+    """Return the error for a body that does not arrive in time."""
+    return HttpError(408, "Timed out waiting for the request body", {"Connection": "close"})
+
+
+def _too_large(limit: int) -> HttpError:
+    return HttpError(413, f"Request body too large, max allowed is {limit} bytes.", {"Connection": "close"})
+
+
+def _to_utf8(data: bytes, request: web.Request) -> bytes:
+    """Return a JSON body as UTF-8. Raises BadRequest.
+
+    The charset in ``Content-Type`` is used only if the body is not valid UTF-8: many clients send a default label.
+    """
+    found = _CHARSET_PARAMETER.search(request.headers.get("Content-Type", ""))
+    charset = found[1] if found else None
+    if charset is None or charset.lower() in ("utf-8", "utf8") or _is_utf8(data):
+        return data
+    if not _CHARSET.fullmatch(charset):
+        raise BadRequest(f"Content-Type: the charset {charset[:40]!r} is not supported: send UTF-8")
+    if charset.lower().startswith("utf"):
+        return data  # the JSON decoder detects UTF-16 and UTF-32, and their byte order
+    try:
+        return data.decode(charset).encode()
+    except (LookupError, UnicodeError) as error:
+        raise BadRequest(f"The body is not valid {charset}, the charset in its Content-Type: {error}") from None
+
+
+def _is_utf8(data: bytes) -> bool:
+    try:
+        data.decode()
+    except UnicodeDecodeError:
+        return False
+    return True
+
+
+async def body_as(ctx: Context, request: web.Request, kind: type[T], *, optional: bool = False) -> T:
+    """Return the JSON body as ``kind``. Raises BadRequest, which names the field.
+
+    ``optional``: the body may be empty, in which case all fields have their defaults.
+    """
+    data = request.get(REQUEST_BODY)  # already read if the request was redirected to another datacenter
+    if data is None:
+        data = request[REQUEST_BODY] = await read_body(request, ctx.options.body_bytes_max)
+    try:
+        return loads(_to_utf8(data, request), kind, optional=optional)
+    except BadJson as error:
+        raise BadRequest(str(error)) from error
+
+
+_SUPPORTED = frozenset({"gzip", "x-gzip", "deflate"})
+_UNSUPPORTED = frozenset({"br", "zstd", "compress", "x-compress", "aes128gcm", "dcb", "dcz", "exi", "pack200-gzip"})
+"""The other content codings in IANA's registry."""
+_CODINGS_MAX = 4
+_STREAMS_MAX = 1024
+"""Concatenated in one body. Each costs a copy of the rest."""
+
+
+def decode_content(data: bytes, header: str, limit: int) -> bytes:
+    """Return a body as it was before the codings in its ``Content-Encoding`` header were applied (RFC 9110, 8.4).
+
+    A name that is not a content coding is ignored with a warning: many Java clients put their charset there.
+    Raises HttpError: 415 for an unsupported coding, 400 for a corrupt or truncated body, 413 above ``limit`` bytes.
+    """
+    codings = [item.strip().lower() for item in header.split(",")]
+    if len(codings) > _CODINGS_MAX or not _UNSUPPORTED.isdisjoint(codings):
+        raise HttpError(415, f"Content-Encoding {header[:40]!r} is not supported: send gzip, deflate, or none")
+    for coding in reversed(codings):
+        if coding in _SUPPORTED:
+            data = _decompress(data, coding, limit)
+        elif coding not in ("", "identity"):
+            warn(f"Content-Encoding {coding[:40]!r} is not a known compression format, and is ignored")
+    return data
+
+
+def _decompress(data: bytes, coding: str, limit: int) -> bytes:
+    # Some clients send "deflate" without the zlib header, whose low four bits are 8 (RFC 1950).
+    wbits = 31 if coding != "deflate" else 15 if data and data[0] & 0x0F == 8 else -15
+    output = b""
+    streams = 0
+    while data:
+        streams += 1
+        if streams > _STREAMS_MAX:
+            raise BadRequest(f"The body has more than {_STREAMS_MAX} {coding} streams: compress it as one")
+        part = zlib.decompressobj(wbits)
+        try:
+            output += part.decompress(data, limit + 1 - len(output))
+        except zlib.error as error:
+            raise BadRequest(
+                f"The body is not valid {coding}, which its Content-Encoding declares: {error}"
+            ) from None
+        if len(output) > limit:
+            raise _too_large(limit)
+        if not part.eof:
+            raise BadRequest(f"The body is truncated: its {coding} stream is incomplete")
+        data = part.unused_data
+    return output

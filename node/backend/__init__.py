@@ -1,0 +1,1 @@
+"""How a node reads and writes the cluster's state, whatever its role."""

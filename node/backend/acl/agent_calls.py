@@ -1,0 +1,235 @@
+"""ACL enforcement on a server's RPC port: what client agents may request.
+
+A call has the permissions of the agent's own identity, proven by its certificate, plus those of the token sent with
+the call. So a stolen host certificate allows only service discovery and keeping that host's services registered.
+Everything else needs a token. Calls forwarded by other servers are not checked again.
+A call from another datacenter has an empty node name, and only the permissions of its token.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from functools import lru_cache, partial
+from typing import Any
+
+import msgspec
+
+from node.backend.acl.commands import RunQuery, list_permissions, reads_tree, required_permissions, stored_node
+from node.backend.acl.permissions import ANY, Permission, denial_message, first_missing
+from node.backend.acl.queries import query_spec
+from node.backend.acl.readable import KEYS, visible_txn_outcome
+from node.backend.acl.tokens import TokenResolver, lookup_key
+from node.backend.protocol.declarations import Need
+from node.errors import Refused
+from raftstate.acl import DENY, LIST, READ, WRITE, Authorizer, compile_rules, node_rules, parse_rules
+from raftstate.model.rows.catalog import serves_gateway
+from raftstate.model.values.pods import SYNC_PREFIX
+from raftstate.state import commands as c
+
+EVENTS = "_lictor/events/"
+"""The key prefix of user events."""
+COORDINATES = "_lictor/coordinates/"
+"""The key prefix of node coordinates."""
+_SHARED_PREFIXES = (EVENTS, COORDINATES)
+"""Key prefixes that every agent may read."""
+_KV_PREFIX_QUERIES = frozenset({"kv.list", "kv.keys", "kv.locked"})
+
+ResultFilter = Callable[[Any], Any]
+"""Returns the part of a command's value that the caller may read."""
+
+
+class RpcAuthorizer:
+    """Authorizes the calls of client agents. `run_query` reads this server's state."""
+
+    def __init__(
+        self,
+        tokens: TokenResolver,
+        run_query: RunQuery,
+        *,
+        tokens_required: Callable[[], bool],
+        key_list_policy: bool = False,
+    ) -> None:
+        """``tokens_required``: whether to check calls that have no token field, as sent by older agents.
+
+        ``key_list_policy``: see `ClusterConfig.acl_key_list_policy`; it applies whatever the agent's own setting is.
+        """
+        self._key_list_policy = key_list_policy
+        self._tokens, self._run_query, self._required = tokens, run_query, tokens_required
+
+    def is_checked(self, token: str | None) -> bool:
+        """Whether a call is checked at all."""
+        return token is not None or self._required()
+
+    def can_check_now(self, token: str | None) -> bool:
+        """Whether a call with this token can be checked without waiting."""
+        return self._tokens.resolve_nowait(lookup_key(token or "")) is not None
+
+    def accessor_of(self, token: str) -> str:
+        """Return a token's accessor ID, if this server knows it."""
+        secret_hash = lookup_key(token)
+        principal = self._tokens.last_known(secret_hash) or self._tokens.resolve_nowait(secret_hash)
+        return "" if principal is None else principal.label
+
+    def cached_accessor_of(self, token: str) -> str:
+        """Like `accessor_of`, but empty if the token's rules would have to be compiled first."""
+        return self._tokens.accessor_of(lookup_key(token))
+
+    async def write(self, node: str, token: str | None, command: Any) -> ResultFilter | None:
+        """Authorize a command; return a filter for its value, if parts of it may be hidden. Raises Refused (403)."""
+        if not self.is_checked(token):
+            return None
+        if isinstance(command, c.UpsertPreparedQuery) and command.query.token_hash:
+            # Otherwise a caller could use a token by its hash alone, without knowing its secret.
+            raise Refused("a prepared query with a token must be written with acl.write", http_status=403)
+        if not (node and _is_own_registration(command, node)):
+            permissions = await _required_permissions(command, self._run_query)
+        else:
+            permissions = await _required_permissions(command, self._run_query_without_checks)
+            registered_names = _registered_names(await stored_node(self._run_query, node), command)
+            permissions = [
+                permission
+                for permission in permissions
+                if not (permission.resource == "service" and permission.name in registered_names)
+            ]
+        if self._key_list_policy and isinstance(command, c.Txn):
+            permissions = [*permissions, *(need for op in command.ops for need in list_permissions(op))]
+        await self._require(node, token, permissions)
+        if isinstance(command, c.Txn) and any(map(reads_tree, command.ops)):
+            return partial(visible_txn_outcome, (await self._tokens.resolve(token or "")).authorizer)
+        return None
+
+    async def _run_query_without_checks(self, query: str, params: dict[str, Any]) -> Any:
+        """Run a query as if the node had no checks, so that an agent needs no permission to replace its own."""
+        return [] if query == "health.node" else await self._run_query(query, params)
+
+    async def read(self, node: str, token: str | None, name: str, params: Mapping[str, Any]) -> Authorizer | None:
+        """Authorize a query; return the token's rules if they may hide some of its keys. Raises Refused (403)."""
+        if not self.is_checked(token):
+            return None
+        if name == "kv.get" and not str(params.get("key", "")).startswith(_SHARED_PREFIXES):
+            await self._require(node, token, [Permission("key", READ, str(params.get("key", "")))])
+        elif name in _KV_PREFIX_QUERIES and not str(params.get("prefix", "")).startswith(_SHARED_PREFIXES):
+            if self._key_list_policy and (permission := list_permission(name, params)):
+                await self._require(node, token, [permission])
+            authorizer = (await self._tokens.resolve(token or "")).authorizer
+            return None if KEYS.allows_all_results(authorizer, params) else authorizer
+        elif name in ("acl.list", "acl.token"):
+            principal = await self._tokens.resolve(token or "")
+            if name == "acl.list" or params.get("accessor_id") != principal.accessor_id:
+                await self._require(node, token, [Permission("acl", READ)])
+        return None
+
+    def subscribe(self, token: str | None, name: str) -> None:
+        """Authorize a subscription, whose rows are shared by all of the agent's callers. Raises Refused (403)."""
+        if self.is_checked(token) and query_spec(name).per_token:
+            raise Refused(
+                f"Permission denied: {name} depends on a token: use a query, not a subscription", http_status=403
+            )
+
+    async def sign(self, node: str, token: str | None, service: str, instance: str) -> None:
+        """Authorize a request for a service certificate. A node may get one for each service registered on it."""
+        if node.startswith(SYNC_PREFIX):  # its services were registered without their permissions
+            await self._require(node, token, [Permission("service", WRITE, service)])
+        if not instance:  # an instance must be registered on the calling node anyway
+            await self.operate(node, token, Need("service", WRITE, service, unless_registered=True))
+
+    async def operate(self, node: str, token: str | None, need: Need) -> None:
+        """Authorize an operator RPC that declares a permission. Raises Refused (403)."""
+        if not self.is_checked(token):
+            return
+        existing = await stored_node(self._run_query, node) if need.unless_registered else None
+        if not (existing and any(row["Service"] == need.name for row in existing["Services"].values())):
+            await self._require(node, token, [Permission(need.resource, need.access, need.name)])
+        if need.also is not None:
+            await self.operate(node, token, need.also)
+
+    async def snapshot(self, node: str, token: str | None) -> None:
+        """Authorize saving or restoring a snapshot. Raises Refused (403)."""
+        if self.is_checked(token):
+            await self._require(node, token, [Permission("acl", WRITE)])
+
+    async def _require(self, node: str, token: str | None, permissions: Iterable[Permission]) -> None:
+        remaining = [item for item in permissions if not (node and item.is_granted(_node_authorizer(node)))]
+        if not remaining:
+            return
+        principal = await self._tokens.resolve(token or "")
+        if missing := first_missing(principal, remaining):
+            raise Refused(denial_message(principal, missing), http_status=403)
+
+
+def list_permission(name: str, params: Mapping[str, Any]) -> Permission | None:
+    """Return what a query also requires if ``acl.enable_key_list_policy`` is set."""
+    if name not in ("kv.list", "kv.keys"):
+        return None
+    prefix = str(params.get("prefix", ""))
+    return None if prefix.startswith(_SHARED_PREFIXES) else Permission("key", LIST, prefix)
+
+
+@lru_cache(maxsize=4096)
+def _node_authorizer(node: str) -> Authorizer:
+    return compile_rules(parse_rules(node_rules(node)), DENY)
+
+
+async def _required_permissions(command: Any, run_query: RunQuery) -> list[Permission]:
+    """Like `required_permissions`, except for commands whose HTTP endpoints require different permissions."""
+    match command:
+        case c.KVSet() if command.key.startswith(EVENTS):
+            return [
+                Permission(
+                    "event", WRITE, event_name(command.value), alternative=Permission("key", WRITE, command.key)
+                )
+            ]
+        case c.KVDelete() if command.key.startswith(EVENTS):
+            return [Permission("event", WRITE, "", ANY, alternative=Permission("key", WRITE, command.key))]
+        case c.KVSet() if command.key.startswith(COORDINATES):
+            node = command.key.removeprefix(COORDINATES)
+            return [Permission("node", WRITE, node, alternative=Permission("key", WRITE, command.key))]
+        case c.RenameNode() if command.node.startswith(SYNC_PREFIX):
+            return [Permission("acl", WRITE)]  # an agent with the new name would get its services' certificates
+        case c.RenameNode():  # no node has the new name yet, so only the old name is checked
+            return [Permission("node", WRITE, command.node)]
+        case c.DeregisterNode():  # `force-leave`
+            return [Permission("node", WRITE, command.node, alternative=Permission("operator", WRITE))]
+        case _:
+            return list(await required_permissions(command, run_query))
+
+
+def event_name(value: bytes) -> str:
+    """Return the name of a stored user event."""
+    try:
+        return str(msgspec.json.decode(value, type=dict[str, Any]).get("Name", ""))
+    except msgspec.MsgspecError:
+        return ""
+
+
+def _is_own_registration(command: Any, node: str) -> bool:
+    """Whether a command changes only this node's services and checks."""
+    match command:
+        case c.CatalogRegister():
+            rows = (command.node, command.service, *command.checks)
+            return all(row is None or row.node == node for row in rows)
+        case c.RegisterService():
+            return command.service.node == node
+        case c.RegisterCheck():
+            return command.check.node == node
+        case _:
+            return False
+
+
+def _registered_names(stored: Any, command: Any) -> set[str]:
+    """Return the service names that count as registered on a node.
+
+    These are the node's services, the service that the command's proxy already fronts, and the proxy's own name if it
+    serves a gateway on that node.
+    """
+    if not stored:
+        return set()
+    services, service = stored["Services"], getattr(command, "service", None)
+    names = {row["Service"] for row in services.values()}
+    if service is None:
+        return names
+    names.add(((services.get(service.id) or {}).get("Proxy") or {}).get("DestinationServiceName", ""))
+    gateway = services.get(service.proxy.destination_service_id) if service.proxy is not None else None
+    if gateway is not None and serves_gateway(service, gateway["Kind"], gateway["Service"]):
+        names.add(service.service)
+    return names

@@ -1,0 +1,367 @@
+"""The permissions that each command needs, checked wherever a handler writes.
+
+Source: the "ACL required" tables of Consul's API pages. Some depend on the stored state: replacing or removing a
+service requires the permission for the name under which it is registered.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Any, TypeGuard
+
+from node.backend.acl.catalog_sync import is_plain, or_catalog_sync
+from node.backend.acl.permissions import BELOW, Permission, intention_permission, node_write, service_write
+from raftstate.acl import LIST, READ, WRITE, Authorizer
+from raftstate.entries import KINDS, BadEntry, check_entry
+from raftstate.model.rows.catalog import Check, Node, ServiceInstance
+from raftstate.model.rows.intention import AUDIT, MODE_KEY
+from raftstate.model.values.pods import SYNC_PREFIX
+from raftstate.state import commands as c
+from raftstate.state.catalog_tables import destination_of
+
+RunQuery = Callable[[str, dict[str, Any]], Awaitable[Any]]
+"""(query, params) -> the result as built-in types."""
+
+
+async def required_permissions(command: Any, run_query: RunQuery) -> tuple[Permission, ...]:
+    """Return the permissions that a command needs. An unknown command needs all permissions."""
+    if (static := STATIC_PERMISSIONS.get(type(command))) is not None:
+        return static(command)
+    lookup = STATE_DEPENDENT_PERMISSIONS.get(type(command))
+    if lookup is None:
+        from raftstate.state.families import write_permission  # imported late: client agents seldom need it
+
+        permission = write_permission(type(command))
+        return (
+            (Permission(permission, WRITE),)
+            if permission
+            else (Permission("acl", WRITE), Permission("operator", WRITE))
+        )
+    return tuple(await lookup(command, run_query))
+
+
+def always_permits(token: Authorizer, command: Any) -> bool:
+    """Fast path for frequent commands: whether the token permits the command regardless of the stored state."""
+    if isinstance(command, c.KVSet):
+        return token.allows("key", command.key, WRITE)
+    # A registration can only replace a node, or something that belongs to a node or a service.
+    return isinstance(command, c.CatalogRegister) and all(
+        token.allows_all(item, WRITE) for item in ("service", "node")
+    )
+
+
+def config_permission(kind: str, name: str, access: int) -> Permission | None:
+    """Return the permission for reading or writing a configuration entry; None if it needs none."""
+    record = KINDS.get(kind)
+    if record is None:
+        return Permission("operator", access)
+    match record.read if access == READ else record.write:
+        case "anyone":
+            return None
+        case "service":
+            return Permission("service", access, name)
+        case "intentions":
+            return intention_permission(name, access)
+        case resource:
+            return Permission(resource, access)
+
+
+async def _catalog_register(command: c.CatalogRegister, run_query: RunQuery) -> list[Permission]:
+    existing = await stored_node(run_query, command.node.node)
+    permissions = []
+    if not (existing and (command.skip_node_update or _same_node(existing["Node"], command.node))):
+        permissions.append(node_write(command.node.node))
+    if command.external and command.node.id:
+        current_name = await run_query("catalog.node_name", {"id": command.node.id})
+        if current_name and current_name != command.node.node:  # the registration renames that node
+            permissions.append(node_write(current_name).reported_as(node_write(command.node.id)))
+    if command.service is not None:
+        permissions += _service_permissions(command.service, existing)
+    return permissions + await _checks_permissions(command.checks, existing, run_query, command.service)
+
+
+def _same_node(stored: dict[str, Any], node: Node) -> bool:
+    return (stored["Address"], stored["TaggedAddresses"], stored["Meta"]) == (
+        node.address,
+        dict(node.tagged_addresses),
+        dict(node.meta),
+    ) and node.id in ("", stored["ID"])
+
+
+def registration_permissions(service: ServiceInstance, registered_name: str = "") -> list[Permission]:
+    """Return the permissions for registering an instance, through any endpoint.
+
+    They cover its own name, the destination service if it is a proxy, and ``registered_name``, under which its ID is
+    currently registered.
+    """
+    names = dict.fromkeys((service.service, destination_of(service)))
+    permissions = [service_write(name) for name in names if name]
+    if registered_name and registered_name not in names:
+        permissions.append(service_write(registered_name).reported_as(service_write(service.id)))
+    return permissions
+
+
+def _service_permissions(service: ServiceInstance, stored: Any) -> list[Permission]:
+    return registration_permissions(service, next(iter(_stored_name(stored, service.id)), ""))
+
+
+def _stored_name(stored: Any, service_id: str) -> tuple[str, ...]:
+    row = stored["Services"].get(service_id) if stored else None
+    return (row["Service"],) if row is not None else ()
+
+
+async def _checks_permissions(
+    checks: Iterable[Check], stored: Any, run_query: RunQuery, instance: ServiceInstance | None = None
+) -> list[Permission]:
+    """Return the permissions for registering checks on one node.
+
+    A service check needs the service's permission and a node check needs the node's. The same applies to any check
+    that it replaces. ``instance`` is registered together with the checks.
+    """
+    permissions: dict[Permission, None] = {}
+    for check in checks:
+        names = _stored_name(stored, check.service_id) if check.service_id else ()
+        if instance is not None and instance.id == check.service_id:
+            names = (instance.service,)
+        replaced_check = (await _stored_check(check.node, check.check_id, run_query) if stored else None) or {
+            "ServiceName": None
+        }
+        by_id, replaced_name = service_write(check.service_id), replaced_check["ServiceName"]
+        permissions |= {service_write(name).reported_as(by_id): None for name in names}
+        if replaced_name and replaced_name not in names:
+            permissions[service_write(replaced_name).reported_as(service_write(check.check_id))] = None
+        if not (names or replaced_name) or not check.service_id or replaced_name == "":
+            permissions[node_write(check.node)] = None
+    return list(permissions)
+
+
+async def _stored_check(node: str, check_id: str, run_query: RunQuery) -> Any:
+    rows = await run_query("health.node", {"node": node})
+    return next((row for row in rows if row["CheckID"] == check_id), None)
+
+
+async def stored_node(run_query: RunQuery, node: str) -> Any:
+    """Return a node with its services. The name must match exactly: reads ignore case, but writes do not."""
+    result = await run_query("catalog.node", {"node": node})
+    return result if result and result["Node"]["Node"] == node else None
+
+
+async def _register_service(command: c.RegisterService, run_query: RunQuery) -> list[Permission]:
+    return _service_permissions(command.service, await stored_node(run_query, command.service.node))
+
+
+async def _register_check(command: c.RegisterCheck, run_query: RunQuery) -> list[Permission]:
+    return await _checks_permissions((command.check,), await stored_node(run_query, command.check.node), run_query)
+
+
+async def _deregister_service(command: c.DeregisterService, run_query: RunQuery) -> list[Permission]:
+    names = _stored_name(await stored_node(run_query, command.node), command.service_id)
+    # The permission for the node suffices: its agent removes services that are no longer registered with it.
+    node = node_write(command.node)
+    return [Permission("service", WRITE, name, alternative=node, hidden_as=node) for name in names] or [node]
+
+
+async def _deregister_check(command: c.DeregisterCheck, run_query: RunQuery) -> list[Permission]:
+    node = node_write(command.node)
+    permissions = await check_permissions(command.node, command.check_id, run_query)
+    return [
+        Permission(permission.resource, permission.access, permission.name, alternative=node, hidden_as=node)
+        for permission in permissions
+    ]
+
+
+async def check_permissions(node: str, check_id: str, run_query: RunQuery) -> list[Permission]:
+    """Return the permissions for changing a registered check."""
+    row = await _stored_check(node, check_id, run_query)
+    return [service_write(row["ServiceName"]) if row is not None and row["ServiceName"] else node_write(node)]
+
+
+async def _upsert_intention(command: c.UpsertIntention, run_query: RunQuery) -> list[Permission]:
+    row = command.intention
+    if not command.resolve:  # the name is a service name, even if it is also an instance ID
+        return [intention_permission(row.destination_service or row.destination_name.partition(":")[0], WRITE)]
+    permissions = {await _destination(run_query, row.destination_name, row.destination_service)}
+    existing = await run_query("intentions.get", {"id": row.id}) if row.id else None
+    if existing:  # an intention that moves needs the permissions for both destinations
+        permissions.add(await _destination(run_query, existing["DestinationName"], existing["DestinationService"]))
+    return list(permissions)
+
+
+async def _delete_intention(command: c.DeleteIntention, run_query: RunQuery) -> list[Permission]:
+    if command.id:
+        existing = await run_query("intentions.get", {"id": command.id})
+        if not existing:
+            return [intention_permission("*", READ)]
+        permission = await _destination(run_query, existing["DestinationName"], existing["DestinationService"])
+        return [permission.reported_as(intention_permission(command.id, WRITE))]
+    return [await _destination(run_query, command.destination, "")]
+
+
+async def _destination(run_query: RunQuery, name: str, service: str) -> Permission:
+    """An intention needs the permission for its destination service, even if it names an instance."""
+    if not service and name != "*":
+        target = await run_query("intentions.resolve", {"reference": name})
+        service = target.get("Service") or ""
+    return intention_permission(service or name, WRITE)
+
+
+async def _set_config(command: c.SetConfigEntry | c.DeleteConfigEntry, run_query: RunQuery) -> list[Permission]:
+    permission = config_permission(command.kind, command.name, WRITE)
+    permissions = [permission] if permission is not None else []
+    if not isinstance(command, c.SetConfigEntry):
+        return permissions
+    if command.kind not in KINDS:
+        return permissions  # the state machine rejects it
+    if _enables_audit_mode(command.entry):  # audit mode suspends the service's intentions
+        permissions.append(intention_permission("*" if KINDS[command.kind].only_name else command.name, WRITE))
+    if KINDS[command.kind].write == "service":  # a token with mesh-wide write access may route calls anywhere
+        permissions += [Permission("service", READ, name) for name in _destinations(command)]
+    return permissions
+
+
+def _destinations(command: c.SetConfigEntry) -> list[str]:
+    """Return the other services that an entry routes calls to."""
+    try:
+        entry = check_entry(command.kind, command.name, command.entry)
+    except BadEntry:
+        return []  # the state machine rejects it
+    return sorted(set(KINDS[command.kind].references(entry)) - {command.name})
+
+
+def _enables_audit_mode(entry: Mapping[str, Any]) -> bool:
+    """Whether an entry's metadata, in any spelling, enables audit mode."""
+    return any(isinstance(value, Mapping) and value.get(MODE_KEY) == AUDIT for value in entry.values())
+
+
+async def _session(command: c.SessionDestroy | c.SessionRenew, run_query: RunQuery) -> list[Permission]:
+    rows = await run_query("session.info", {"id": command.id})
+    by_id = Permission("session", WRITE, command.id)
+    return [Permission("session", WRITE, row["Node"], hidden_as=by_id) for row in rows or ()]
+
+
+async def _query(command: c.UpsertPreparedQuery | c.DeletePreparedQuery, run_query: RunQuery) -> list[Permission]:
+    """A prepared query needs the permission for its new and its previous name, or none if it is unnamed."""
+    names, id = [], ""
+    match command:
+        case c.UpsertPreparedQuery(query=query):
+            names, id = [query.rule_name], query.id
+        case c.DeletePreparedQuery():
+            id = command.id
+    existing = await run_query("prepared_query.get", {"id": id})
+    if existing:
+        names.append(existing["Name"] if existing["Name"] or existing["Template"]["Type"] else None)
+    by_id = Permission("query", WRITE, id)
+    return [Permission("query", WRITE, name, hidden_as=by_id) for name in dict.fromkeys(names) if name is not None]
+
+
+async def _txn(command: c.Txn, run_query: RunQuery) -> list[Permission]:
+    return [permission for op in command.ops for permission in await txn_permissions(op, run_query)]
+
+
+_DELETES = frozenset({"delete", "delete-cas"})
+_KV_READS = frozenset({"get", "get-or-empty", "get-tree", "check-index", "check-session", "check-not-exists"})
+
+
+def reads_tree(op: c.TxnOp) -> TypeGuard[c.TxnKV]:
+    """Whether an operation returns keys that it does not name, so that its results must be filtered."""
+    return isinstance(op, c.TxnKV) and op.verb == "get-tree"
+
+
+def list_permissions(op: c.TxnOp) -> list[Permission]:
+    """Return what an operation also requires if ``acl.enable_key_list_policy`` is set."""
+    return [Permission("key", LIST, op.key)] if reads_tree(op) else []
+
+
+async def txn_permissions(op: c.TxnOp, run_query: RunQuery) -> list[Permission]:
+    """Return the permissions for one operation of a transaction."""
+    match op:
+        case c.TxnKV():
+            if op.verb in _KV_READS:
+                return [Permission("key", READ, op.key)]
+            return [Permission("key", WRITE, op.key, BELOW if op.verb == "delete-tree" else "one")]
+        case c.TxnNode():
+            access = READ if op.verb == "get" else WRITE
+            if op.node.node:
+                return [Permission("node", access, op.node.node)]
+            by_id = Permission("node", access, op.node.id)
+            name = await run_query("catalog.node_name", {"id": op.node.id})
+            return [Permission("node", access, name, hidden_as=by_id) if name else by_id]
+        case c.TxnService():
+            existing = await stored_node(run_query, op.service.node)
+            if op.verb == "get":
+                names, node = _stored_name(existing, op.service.id), Permission("node", READ, op.service.node)
+                return [Permission("service", READ, name, hidden_as=node) for name in names] or [node]
+            service = op.service
+            if op.verb in _DELETES:
+                return await _deregister_service(c.DeregisterService(service.node, service.id), run_query)
+            if service.service:
+                permissions = _service_permissions(service, existing)
+                return or_catalog_sync(permissions, service.node) if is_plain(service) else permissions
+            names, node = _stored_name(existing, service.id), node_write(service.node)
+            return [service_write(name).reported_as(node) for name in names] or [node]
+        case c.TxnCheck():
+            if op.verb == "get":
+                permissions = await check_permissions(op.check.node, op.check.check_id, run_query)
+                node = Permission("node", READ, op.check.node)
+                return [
+                    Permission(permission.resource, READ, permission.name, hidden_as=node)
+                    for permission in permissions
+                ]
+            if op.verb in _DELETES:
+                return await _deregister_check(c.DeregisterCheck(op.check.node, op.check.check_id), run_query)
+            existing = await stored_node(run_query, op.check.node)
+            permissions = await _checks_permissions((op.check,), existing, run_query)
+            return or_catalog_sync(permissions, op.check.node)
+
+
+async def _batch(command: c.Batch, run_query: RunQuery) -> list[Permission]:
+    permissions: dict[Permission, None] = {}
+    for change in command.changes:
+        if isinstance(change.command, c.UpsertPolicy | c.DeletePolicy | c.UpsertRole | c.DeleteRole):
+            permissions[Permission("acl", WRITE)] = None
+        else:
+            permissions |= dict.fromkeys(await required_permissions(change.command, run_query))
+    return list(permissions)
+
+
+STATIC_PERMISSIONS: dict[type, Callable[[Any], tuple[Permission, ...]]] = {
+    c.RegisterNode: lambda command: (node_write(command.node.node),),
+    c.DeregisterNode: lambda command: (node_write(command.node),),
+    c.RenameNode: lambda command: (node_write(command.node), node_write(command.name)),
+    c.SetKubernetesPods: lambda command: (node_write(command.node),),
+    c.SetKubernetesServices: lambda command: (
+        node_write(SYNC_PREFIX + command.cluster),
+        service_write(SYNC_PREFIX + command.cluster),
+    ),
+    c.SetClusterIpRoutes: lambda command: tuple(
+        or_catalog_sync([Permission("mesh", WRITE)], SYNC_PREFIX + command.cluster)
+    ),
+    c.SetEntryJwt: lambda command: (intention_permission(command.service, WRITE),),
+    c.KVDeleteTree: lambda command: (Permission("key", WRITE, command.prefix, BELOW),),
+    c.SessionCreate: lambda command: (Permission("session", WRITE, command.session.node),),
+    **dict.fromkeys(
+        (c.SetCAConfig, c.Revoke, c.RevokeOnNode, c.Unrevoke), lambda command: (Permission("operator", WRITE),)
+    ),
+    **dict.fromkeys(
+        (c.KVSet, c.KVDelete, c.KVCas, c.KVLock, c.KVUnlock), lambda command: (Permission("key", WRITE, command.key),)
+    ),
+}
+"""The commands whose permissions depend only on the command."""
+STATE_DEPENDENT_PERMISSIONS: dict[type, Callable[[Any, RunQuery], Awaitable[list[Permission]]]] = {
+    c.RegisterService: _register_service,
+    c.RegisterCheck: _register_check,
+    c.CatalogRegister: _catalog_register,
+    c.DeregisterService: _deregister_service,
+    c.DeregisterCheck: _deregister_check,
+    c.UpsertIntention: _upsert_intention,
+    c.DeleteIntention: _delete_intention,
+    c.SessionDestroy: _session,
+    c.SessionRenew: _session,
+    c.Txn: _txn,
+    c.SetConfigEntry: _set_config,
+    c.DeleteConfigEntry: _set_config,
+    c.Batch: _batch,
+    c.UpsertPreparedQuery: _query,
+    c.DeletePreparedQuery: _query,
+}
+"""The commands whose permissions also depend on the stored state."""

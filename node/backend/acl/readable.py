@@ -1,0 +1,215 @@
+"""ACL filtering rules: which parts of each query's result a token may read. Pure.
+
+Values are rows of the state or, if they come from another server, built-in types in Consul's JSON format.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import cache
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from node.backend.acl.commands import config_permission
+from node.backend.acl.permissions import Permission
+from raftstate.acl import READ, WRITE, Authorizer
+from raftstate.acl.rules import INTENTION
+from raftstate.model.wire import consul_name
+
+IsVisible = Callable[[Any], bool]
+"""Whether a token may read a row."""
+
+
+class Rule(msgspec.Struct, frozen=True):
+    """How the result of a query is filtered."""
+
+    resources: tuple[str, ...] = ()
+    """A token that may read all of these resources sees the whole result."""
+    rows: Callable[[Authorizer, Mapping[str, Any]], IsVisible] | None = None
+    """Takes the token's authorizer and the query's parameters, and returns a predicate for visible rows. A value that
+    is not a list is a single row."""
+    value: Callable[[Authorizer, Mapping[str, Any], Any], Any] | None = None
+    """For a value that is not made of rows: returns its visible part."""
+    permission: Permission | None = None
+    """The permission without which the query is rejected."""
+    unlisted: Callable[[Authorizer], IsVisible] | None = None
+    """Returns a predicate for rows that are omitted from lists without reporting the result as filtered."""
+    prefix_param: str = ""
+    """The parameter that the names of all rows begin with, so that they can be authorized at once."""
+
+    def allows_all_results(self, token: Authorizer, params: Mapping[str, Any]) -> bool:
+        """Whether the token may read every possible result."""
+        if self.rows is None and self.value is None:
+            return True
+        if self.prefix_param and (prefix := params.get(self.prefix_param)):
+            return all(token.allows_below(resource, str(prefix), READ) for resource in self.resources)
+        resources = (*self.resources, "node") if params.get("node_meta") else self.resources
+        return bool(self.resources) and all(token.allows_all(resource, READ) for resource in resources)
+
+
+_consul_name = cache(consul_name)
+
+
+def _field(row: Any, attribute: str) -> Any:
+    return row.get(_consul_name(attribute)) if isinstance(row, dict) else getattr(row, attribute)
+
+
+def by_field(resource: str, attribute: str) -> Rule:
+    """Return a rule for rows that require read permission on the resource named in one of their fields."""
+
+    def rows(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
+        return lambda row: token.allows(resource, _field(row, attribute), READ)
+
+    return Rule((resource,), rows)
+
+
+def can_read_instance(token: Authorizer, node: str, service: str) -> bool:
+    """Whether a token may read an instance, or the node's own data if the service is empty."""
+    return token.allows("node", node, READ) and (not service or token.allows("service", service, READ))
+
+
+def can_read_imports(token: Authorizer) -> bool:
+    """Whether a token may read what peers export. Rules name local services and nodes, so as in Consul it needs
+    write access to any service, or read access to all services and nodes."""
+    return token.allows_any("service", WRITE) or (
+        token.allows_all("service", READ) and token.allows_all("node", READ)
+    )
+
+
+_NODE_AND_SERVICE = ("node", "service")
+
+
+def _flat_rows(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
+    """Return a predicate for check rows, and for flat rows that combine an instance with its node."""
+    return lambda row: can_read_instance(token, _field(row, "node"), _field(row, "service_name"))
+
+
+def _health(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
+    def is_visible(row: Any) -> bool:
+        service = _field(row, "service")
+        return can_read_instance(token, _field(service, "node"), _field(service, "service"))
+
+    return is_visible
+
+
+def _proxy_rule(rows: Callable[[Authorizer, Mapping[str, Any]], IsVisible]) -> Rule:
+    """A service's proxies are also visible to tokens that may read that service."""
+
+    def visible_rows(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
+        if token.allows("service", str(params.get("service", "")), READ):
+            return rows(token, params)
+        return lambda row: False
+
+    return Rule(_NODE_AND_SERVICE, visible_rows)
+
+
+def _service_names(token: Authorizer, params: Mapping[str, Any], value: Any) -> Any:
+    return {name: tags for name, tags in value.items() if token.allows("service", name, READ)}
+
+
+def _node_and_services(token: Authorizer, params: Mapping[str, Any], value: Any) -> Any:
+    if value is None or not token.allows("node", _field(_field(value, "node"), "node"), READ):
+        return None
+    services = {
+        id: row
+        for id, row in _field(value, "services").items()
+        if token.allows("service", _field(row, "service"), READ)
+    }
+    return value | {"Services": services} if isinstance(value, dict) else replace(value, services=services)
+
+
+def _intentions(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
+    """An intention is visible to a token that may read the intentions of its local source or its destination."""
+
+    def is_readable(service: str | None, name: str) -> bool:
+        name = service or name
+        return token.allows_any(INTENTION, READ) if name == "*" else token.allows(INTENTION, name, READ)
+
+    return lambda row: (
+        (not _field(row, "source_peer") and is_readable(_field(row, "source_service"), _field(row, "source_name")))
+        or is_readable(_field(row, "destination_service"), _field(row, "destination_name"))
+    )
+
+
+def _reference(token: Authorizer, params: Mapping[str, Any], value: Any) -> Any:
+    """Filter a resolved reference. A hidden target is reported as if it did not exist."""
+    reference = str(params.get("reference", ""))
+    if "Error" in value:  # the error names services
+        return {"Error": f"{reference!r} is an instance of several services: specify one as SERVICE:{reference}"}
+    if value["Service"] == "*" or token.allows("service", value["Service"], READ):
+        return value
+    service, colon, instance = reference.partition(":")
+    return {"Service": service if colon else reference, "Instance": instance, "Exists": False}
+
+
+def _revocations(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
+    """Operators see all revocations; readers of a service see those of the service and its instances."""
+    if token.allows("operator", "", READ):
+        return lambda row: True
+
+    def is_visible(row: Any) -> bool:
+        value = _field(row, "value") if _field(row, "kind") == "service" else ""
+        service = _field(row, "service") or value
+        return bool(service) and token.allows("service", service, READ)
+
+    return is_visible
+
+
+def visible_keys(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
+    """Return a predicate for the visible KV keys or entries."""
+    return lambda row: token.allows("key", row if isinstance(row, str) else _field(row, "key"), READ)
+
+
+def visible_txn_outcome(token: Authorizer, outcome: dict[str, Any]) -> dict[str, Any]:
+    """Return the outcome of a transaction without the KV entries that the token may not read."""
+    if not outcome["Results"]:
+        return outcome
+    is_visible = visible_keys(token, {})
+    return outcome | {"Results": [item for item in outcome["Results"] if "KV" not in item or is_visible(item["KV"])]}
+
+
+def _config(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
+    def is_visible(row: Any) -> bool:
+        permission = config_permission(row["Kind"], row["Name"], READ)
+        return permission is None or permission.is_granted(token)
+
+    return is_visible
+
+
+def _has_name(query: Any) -> bool:
+    """Whether a prepared query has a name or is a template, so that name-based ACL rules apply to it."""
+    return bool(_field(query, "name") or _field(_field(query, "template"), "type"))
+
+
+def _queries(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
+    """Prepared queries are filtered by name; one without a name can be read by its ID."""
+    if token.allows("acl", "", WRITE):
+        return lambda row: True
+    return lambda row: not _has_name(row) or token.allows("query", _field(row, "name"), READ)
+
+
+def _unlisted_queries(token: Authorizer) -> IsVisible:
+    """Queries without a name are listed only for tokens that may write tokens."""
+    can_write_tokens = token.allows("acl", "", WRITE)
+    return lambda row: not (can_write_tokens or _has_name(row))
+
+
+def needs(resource: str) -> Rule:
+    """Return a rule for results that require one permission, and are not filtered."""
+    return Rule(permission=Permission(resource, READ))
+
+
+PUBLIC = Rule()
+SERVICE_NAMES = Rule(("service",), value=_service_names)
+NODE_WITH_SERVICES = Rule(_NODE_AND_SERVICE, value=_node_and_services)
+INSTANCES, PROXY_INSTANCES = Rule(_NODE_AND_SERVICE, _flat_rows), _proxy_rule(_flat_rows)
+HEALTH, PROXY_HEALTH = Rule(_NODE_AND_SERVICE, _health), _proxy_rule(_health)
+INTENTIONS = Rule((INTENTION,), _intentions)
+REFERENCE = Rule(("service",), value=_reference)
+REVOCATIONS = Rule((), _revocations)
+KEYS = Rule(("key",), visible_keys, prefix_param="prefix")
+CONFIG = Rule(("service", INTENTION, "mesh", "operator"), _config)
+PLAN = Rule(("service",), value=lambda token, params, plan: plan)  # recompiled: see `reading.py`
+PREPARED_QUERY, PREPARED_QUERIES = Rule((), _queries), Rule((), _queries, unlisted=_unlisted_queries)

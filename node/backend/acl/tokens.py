@@ -1,0 +1,524 @@
+"""ACL tokens: resolves a request's secret to a principal, the token's identity and permissions.
+
+A secret is looked up by its hash in this node's copy of the replicated state. Its permissions are compiled once and
+cached until an ACL row changes. While no server is reachable, cached principals keep their last permissions, and
+unknown secrets are rejected, except those of this host's sidecars (:mod:`node.agent.proxy_config.cache.tokens`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import datetime
+import hashlib
+import hmac
+import logging
+import math
+import os
+import time
+import uuid
+from collections import OrderedDict
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgspec
+
+from node.backend.fairness.scheduler import urgently
+from node.backend.interface import Backend, QueryResult
+from node.backend.protocol.callers import SECRET_CHARS_MAX
+from node.config.settings import ClusterConfig
+from node.config.token_kinds import TOKEN_KINDS, token_kind
+from node.config.trusted_network import trusts_network
+from node.errors import NodeError, PkiError, Refused
+from node.host.files import Unreadable, update_private
+from node.host.host_tokens import MANAGEMENT, token_path
+from node.host.text_files import NotText, read_text
+from raftstate.acl import (
+    ALLOW_ALL,
+    DENY,
+    WRITE,
+    Authorizer,
+    BadRules,
+    compile_rules,
+    node_rules,
+    parse_rules,
+    service_rules,
+)
+from raftstate.metrics import timing
+from raftstate.model.reason_codes import TOKEN_NOT_FOUND, TOKEN_UNVERIFIED
+from raftstate.model.rows.acl import ANONYMOUS_ID, MANAGEMENT_ID, Grants, Token
+from raftstate.model.rows.hosts import accessor_id_for, token_description
+
+log = logging.getLogger("lictor.acl")
+
+_RESOLVE = timing("lictor_token_seconds", "Time to look up a request's token.", consul="consul.acl.ResolveToken")
+
+caller_token: ContextVar[str] = ContextVar("caller_token", default="")
+"""The secret that the current task sends with its calls to the servers; if empty, only the node's identity is used.
+"""
+
+SECRET_CHARS_MIN = 32
+CACHE_SIZE = 2048
+"""Size of the LRU cache of principals."""
+CACHED_TIMEOUT_S = 1.0
+"""How long to wait for the servers when the principal is cached."""
+UNCACHED_TIMEOUT_S = 2.0
+"""How long to wait for an unknown secret: longer than most elections take."""
+WATCH_WAIT_S = 300.0
+RETRY_S = 1.0
+OUTAGE_S = 5.0
+"""For this long after a failed lookup, cached principals are used immediately if there is no leader."""
+NOT_FOUND = "ACL not found"
+UNVERIFIED = "Permission denied: the token cannot be checked now because no server responds; try again"
+ANONYMOUS_NAME = "anonymous"
+"""The anonymous token's secret, as Consul shows and accepts it."""
+
+
+def load_secret(path: str, *, chars_min: int = SECRET_CHARS_MIN) -> str:
+    """Read the initial management token. Raises PkiError if it is missing, too short, or readable by others."""
+    file = Path(path)
+    try:
+        mode = file.stat().st_mode & 0o777
+        secret = read_text(file).strip()
+    except (OSError, NotText) as error:
+        raise PkiError(
+            f"acl_token_file {path} cannot be read ({error}): uuidgen > {path}; chmod 600 {path}"
+        ) from None
+    if mode & 0o077:
+        raise PkiError(f"acl_token_file {path} can be read by others (mode {mode:04o}): run chmod 600 on it")
+    if len(secret) < chars_min:
+        raise PkiError(f"acl_token_file {path} must hold at least {chars_min} characters: uuidgen > {path}")
+    return secret
+
+
+def _management_secret(config: ClusterConfig) -> str:
+    """Return the initial management token. It may be short in a loopback-only cluster, or on a trusted network."""
+    return load_secret(
+        config.acl_token_file, chars_min=1 if config.is_local or trusts_network() else SECRET_CHARS_MIN
+    )
+
+
+def hash_secret(secret: str) -> str:
+    """Return the hash under which a secret is stored. Secrets are random, so the hash needs no salt."""
+    return hashlib.sha256(secret.encode()).hexdigest()
+
+
+def lookup_key(secret: str) -> str:
+    """Return the lookup key of a secret: its hash, or "" for the anonymous token, even if it is given by name."""
+    return "" if secret in ("", ANONYMOUS_NAME) else hash_secret(secret)
+
+
+@contextmanager
+def using_token(secret: str) -> Iterator[None]:
+    """Send this secret with the calls that are made within the context."""
+    reset = caller_token.set(secret)
+    try:
+        yield
+    finally:
+        caller_token.reset(reset)
+
+
+def bearer_token(headers: Mapping[str, str], query_token: str = "") -> str:
+    """Return the secret in a request, from any location that Consul clients use; empty if there is none."""
+    if query_token:
+        return query_token
+    if token := headers.get("X-Consul-Token"):
+        return token
+    scheme, _, token = headers.get("Authorization", "").partition(" ")
+    return token.strip() if scheme.lower() == "bearer" else ""
+
+
+@dataclass(frozen=True, slots=True)
+class Principal:
+    """A resolved token: its identity and permissions."""
+
+    accessor_id: str
+    authorizer: Authorizer
+    expires_at: float | None = None
+    """When the token expires, in seconds since the epoch; None if it never does."""
+    grants: Grants = field(default=Grants(""), compare=False)
+    """What `authorizer` was compiled from."""
+    operates_host: bool = False
+    """Whether it may also drain and deregister this agent's services; see `node.api.http.acl.host_operator`."""
+
+    @property
+    def label(self) -> str:
+        """Its name among the callers. The management token in a node's configuration is not looked up."""
+        return self.accessor_id or "initial-management"
+
+
+class _Cached(NamedTuple):
+    """A query result, and the principal compiled from it."""
+
+    raw: Any
+    result_index: int
+    principal: Principal
+
+
+class TokenResolver:
+    """Resolves secrets to principals."""
+
+    def __init__(
+        self,
+        backend: Backend,
+        *,
+        datacenter: str = "dc1",
+        default_allow: bool = False,
+        management_secret: str = "",
+        clock: Callable[[], float] = time.time,
+    ) -> None:
+        """``management_secret``: grants all permissions on this node regardless of the state, so that a host's
+        operator is never locked out."""
+        self._backend, self._datacenter, self._clock = backend, datacenter, clock
+        self.default = WRITE if default_allow else DENY
+        self._management_hash = hash_secret(management_secret) if management_secret else ""
+        self._management_principal = Principal("", ALLOW_ALL)
+        self._cache: OrderedDict[str, _Cached] = OrderedDict()
+        self.saved_grants: Callable[[str], Grants | None] = lambda secret_hash: None
+        """Returns what is cached on disk for a hash; used only while no server responds."""
+        self._failed_at = -math.inf
+        self.deny_offline_after_s = 0.0
+        """See `ClusterConfig.acl_deny_offline_after_s`."""
+
+    def set_default(self, *, allow: bool) -> None:
+        """Change the default policy of all tokens."""
+        if (default := WRITE if allow else DENY) != self.default:
+            self.default = default
+            self._cache.clear()
+
+    async def resolve(self, secret: str) -> Principal:
+        """Return the principal of a secret; the anonymous principal for an empty one. Raises Refused (403)."""
+        if len(secret) > SECRET_CHARS_MAX:
+            raise Refused(NOT_FOUND, reason=TOKEN_NOT_FOUND, http_status=403)
+        with _RESOLVE.labels().measure():
+            return await self.resolve_hash(lookup_key(secret))
+
+    async def resolve_hash(self, secret_hash: str) -> Principal:
+        """Like `resolve`, by the secret's hash; an empty hash is the anonymous principal."""
+        if secret_hash and self._management_hash and hmac.compare_digest(secret_hash, self._management_hash):
+            return self._management_principal
+        if self.deny_offline_after_s and self._is_offline():
+            raise Refused(UNVERIFIED, reason=TOKEN_UNVERIFIED, http_status=403)
+        principal = await self._look_up(secret_hash)
+        if principal is None or self._has_expired(principal):
+            raise Refused(NOT_FOUND, reason=TOKEN_NOT_FOUND, http_status=403)
+        return principal
+
+    def resolve_nowait(self, secret_hash: str) -> Principal | None:
+        """Return the principal if it is available without waiting.
+
+        The object is reused until its permissions change.
+        """
+        if secret_hash and secret_hash == self._management_hash:
+            return self._management_principal
+        if self.deny_offline_after_s and self._is_offline():
+            return None
+        result = self._backend.query_now("acl.resolve", self._params(secret_hash))
+        principal = None if result is None else self._principal(secret_hash, result)
+        return None if principal is None or self._has_expired(principal) else principal
+
+    def _is_offline(self) -> bool:
+        return self._backend.contact().last_contact_ms > self.deny_offline_after_s * 1000
+
+    def _params(self, secret_hash: str) -> dict[str, str]:
+        return {"secret_hash": secret_hash, "datacenter": self._datacenter}
+
+    def _has_expired(self, principal: Principal) -> bool:
+        return principal.expires_at is not None and principal.expires_at <= self._clock()
+
+    async def _look_up(self, secret_hash: str) -> Principal | None:
+        params = self._params(secret_hash)
+        result = self._backend.query_now("acl.resolve", params)
+        if result is not None and result.raw is not None:
+            return self._principal(secret_hash, result)
+        cached = self._cache.get(secret_hash)
+        in_outage = time.monotonic() < self._failed_at + OUTAGE_S and not self._backend.contact().known_leader
+        if in_outage and (last_known := self.last_known(secret_hash)) is not None:
+            return last_known
+        try:
+            with urgently():
+                result = await self._query(params, cached)
+        except (NodeError, TimeoutError) as error:
+            self._failed_at = time.monotonic()
+            if (last_known := self.last_known(secret_hash)) is not None:
+                return last_known
+            log.warning("cannot look up an ACL token: %s", str(error) or "the servers do not respond")
+            raise Refused(UNVERIFIED, reason=TOKEN_UNVERIFIED, http_status=403) from error
+        return self._principal(secret_hash, result)
+
+    async def _query(self, params: dict[str, str], cached: _Cached | None) -> QueryResult:
+        async with asyncio.timeout(CACHED_TIMEOUT_S if cached is not None else UNCACHED_TIMEOUT_S):
+            result = await self._backend.query("acl.resolve", params, mode="stale")
+            is_behind = cached is None or max(result.index, result.applied_index) < cached.result_index
+            if result.raw is None and is_behind:
+                # The token may be new, and not known on this node yet: ask the leader.
+                result = await self._backend.query("acl.resolve", params)
+        return result
+
+    def accessor_of(self, secret_hash: str) -> str:
+        """Return the accessor ID of a token that was resolved recently; empty for any other."""
+        cached = self._cache.get(secret_hash)
+        return cached.principal.accessor_id if cached is not None else ""
+
+    def expiry_of(self, secret_hash: str) -> float:
+        """Return when a token that was resolved recently expires; 0 if it does not, and for any other."""
+        cached = self._cache.get(secret_hash)
+        return (cached.principal.expires_at or 0.0) if cached is not None else 0.0
+
+    def last_known(self, secret_hash: str) -> Principal | None:
+        """Return the principal as it was last resolved, or as it was saved for a sidecar."""
+        if (cached := self._cache.get(secret_hash)) is not None:
+            return cached.principal
+        grants = self.saved_grants(secret_hash)
+        return principal_of(grants, self.default) if grants is not None else None
+
+    def _principal(self, secret_hash: str, result: QueryResult) -> Principal | None:
+        cached = self._cache.get(secret_hash)
+        if cached is not None and (cached.raw is result.raw or cached.raw == result.raw):
+            self._cache.move_to_end(secret_hash)
+            return cached.principal
+        if result.raw is None:
+            self._cache.pop(secret_hash, None)
+            return None
+        principal = principal_of(result.decode(Grants), self.default)
+        self._cache[secret_hash] = _Cached(result.raw, result.index, principal)
+        if len(self._cache) > CACHE_SIZE:
+            self._cache.popitem(last=False)
+        return principal
+
+    async def until_revoked(
+        self,
+        secret_hash: str,
+        is_authorized: Callable[[Principal], bool],
+        on_grants: Callable[[Grants], None] | None = None,
+    ) -> str:
+        """Wait until the token is deleted or expires, or ``is_authorized(principal)`` is false.
+
+        Return the reason as a phrase such as "has expired". Until then, ``on_grants`` is called with each version of
+        the token's permissions.
+        """
+        if secret_hash and secret_hash == self._management_hash:
+            await asyncio.get_running_loop().create_future()  # it is never revoked: wait until cancelled
+        params = self._params(secret_hash)
+        index, wait_s = 0, 0.0
+        while True:
+            try:
+                result = await self._backend.query(
+                    "acl.resolve", params, mode="stale", min_index=index, wait_s=wait_s
+                )
+                if result.raw is None and not 0 < index < result.index:
+                    result = await self._backend.query("acl.resolve", params)  # this server may be behind
+            except NodeError as error:
+                log.debug("cannot watch an ACL token for changes: %s", error)
+                await asyncio.sleep(RETRY_S)
+                continue
+            index, wait_s = result.index, WATCH_WAIT_S
+            principal = self._principal(secret_hash, result)
+            if principal is None:
+                return "was deleted"
+            if principal.expires_at is not None:
+                wait_s = min(wait_s, principal.expires_at - self._clock())
+                if wait_s <= 0:
+                    return "has expired"
+            if not is_authorized(principal):
+                return "no longer has the required permissions"
+            if on_grants is not None:
+                on_grants(result.decode(Grants))
+
+
+def create_token_resolver(config: ClusterConfig, backend: Backend) -> TokenResolver:
+    """Return the resolver for a node's configuration. Raises PkiError."""
+    return TokenResolver(
+        backend,
+        datacenter=config.datacenter,
+        default_allow=config.acl_default_policy == "allow",
+        management_secret=_management_secret(config) if config.acl_token_file else "",
+    )
+
+
+def initial_management_token(
+    config: ClusterConfig, host_id: str, node: str, seal: Callable[[str, str], bytes]
+) -> Token | None:
+    """Return the initial management token if the configuration specifies its file. Raises PkiError."""
+    if not (config.acl_enabled and config.acl_token_file):
+        return None
+    secret, accessor_id, description = _management_secret(config), str(uuid.uuid4()), "Initial Management Token"
+    if Path(config.acl_token_file) == token_path(
+        Path(config.tls_dir).parent, MANAGEMENT
+    ):  # it is this host's own token
+        accessor_id = accessor_id_for(host_id, os.urandom(8))
+        description = token_description(node, MANAGEMENT)
+    return Token(
+        accessor_id,
+        hash_secret(secret),
+        description=description,
+        policies=(MANAGEMENT_ID,),
+        sealed_secret=seal(accessor_id, secret),
+    )
+
+
+def principal_of(grants: Grants, default: int) -> Principal:
+    """Return a token's principal. It has no permissions if this version cannot parse the token's rules."""
+    texts = [*grants.rules]
+    texts += [service_rules(identity.service_name) for identity in grants.service_identities]
+    texts += [node_rules(identity.node_name) for identity in grants.node_identities]
+    try:
+        authorizer = compile_rules((rule for text in texts for rule in parse_rules(text)), default)
+    except BadRules as error:
+        log.warning(
+            "token %s has no permissions: one of its policies cannot be parsed: %s", grants.accessor_id, error
+        )
+        authorizer = compile_rules((), DENY)
+    expires_at = None
+    if grants.expiration_time:
+        try:
+            moment = datetime.datetime.fromisoformat(grants.expiration_time)
+            expires_at = moment.timestamp() if moment.tzinfo is not None else 0.0
+        except ValueError:
+            expires_at = 0.0
+    return Principal(grants.accessor_id, authorizer, expires_at, grants)
+
+
+def is_anonymous(principal: Principal) -> bool:
+    """Whether the request had no token."""
+    return principal.accessor_id == ANONYMOUS_ID
+
+
+class AgentTokens:
+    """The tokens that an operator has set for this agent, in a file that only its owner can read.
+
+    ``default`` is used for requests without a token, and for registrations that were made without one; ``dns`` for
+    DNS. The agent's heartbeats and checks need none: its certificate suffices.
+    """
+
+    RECOVERY = "agent_recovery"
+    RECOVERY_WARNING = (
+        "the agent_recovery token has no effect: Lictor does not grant it any permission. For emergency access, use "
+        "a token with agent:write"
+    )
+    _PREFIX = "secret:"
+    """Marks a value as a secret. A value without it is a hash, as stored by older releases."""
+
+    def __init__(self, path: Path | None = None) -> None:
+        self._path = path
+        self._by_kind: dict[str, str] = {}
+        if path is not None and path.exists():
+            try:
+                self._by_kind = msgspec.json.decode(path.read_bytes(), type=dict[str, str])
+            except OSError as error:
+                raise Unreadable(path, error) from None
+            except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+                raise PkiError(f"{path} is damaged ({error}): remove it, and set the agent's tokens again") from None
+        if missing := self.without_secret():
+            log.warning(
+                "acl: set these agent tokens again, so that the agent can send them to the servers (lictor acl "
+                "set-agent-token KIND SECRET): %s",
+                ", ".join(missing),
+            )
+
+    def without_secret(self) -> list[str]:
+        """Return the token kinds for which an older release stored only the hash."""
+        return [kind for kind, stored in self._by_kind.items() if not stored.startswith(self._PREFIX)]
+
+    def in_use(self) -> dict[str, str]:
+        """Return the hashes of the tokens that are set and that the agent uses, by kind."""
+        kinds_in_use = ("default", "dns", "config_file_service_registration")
+        return {kind: self.hash_for(kind) for kind in kinds_in_use if kind in self._by_kind}
+
+    def secret_for(self, kind: str) -> str:
+        """Return the secret to use, empty for none."""
+        value = self._by_kind.get(kind) or self._by_kind.get("default", "")
+        return value.removeprefix(self._PREFIX) if value.startswith(self._PREFIX) else ""
+
+    def replication_secret(self) -> str:
+        """Return the ``replication`` token's secret, empty for none. It does not fall back to ``default``."""
+        return self.secret_for("replication") if "replication" in self._by_kind else ""
+
+    def hash_for(self, kind: str) -> str:
+        """Return the hash of the secret to use, empty for none."""
+        if secret := self.secret_for(kind):
+            return hash_secret(secret)
+        return self._by_kind.get(kind) or self._by_kind.get("default", "")
+
+    def set(self, kind: str, secret: str) -> None:
+        """Set a token, durably; an empty secret clears it. Raises KeyError for an unknown kind, OSError."""
+        kind = token_kind(kind)
+        if kind not in TOKEN_KINDS:
+            raise KeyError(kind)
+        by_kind = {name: item for name, item in self._by_kind.items() if name != kind}
+        if secret:
+            by_kind[kind] = self._PREFIX + secret
+        if self._path is not None:
+            update_private(self._path, msgspec.json.encode(by_kind))
+        self._by_kind = by_kind
+
+
+class AccessControl(msgspec.Struct, frozen=True):
+    """A node's token resolver and agent tokens. Exists only if ACLs are enabled."""
+
+    tokens: TokenResolver
+    agent_tokens: AgentTokens
+    _accessors: dict[str, str] = msgspec.field(default_factory=dict)
+    """By hash: the accessor IDs of the agent's tokens, to identify them after they are deleted."""
+
+    def follow(self, secret: str, principal: Principal) -> Callable[[], Authorizer]:
+        """Return a function that yields the latest known permissions of a token, starting with ``principal``'s."""
+        token_hash = self.hash_for(secret)
+
+        def current() -> Authorizer:
+            nonlocal principal
+            principal = self.tokens.resolve_nowait(token_hash) or principal
+            return principal.authorizer
+
+        return current
+
+    def hash_for(self, secret: str, kind: str = "default") -> str:
+        """Return the hash of a request's secret, or of the agent's own token for requests without one.
+
+        An empty result means the anonymous token.
+        """
+        return lookup_key(secret) if secret else self.agent_tokens.hash_for(kind)
+
+    def secret_for(self, secret: str) -> str:
+        """Return the secret that a request's calls to the servers carry: its own, or the agent's default one."""
+        return secret or self.agent_tokens.secret_for("default")
+
+    def has_same_principal(self, principal: Principal, secret: str, secret_hash: str) -> bool:
+        """Whether a request with this secret still has the same principal.
+
+        ``secret_hash`` is the hash with which ``principal`` was resolved.
+        """
+        if not secret and self.agent_tokens.hash_for("default") != secret_hash:
+            return False
+        return self.tokens.resolve_nowait(secret_hash) is principal
+
+    async def principal(self, secret: str, kind: str = "default") -> Principal:
+        """Return the principal of a request's secret, or of the agent's own token if it has none.
+
+        Raises Refused (403).
+        """
+        if len(secret) > SECRET_CHARS_MAX:
+            raise Refused(NOT_FOUND, reason=TOKEN_NOT_FOUND, http_status=403)
+        return await self.tokens.resolve_hash(self.hash_for(secret, kind))
+
+    async def own_tokens_warning(self) -> str:
+        """Return a warning that names the agent's invalid tokens and the fix; empty if all are valid.
+
+        Raises NodeError while the tokens cannot be checked.
+        """
+        problems = []
+        for kind, secret_hash in self.agent_tokens.in_use().items():
+            try:
+                self._accessors[secret_hash] = (await self.tokens.resolve_hash(secret_hash)).accessor_id
+            except Refused as error:
+                if error.reason == TOKEN_UNVERIFIED:
+                    raise
+                accessor = f" (accessor ID {self._accessors[secret_hash]})" if secret_hash in self._accessors else ""
+                problems.append(
+                    f"the agent's {kind} ACL token{accessor} was deleted, has expired or never existed, so requests"
+                    f" that rely on it are denied; set a valid one: lictor acl set-agent-token {kind} SECRET"
+                )
+        return ". ".join(problems)

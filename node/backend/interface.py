@@ -1,0 +1,252 @@
+"""The backend: how the HTTP API, DNS and the local agent read and write the cluster's state, on servers and clients.
+
+A value is either a model object, or plain dicts and lists with Consul's field names (*builtins*).
+:class:`QueryResult` provides both forms, whether the value was read on this node or came over RPC.
+
+The RPCs that `Backend.operator` runs are declared as `node.backend.protocol.declarations` describes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Mapping
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar, runtime_checkable
+
+import msgspec
+
+from node.errors import NodeError, Refused
+from raftstate.model.values.clusters import peer_of
+from raftstate.model.wire import from_msgpack, to_json, to_msgpack
+
+if TYPE_CHECKING:
+    from raftstate.state.commands import Command
+
+ReadMode = Literal["default", "stale", "consistent"]
+READ_MODES: tuple[ReadMode, ...] = ("default", "stale", "consistent")
+APPLY_TIMEOUT_S = 10.0
+"""How long a write is retried during an election, unless the caller sets another timeout."""
+QUERY_TIMEOUT_S = 10.0
+"""How long a read waits for a leader, in addition to a blocking query's wait time."""
+WAIT_S_MAX = 660.0
+"""Consul's longest blocking query: ten minutes, plus one sixteenth for jitter."""
+OMITTED: Any = object()
+"""Stands for a large result's rows until they are read. `Reads.query` never returns it."""
+
+T = TypeVar("T")
+
+
+class Rejection(msgspec.Struct, frozen=True):
+    """Why the state machine rejected a command."""
+
+    code: str
+    message: str
+    http_status: int = 400
+
+
+class Applied(msgspec.Struct, frozen=True):
+    """A command's outcome: its log index, and either a value or a rejection."""
+
+    index: int
+    value: Any = None
+    refusal: Rejection | None = None
+
+    def unwrap(self) -> Any:
+        """Return the value. Raises Refused (with Consul's HTTP status) if the command was rejected."""
+        if self.refusal is not None:
+            raise Refused(self.refusal.message, reason=self.refusal.code, http_status=self.refusal.http_status)
+        return self.value
+
+
+OnApplied = Callable[[Applied | NodeError], None]
+"""Called with the outcome of a write that was submitted."""
+
+
+@dataclass(slots=True)
+class QueryResult:
+    """The result of a read, and the metadata for Consul's `X-Consul-*` headers."""
+
+    index: int
+    """At least 1; only grows for the same query on the same node."""
+    known_leader: bool
+    last_contact_ms: int
+    """Age of the state that this result was read from; 0 on the leader."""
+    raw: Any
+    """Model values or builtins, depending on the source; prefer the methods below."""
+    consistency: ReadMode = "default"
+    applied_index: int = 0
+    """The responding server's applied log index. It keeps growing even if a restore moves `index` back."""
+    filtered: bool = False
+    """Whether rows were removed because the caller's token may not read them."""
+    unfiltered: Any = msgspec.UNSET
+    """The value of `raw` before ACL filtering, if it was filtered on this node."""
+    _builtins: Any = field(default=msgspec.UNSET, repr=False)
+
+    @property
+    def value(self) -> Any:
+        """The value as builtins in Consul's shape; bytes stay bytes (JSON shows them in base64)."""
+        if self._builtins is msgspec.UNSET:
+            self._builtins = msgspec.to_builtins(self.raw, builtin_types=(bytes,))
+        return self._builtins
+
+    def with_value(self, raw: Any, *, filtered: bool) -> QueryResult:
+        """Return the result with its value replaced by the part that a token may read."""
+        return replace(
+            self, raw=raw, unfiltered=self.raw, filtered=filtered or self.filtered, _builtins=msgspec.UNSET
+        )
+
+    def ends_wait(self, min_index: int) -> bool:
+        """Whether this result ends a blocking query, because the index has passed `min_index` or was moved back.
+
+        A snapshot restore can move the index back. A lower index from a server that has not applied `min_index` yet
+        does not end the wait, because that server is only lagging.
+        """
+        return self.index > min_index or (self.index < min_index <= self.applied_index)
+
+    def json(self) -> bytes:
+        """The value as Consul's JSON, encoded directly from the stored rows where possible."""
+        return to_json(self.raw)
+
+    def decode(self, kind: type[T]) -> T:
+        """The value as a model type, e.g. ``decode(tuple[InstanceHealth, ...])``."""
+        return msgspec.convert(self.raw, kind, from_attributes=False)
+
+
+class Contact(msgspec.Struct, frozen=True):
+    """The values of ``X-Consul-KnownLeader`` and ``X-Consul-LastContact`` for responses served from local state."""
+
+    known_leader: bool
+    last_contact_ms: int
+    """Age of the state that this node holds."""
+
+
+@dataclass(frozen=True)
+class ViewEvent:
+    """One update of a subscription. Keys identify rows within the view and have no other meaning."""
+
+    index: int
+    reset: bool
+    """Whether `upserts` is the whole view and replaces all previous rows. True for the first event."""
+    upserts: Mapping[str, Any]
+    """Model values or builtins by row key; `decode` converts them to one type."""
+    deletes: tuple[str, ...] = ()
+    is_link_down: bool = False
+    """Whether the rows are the last known ones of an unreachable cluster. Only set for its mesh gateways."""
+
+    def decode(self, kind: type[T]) -> dict[str, T]:
+        """Return `upserts` with every row as `kind`."""
+        return {key: msgspec.convert(row, kind, from_attributes=False) for key, row in self.upserts.items()}
+
+    @cached_property
+    def packed(self) -> bytes:
+        """The event as MessagePack, encoded once however many subscribers it goes to."""
+        return to_msgpack((self.index, self.reset, dict(self.upserts), self.deletes))
+
+    @classmethod
+    def unpack(cls, data: bytes) -> ViewEvent:
+        """Parse the output of `packed`; rows are decoded as builtins. Raises msgspec.ValidationError."""
+        return cls(*from_msgpack(data, tuple[int, bool, dict[str, Any], tuple[str, ...]]))
+
+
+class Reads(Protocol):
+    """Reads of the cluster's state. All methods may raise the errors of `node.errors`."""
+
+    async def query(
+        self,
+        name: str,
+        params: Mapping[str, Any] | None = None,
+        *,
+        mode: ReadMode = "default",
+        min_index: int = 0,
+        wait_s: float = 0.0,
+    ) -> QueryResult:
+        """Run a query. With `min_index` > 0 and `wait_s` > 0 it blocks until the query's index exceeds `min_index`.
+
+        Raises NoLeader, TimedOut, BadRequest (unknown query or parameter).
+        """
+
+    async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
+        """Return when the query's index may exceed `min_index` on this node, or after `wait_s`.
+
+        A blocking query waits here between its reads. Many readers of one query can share one call. Raises the
+        same errors as `query`.
+        """
+
+    def contact(self) -> Contact:
+        """Return whether this node knows a leader, and the age of its state."""
+
+    async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
+        """Run an operator RPC by name and parameters; `call_operator` is the typed equivalent."""
+
+
+class Backend(Reads, Protocol):
+    """The cluster's state as seen from this node. All methods may raise the errors of `node.errors`."""
+
+    def at(self, datacenter: str) -> Backend:
+        """Return the backend of a datacenter, or this backend if the name is empty or the local datacenter's.
+
+        Another datacenter has its own indexes, and checks each call against `caller_token`. If it is
+        unknown or unreachable, the calls raise NoPath.
+        """
+
+    def peer(self, name: str) -> Backend:
+        """Return the backend of a peer, which serves catalog and health queries for the services that it exports.
+
+        It has its own indexes, and checks no token: use `node.backend.acl.readable.can_read_imports`. If the peering
+        is not established or its link is down, the calls raise NoPath.
+        """
+
+    async def apply(
+        self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
+    ) -> Applied:
+        """Apply a write exactly once on the leader, retrying through elections for up to `timeout_s`.
+
+        A rejection is returned as a value (`Applied.unwrap` raises it). Raises UnknownOutcome on a timeout if the
+        command may have been proposed, NoLeader if it certainly was not, Busy, BadRequest (too large).
+        """
+
+    def query_now(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
+        """Return what ``query(name, params, mode="stale")`` would, if that needs no waiting; else None.
+
+        It never adds the query to a client agent's cache. Raises BadRequest.
+        """
+
+    def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
+        """Subscribe to a query's rows: first all of them, then the changes. Survives leader and server changes.
+
+        The stream never ends; close the generator (``aclosing``) to stop.
+        """
+
+    async def sign_leaf(
+        self, csr_pem: str, *, service: str, instance: str = "", api_names: tuple[str, ...] = ()
+    ) -> str:
+        """Return the leaf certificate chain as PEM. Raises Refused, naming the violated rule.
+
+        With ``api_names``, it is for this agent's API under these names instead of for a service.
+        """
+
+    def snapshot_save(self, *, stale: bool = False) -> AsyncIterator[bytes]:
+        """Yield a snapshot of the cluster's state in its checksummed file form: the leader's, unless ``stale``."""
+
+    async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> None:
+        """Replace the cluster's state with a saved snapshot, which is fully validated before anything changes.
+
+        Raises Refused (409) for a snapshot from another trust domain, unless ``foreign`` is set.
+        """
+
+
+def backend_of(backend: Backend, cluster: str) -> Backend:
+    """Return the backend of a cluster, as `raftstate.model.values.clusters` names it."""
+    return backend.peer(peer) if (peer := peer_of(cluster)) else backend.at(cluster)
+
+
+@runtime_checkable
+class Submitting(Protocol):
+    """A backend with a fast path for writes. Only a server has one."""
+
+    def submit(self, command: Command, on_applied: OnApplied, address: str = "", token: str = "") -> bool:
+        """Start a write without an asyncio task. Returns False if this fast path is not available: use `apply`.
+
+        `on_applied` is called once, in a later event loop iteration, with what `apply` would return or raise. It must
+        not raise. ``address`` and ``token`` are those of the HTTP client, for the audit log.
+        """

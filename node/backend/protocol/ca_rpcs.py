@@ -1,0 +1,86 @@
+"""The operator RPCs for the external CA that signs the mesh's root."""
+
+from __future__ import annotations
+
+from typing import Any, NotRequired, TypedDict
+
+from node.backend.protocol.declarations import (
+    OPERATOR_READ,
+    OPERATOR_WRITE,
+    SLOW_S,
+    Callers,
+    OperatorRpc,
+    Retry,
+    Spec,
+)
+
+
+def _change(name: str) -> Spec:
+    return Spec(name, Callers.DATACENTERS, OPERATOR_WRITE, Retry.IDEMPOTENT, on_leader=True, timeout_s=SLOW_S)
+
+
+class ExternalCaStatus(TypedDict):
+    """The external CA's certificate for the active root. Times are in seconds since the epoch; 0 if it has none."""
+
+    Provider: str
+    """``vault``, ``manual``, or empty if there is no external CA."""
+    Issuer: str
+    Expires: float
+    """The earliest expiry in the chain."""
+    WarnAt: float
+    """When the first certificate of the chain gets close to its own expiry."""
+    WarnSubject: str
+    """That certificate's subject."""
+    WarnExpires: float
+    """That certificate's expiry."""
+    TokenIssued: float
+    TokenExpires: float
+    """When Vault's token ends despite renewals. Both are 0 if no end is known."""
+    NextPending: bool
+    """Whether a new root waits for its certificate."""
+    Error: str
+    """Why the last request to Vault failed, or why the configured Vault is not used yet."""
+    ForbiddenHosts: NotRequired[dict[str, list[str]]]
+    """By gateway: the hostnames that the chain's name constraints forbid. Absent if there are none."""
+    Warnings: NotRequired[list[str]]
+    """Only after a change: which certificates do not verify against the new chain."""
+
+
+class GetExternalCa(OperatorRpc[ExternalCaStatus], frozen=True):
+    """Return one server's view of the external CA."""
+
+    spec = Spec("ca.external", Callers.DATACENTERS, OPERATOR_READ, Retry.SAFE, for_any_request=True)
+
+
+class CreateCaCsr(OperatorRpc[str], frozen=True):
+    """Return a CSR for the active root, or for the next one, whose key is created by the first call."""
+
+    spec = _change("ca.csr")
+    next: bool = False
+
+
+class InstallCaChain(OperatorRpc[ExternalCaStatus], frozen=True):
+    """Store the chain of the active root, or activate the next root with its chain."""
+
+    spec = _change("ca.install")
+    chain: str
+
+
+class SetVault(OperatorRpc[ExternalCaStatus], frozen=True):
+    """Have Vault sign the root from now on. Nothing changes unless its first signature succeeds."""
+
+    spec = _change("ca.set_vault")
+    config: dict[str, Any]
+
+
+class RemoveExternalCa(OperatorRpc[None], frozen=True):
+    """Forget Vault's settings, the chain and the next root."""
+
+    spec = _change("ca.remove_external")
+
+
+class OfferVault(OperatorRpc[None], frozen=True):
+    """Pass on this server's configured Vault settings. They apply if the cluster never had an external CA."""
+
+    spec = Spec("ca.offer_vault", Callers.NOBODY, OPERATOR_WRITE, Retry.SAFE)
+    config: dict[str, Any]

@@ -1,0 +1,56 @@
+"""The RPC with which ``lictor status`` asks the leader whether Raft is making progress."""
+
+from __future__ import annotations
+
+from node.backend.protocol.declarations import OPERATOR_READ, Callers, OperatorRpc, Retry, Spec
+from raftstate.model.wire import Wire
+
+
+class LaggingServer(Wire, frozen=True):
+    """A server that responds to the leader, but has long lacked committed entries."""
+
+    node: str
+    entries: int
+    seconds: float
+    """For how long it has lacked the oldest of them."""
+
+
+class StrayServer(Wire, frozen=True):
+    """A server with this cluster's credentials that belongs to another cluster."""
+
+    node: str
+    address: str
+    is_leader: bool
+
+
+class BlockedPath(Wire, frozen=True):
+    """A follower that has long failed to connect to another, while both have responded to the leader."""
+
+    node: str
+    peer: str
+    address: str
+
+
+class Consensus(Wire, frozen=True):
+    """The leader's view of Raft's progress."""
+
+    leader: str = ""
+    uncommitted_seconds: float = 0.0
+    """For how long the oldest uncommitted entry has waited."""
+    waiting_for: tuple[str, ...] = ()
+    """The voters that have not stored that entry."""
+    lagging: tuple[LaggingServer, ...] = ()
+    strays: tuple[StrayServer, ...] = ()
+    blocked: tuple[BlockedPath, ...] = ()
+
+
+class GetConsensus(OperatorRpc[Consensus], frozen=True):
+    """Return the leader's view. It needs no quorum, so it also works while nothing can be committed."""
+
+    spec = Spec("raft.consensus", Callers.DATACENTERS, OPERATOR_READ, Retry.SAFE, on_leader=True)
+
+
+class GetUnreachable(OperatorRpc[dict[str, float]], frozen=True):
+    """Return for how many seconds one server has failed to connect to others, by Raft ID."""
+
+    spec = Spec("raft.unreachable", Callers.SERVERS, OPERATOR_READ, Retry.SAFE)

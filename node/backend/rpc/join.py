@@ -1,0 +1,178 @@
+"""The joining host's side of a join: it generates a key, and exchanges a join token for its first certificate.
+
+The server's certificate cannot be verified yet. So the server first proves that it knows the token, with a proof that
+is bound to its certificate (`node.security.tls.join_tokens`). Only then does the host send its own proof.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import hmac
+import os
+import ssl
+import tomllib
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import asynccontextmanager
+from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from node.backend.protocol.wire import (
+    JOIN,
+    JOIN_CERTIFICATE,
+    JOIN_HELLO,
+    JoinHello,
+    JoinReply,
+    JoinRequest,
+    decode,
+    encode,
+)
+from node.backend.rpc.client import ClientConnection, EarlyData
+from node.config.settings import SERVER
+from node.errors import NodeError, PkiError, Unreachable
+from node.security.join_port.port import Certificates
+from node.security.tls.certificates import create_csr, require_node
+from node.security.tls.contexts import ALPN_JOIN, Peer
+from node.security.tls.join_tokens import DATACENTER, JoinToken
+from raftstate.model.levels import LEVEL
+from raftstate.model.values.address import host_port
+
+Address = tuple[str, int]
+
+TIMEOUT_S = 10.0
+NONCE_BYTES = 32
+
+
+class Joined(msgspec.Struct, frozen=True):
+    """The server's response, the generated key, and this host's address as the server sees it."""
+
+    reply: JoinReply
+    key: bytes
+    address: str
+
+
+class AuthenticatedServer(NamedTuple):
+    """A connection to a server that has proven that it knows the token."""
+
+    connection: ClientConnection
+    certificate_hash: bytes
+    local_address: str
+
+
+@asynccontextmanager
+async def authenticated_connection(
+    address: tuple[str, int], token: JoinToken, hello_method: str, connect_timeout_s: float = TIMEOUT_S
+) -> AsyncIterator[AuthenticatedServer]:
+    """Connect to a server, and have it prove that it knows the token. Raises Unreachable, PkiError, Refused."""
+    endpoint = host_port(*address)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # the token proof replaces these checks
+    context.set_alpn_protocols([ALPN_JOIN])
+    early = EarlyData()
+    try:
+        async with asyncio.timeout(connect_timeout_s):
+            loop = asyncio.get_running_loop()
+            transport, _ = await loop.create_connection(lambda: early, *address, ssl=context, server_hostname="")
+    except (OSError, TimeoutError) as error:
+        raise Unreachable(
+            f"no server accepts joins at {endpoint} ({str(error) or 'timed out'}): check the address"
+        ) from None
+    tls = transport.get_extra_info("ssl_object")
+    if tls.selected_alpn_protocol() != ALPN_JOIN:
+        transport.abort()
+        raise Unreachable(f"{endpoint} is not a Lictor server that accepts joins")
+    certificate = hashlib.sha256(tls.getpeercert(binary_form=True)).digest()
+    connection = ClientConnection(Peer(endpoint, "server", ""))
+    early.hand_over(transport, connection)
+    try:
+        nonce = os.urandom(NONCE_BYTES)
+        proof = await connection.call(hello_method, encode(JoinHello(token.public_part, nonce)), TIMEOUT_S)
+        if not hmac.compare_digest(proof, token.server_proof(certificate, nonce)):
+            raise PkiError(
+                f"the server at {endpoint} has a different `encrypt` key: use the same one, or a join token"
+                if token.shared
+                else f"the server at {endpoint} does not recognize this join token: it belongs to another cluster"
+            )
+        yield AuthenticatedServer(connection, certificate, connection.local_address)
+    finally:
+        connection.close()
+
+
+class TlsProof(NamedTuple):
+    """What a host with Consul's TLS settings presents, and expects of the server."""
+
+    certificates: Certificates
+    is_required: bool
+    """Whether the server must present a certificate too."""
+    acl_token: str = ""
+    """For ``auto_encrypt``."""
+
+
+async def _with_tls_proof(request: JoinRequest, server: AuthenticatedServer, tls: TlsProof) -> JoinRequest:
+    """Verify the server's TLS certificate, and add this host's to the request. Raises PkiError, Refused."""
+    hello = JoinHello(request.token, os.urandom(NONCE_BYTES))
+    if tls.is_required:
+        signature = await server.connection.call(JOIN_CERTIFICATE, encode(hello), TIMEOUT_S)
+        message = hello.signed_part(server.certificate_hash)
+        if await asyncio.to_thread(tls.certificates.verify, signature, message) != SERVER:
+            raise PkiError(
+                "the server has not presented a server's TLS certificate: give all agents the same `encrypt` key, "
+                "or use a join token"
+            )
+    signature = await asyncio.to_thread(tls.certificates.sign, request.signed_part(server.certificate_hash))
+    return replace(request, signature=signature, acl_token=tls.acl_token)
+
+
+async def join(address: tuple[str, int], token: JoinToken, node: str, tls: TlsProof | None = None) -> Joined:
+    """Join under the name `node`. Raises Unreachable, PkiError, Refused."""
+    if token.role == DATACENTER:
+        raise PkiError("this join token is for a datacenter: use lictor join -wan -join-token-file FILE ADDRESS")
+    require_node(node, token.role)
+    async with authenticated_connection(address, token, JOIN_HELLO) as server:
+        key, csr = create_csr(node)
+        proof = token.host_proof(server.certificate_hash, node, csr)
+        request = JoinRequest(token.public_part, node, csr, proof, LEVEL)
+        if tls is not None:
+            request = await _with_tls_proof(request, server, tls)
+        reply = decode(await server.connection.call(JOIN, encode(request), TIMEOUT_S), JoinReply)
+        _reject_commands(reply.settings)
+        return Joined(reply, key, server.local_address)
+
+
+def _reject_commands(settings: str) -> None:
+    """Reject settings from a server that would run commands or write files: only local files may set them."""
+    try:
+        tables = tomllib.loads(settings)
+    except tomllib.TOMLDecodeError as error:
+        raise NodeError(f"the server sent invalid settings: {error}") from None
+    for name, key in (("federation", "retry_join"), ("join", "retry_join"), ("log", "file")):
+        if isinstance(table := tables.get(name), dict) and key in table:
+            raise NodeError(f"the server sent {name}.{key}, which only this host's own configuration may set")
+    if any(name == "node" or "." in name for name in tables):
+        raise NodeError("the server sent settings for this node, which only its own configuration may have")
+
+
+def server_addresses(texts: Iterable[str]) -> list[Address]:
+    """Parse the ``HOST:PORT`` of servers. Raises PkiError."""
+    addresses = []
+    for text in texts:
+        host, _, port = text.rpartition(":")
+        if not host or not (port.isascii() and port.isdigit()) or len(port) > 5 or not 0 < int(port) < 65536:
+            raise PkiError(f"{text[:80]!r} is not a server's HOST:PORT, such as 10.0.0.1:8300")
+        addresses.append((host.strip("[]"), int(port)))
+    return addresses
+
+
+async def join_any(addresses: Sequence[Address], token: JoinToken, node: str) -> Joined:
+    """Join through the first server that accepts the token. Raises what a reachable server reported, if any did."""
+    errors: list[NodeError] = []
+    for address in addresses:
+        try:
+            return await join(address, token, node)
+        except NodeError as error:
+            errors.append(error)
+    unreachable = Unreachable("; ".join(map(str, errors)) or "the address of a server is missing")
+    raise next((error for error in errors if not isinstance(error, Unreachable)), unreachable)

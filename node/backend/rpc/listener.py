@@ -1,0 +1,473 @@
+"""A server's port for RPC and Raft. It uses mTLS, and ALPN selects the protocol. Each rejected connection is logged
+with its address and the reason."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import select
+import socket
+import ssl
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from node.backend.rpc.admission import HandshakeQueue, Lane, Ticket
+from node.backend.rpc.client import EarlyData
+from node.backend.rpc.mass_disconnects import ConnectionLosses
+from node.backend.rpc.server import Methods, ServerConnection
+from node.config.settings import SERVER, Limits
+from node.errors import OlderRelease, PkiError
+from node.security.tls.contexts import (
+    ALPN_JOIN,
+    ALPN_PEER,
+    ALPN_RAFT,
+    ALPN_RPC,
+    ALPN_RPC_PACED,
+    Peer,
+    cluster_offered,
+    link_origin,
+    peer_of,
+)
+from node.security.tls.validity import EXPIRED
+from node.tasks import Tasks
+from proxy.logs.limited_log import BurstLog, LimitedLog
+from proxy.net.hello import ALERT_BUSY, ALERT_OTHER_CLUSTER, HELLO_BYTES_MAX, alpn_offered, bytes_needed
+from raftstate.model.levels import RAFT_PROTOCOLS
+
+log = logging.getLogger("lictor.rpc")
+
+ACCEPT_PAUSE_S = 0.1
+BACKLOG = 1024
+ACCEPTS_PER_ITERATION = 64
+IDLE_MAX = 256
+"""Maximum connections that have sent nothing yet; beyond it, the oldest is closed."""
+WAITING_MAX = 1024
+"""Maximum connections waiting for their handshake; fewer if they would wait too long."""
+HANDSHAKES_PER_ITERATION = 4
+OVERLOAD_WAIT_S, OVERLOAD_HOLD_S = 0.1, 1.0
+QUEUE_RETRY_S = 0.05
+HANDSHAKE_S_MIN = 0.5
+"""The minimum handshake timeout, however long the connection was queued."""
+
+BANNED = "was expelled, or another host has taken over its name"
+JOINING_MAX, JOINING_BYTES_MAX, JOINING_TIMEOUT_S = 32, 64 * 1024, 20.0
+"""Limits for joining hosts: the number of connections, the frame size, and the connection's lifetime."""
+
+
+class JoinEndpoint(msgspec.Struct):
+    """The RPC methods and the TLS context for hosts that have no certificate yet."""
+
+    context: ssl.SSLContext
+    methods: Methods
+
+
+class LinkEndpoint(msgspec.Struct):
+    """How to accept a server of another cluster. ``accept`` gets the TLS connection, and may raise PkiError."""
+
+    context: ssl.SSLContext
+    accept: Callable[[Any], asyncio.Protocol]
+
+
+RaftAccept = Callable[[Peer, str], asyncio.Protocol]
+"""Returns the asyncio protocol for a Raft connection, given the peer and its ALPN. Raises PkiError to reject it."""
+
+
+def _cause(error: BaseException) -> str:
+    """Return why a handshake failed, in words that an operator can act on."""
+    text = str(error)
+    if isinstance(error, ssl.SSLError):
+        reason = (error.reason or text).lower().replace("_", " ")
+        if "http request" in reason or "wrong version number" in reason or "unknown protocol" in reason:
+            return "it does not speak TLS"
+        if "did not return a certificate" in reason or "certificate required" in reason:
+            return "it sent no certificate"
+        if "certificate verify failed" in reason:
+            return (
+                f"its certificate was not issued by this cluster's CA ({error.verify_message})"
+                if hasattr(error, "verify_message")
+                else "its certificate was not issued by this cluster's CA"
+            )
+        if "alert" in reason:
+            return f"it rejected our certificate or protocol ({reason})"
+        return f"TLS handshake failed ({reason})"
+    if isinstance(error, ConnectionAbortedError | TimeoutError):
+        return "TLS handshake timed out"
+    return f"it disconnected during the TLS handshake ({text or type(error).__name__})"
+
+
+class _PendingConnection(msgspec.Struct, eq=False):
+    """A connection before its TLS handshake."""
+
+    sock: socket.socket
+    address: str
+    deadline: float
+    """Loop time at which the handshake must be complete."""
+    joins: bool = False
+    """Whether this is a join request, which has no certificate."""
+    link: LinkEndpoint | None = None
+    """Set if it claims to come from another cluster's server."""
+
+    def hung_up(self) -> bool:
+        """Whether the client has closed the connection."""
+        poll = select.poll()
+        poll.register(self.sock, select.POLLRDHUP)
+        return bool(poll.poll(0))
+
+
+class Listener:
+    """Accepts connections on one address. `accept_raft` returns the protocol for a server's Raft connection.
+
+    Connections without a verified certificate have their own count and time limits, so that they cannot crowd out
+    agents. These are idle connections, those queued for a handshake (`admission`), and those in a handshake.
+    """
+
+    def __init__(
+        self,
+        context: ssl.SSLContext,
+        datacenter: str,
+        methods: Methods,
+        *,
+        limits: Limits,
+        accept_raft: RaftAccept | None = None,
+        blocked: Callable[[str], bool] = lambda node: False,
+        is_banned: Callable[[Peer], bool] = lambda peer: False,
+        is_restore_pending: Callable[[], bool] = lambda: False,
+        cluster_id: Callable[[], str] = lambda: "",
+        joining: JoinEndpoint | None = None,
+        link_endpoint: Callable[[str], LinkEndpoint] | None = None,
+        divert: Callable[[socket.socket, str, tuple[str, ...]], bool] | None = None,
+    ) -> None:
+        """``link_endpoint`` gets the origin that a link claims, and raises PkiError to reject it.
+
+        ``divert`` gets a client's socket, address and ALPN values before the handshake. If it returns True, it has
+        taken over the socket.
+        """
+        self._link_endpoint, self._divert = link_endpoint, divert
+        self._cluster_id, self._is_banned = cluster_id, is_banned
+        self._is_restore_pending = is_restore_pending
+        self.context = context
+        """Replaced when the certificate is renewed; applies to new handshakes."""
+        self.joining = joining
+        self._datacenter, self._methods, self._limits = datacenter, methods, limits
+        self._accept_raft, self._blocked = accept_raft, blocked
+        self._joins: set[ServerConnection] = set()
+        self._tasks = Tasks("rpc listener")
+        self._calls = Tasks("rpc calls")
+        self._sockets: list[socket.socket] = []
+        self._idle: dict[_PendingConnection, asyncio.TimerHandle] = {}
+        """Connections that have sent nothing yet, the oldest first."""
+        self._queue = HandshakeQueue[_PendingConnection](waiting_max=WAITING_MAX)
+        self._handshakes = 0
+        self._not_started: set[_PendingConnection] = set()
+        """Connections whose handshake task has not run yet: if it never does, `close` must close their sockets."""
+        self._paused: asyncio.TimerHandle | None = None
+        """Set while accepting is paused after an error."""
+        self._rejected_at = float("-inf")
+        self._scheduled: asyncio.Handle | None = None
+        self._connections: set[ServerConnection] = set()
+        self._losses = ConnectionLosses()
+        self._rejection_log = BurstLog(log)
+        self._recurring_log = LimitedLog(log, interval_s=24 * 3600.0)
+
+    def __len__(self) -> int:
+        """The number of connections, including those without a handshake."""
+        return len(self._idle) + len(self._queue) + self._handshakes + len(self._connections)
+
+    @property
+    def connections(self) -> frozenset[ServerConnection]:
+        """The RPC connections open now."""
+        return frozenset(self._connections)
+
+    @property
+    def is_overloaded(self) -> bool:
+        """Whether the port is overloaded: handshakes are slow, agents were just rejected, or many are about to
+        reconnect."""
+        now = asyncio.get_running_loop().time()
+        if self._queue.waited_s(now) > OVERLOAD_WAIT_S or now - self._rejected_at < OVERLOAD_HOLD_S:
+            return True
+        return self._losses.is_mass_disconnect(now, len(self._connections))
+
+    def _on_connection_end(self, connection: ServerConnection) -> None:
+        self._connections.discard(connection)
+        if connection.peer.role != SERVER:
+            self._losses.record(asyncio.get_running_loop().time())
+
+    async def start(self, host: str, port: int, second_host: str = "") -> int:
+        """Start listening; return the port, which the system chooses for 0. Raises OSError only for ``host``."""
+        port = await self._listen(host, port)
+        if second_host:
+            try:
+                await self._listen(second_host, port)
+            except OSError as error:
+                log.warning("rpc: cannot also listen on port %d of %s: %s", port, second_host, error)
+        self._resume_accepting()
+        return port
+
+    async def _listen(self, host: str, port: int) -> int:
+        loop = asyncio.get_running_loop()
+        addresses = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        family, _, _, _, address = addresses[0]
+        listening = socket.create_server(address[:2], family=family, backlog=BACKLOG)
+        listening.setblocking(False)
+        self._sockets.append(listening)
+        return int(listening.getsockname()[1])
+
+    async def close(self) -> None:
+        """Stop accepting and close every connection."""
+        if self._paused is not None:
+            self._paused.cancel()
+        while self._sockets:
+            listening = self._sockets.pop()
+            asyncio.get_running_loop().remove_reader(listening)
+            listening.close()
+        await self._tasks.close()
+        for pending in self._not_started:
+            pending.sock.close()
+        if self._scheduled is not None:
+            self._scheduled.cancel()
+        for pending in tuple(self._idle):
+            self._untrack_idle(pending)
+            pending.sock.close()
+        for pending in self._queue.clear():
+            pending.sock.close()
+        for connection in (*self._connections, *self._joins):
+            connection.close()
+        await self._calls.close()
+
+    # -- before the handshake --------------------------------------------------------------------------------
+
+    def _resume_accepting(self) -> None:
+        self._paused = None
+        for listening in self._sockets:
+            asyncio.get_running_loop().add_reader(listening, self._accept, listening)
+
+    def _accept(self, listening: socket.socket) -> None:
+        # Accept manually, because only `connect_accepted_socket` reports why a handshake failed. Do not use a task: a
+        # connection accepted by `sock_accept` is lost if its task is cancelled at that moment.
+        try:
+            for _ in range(ACCEPTS_PER_ITERATION):
+                self._on_accept(*listening.accept())
+        except BlockingIOError:
+            pass
+        except OSError as error:
+            log.error("rpc: cannot accept connections for now: %s", error)  # noqa: TRY400 - no traceback is needed
+            loop = asyncio.get_running_loop()
+            loop.remove_reader(listening)
+            self._paused = loop.call_later(ACCEPT_PAUSE_S, self._resume_accepting)
+
+    def _on_accept(self, sock: socket.socket, where: Any) -> None:
+        loop = asyncio.get_running_loop()
+        sock.setblocking(False)
+        timeout_s = self._limits.rpc_handshake_timeout_s
+        pending = _PendingConnection(sock, f"{where[0]}:{where[1]}", loop.time() + timeout_s)
+        if (data := self._first_data(pending)) is not None:
+            self._enqueue(pending, data)
+            return
+        if len(self._idle) >= IDLE_MAX:
+            oldest = next(iter(self._idle))
+            self._untrack_idle(oldest)
+            self._reject(oldest, f"it has sent nothing, and the limit of {IDLE_MAX} idle connections is reached")
+        self._idle[pending] = loop.call_later(timeout_s, self._timed_out, pending)
+        loop.add_reader(sock, self._readable, pending)
+
+    def _timed_out(self, pending: _PendingConnection) -> None:
+        self._untrack_idle(pending)
+        self._reject(pending, _cause(TimeoutError()))
+
+    def _readable(self, pending: _PendingConnection) -> None:
+        if (data := self._first_data(pending)) is not None:
+            self._untrack_idle(pending)
+            self._enqueue(pending, data)
+
+    def _untrack_idle(self, pending: _PendingConnection) -> None:
+        self._idle.pop(pending).cancel()
+        asyncio.get_running_loop().remove_reader(pending.sock)
+
+    @staticmethod
+    def _first_data(pending: _PendingConnection) -> bytes | None:
+        """Return a connection's complete ClientHello, or whatever else it sent first.
+
+        Returns empty bytes if it is closed, and None if more data is needed.
+        """
+        try:
+            data = pending.sock.recv(HELLO_BYTES_MAX, socket.MSG_PEEK)
+            if len(data) < (needed := bytes_needed(data)) and data and not pending.hung_up():
+                pending.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, needed)  # wait for the rest
+                return None
+            pending.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
+        except BlockingIOError:
+            return None
+        except OSError:
+            return b""
+        return data
+
+    def _enqueue(self, pending: _PendingConnection, data: bytes) -> None:
+        """Queue a connection by the ALPN of its ClientHello."""
+        if not data:
+            self._reject(pending, _cause(ConnectionResetError("closed")))
+            return
+        protocols = alpn_offered(data)
+        if self._divert is not None and self._divert(pending.sock, pending.address, protocols):
+            return
+        peer_cluster_id, own_cluster_id = cluster_offered(protocols), self._cluster_id()
+        if peer_cluster_id and own_cluster_id and peer_cluster_id != own_cluster_id:
+            self._send_alert(pending, ALERT_OTHER_CLUSTER)
+            self._reject(
+                pending, f"it belongs to cluster {peer_cluster_id}, but this server belongs to {own_cluster_id}"
+            )
+            return
+        if self._link_endpoint is not None and (origin := link_origin(protocols)):
+            try:
+                pending.link = self._link_endpoint(origin)
+            except PkiError as error:
+                self._send_alert(pending, ALERT_OTHER_CLUSTER)
+                pending.sock.close()
+                self._log_rejection(pending.address, str(error), recurring=True)
+                return
+        pending.joins = self.joining is not None and ALPN_JOIN in protocols
+        lane = Lane.AGENT if {ALPN_RAFT, ALPN_PEER}.isdisjoint(protocols) else Lane.PEER
+        reason = self._limit_reached() if lane is Lane.AGENT else ""
+        if reason := reason or self._queue.offer(pending, lane, asyncio.get_running_loop().time()):
+            self._rejected_at = asyncio.get_running_loop().time()
+            self._send_alert(pending, ALERT_BUSY)
+            self._reject(pending, reason)
+        else:
+            self._schedule()
+
+    @staticmethod
+    def _send_alert(pending: _PendingConnection, alert: bytes) -> None:
+        with contextlib.suppress(OSError):  # the client may have closed it
+            pending.sock.send(alert)
+            pending.sock.shutdown(socket.SHUT_WR)
+            pending.sock.recv(HELLO_BYTES_MAX)  # unread data would make the kernel send a reset and lose the alert
+
+    def _limit_reached(self) -> str:
+        limit = self._limits.rpc_connections_max
+        return f"{limit} connections are open" if len(self._connections) >= limit else ""
+
+    def _reject(self, pending: _PendingConnection, cause: str) -> None:
+        pending.sock.close()
+        self._log_rejection(pending.address, cause)
+
+    def _log_rejection(self, address: str, cause: str, *, recurring: bool = False) -> None:
+        text = f"rpc: rejected a connection from {address}: {cause}"
+        if recurring or cause.endswith((EXPIRED, BANNED)):  # its node will keep retrying
+            self._recurring_log.warning(f"{address.rpartition(':')[0]} {cause}", text)
+        else:
+            self._rejection_log.warning(text)
+
+    # -- handshakes ------------------------------------------------------------------------------------------------
+
+    def _schedule(self, after_s: float = 0.0) -> None:
+        if self._scheduled is None and len(self._queue):
+            loop = asyncio.get_running_loop()
+            start = self._start_handshakes
+            self._scheduled = loop.call_later(after_s, start) if after_s else loop.call_soon(start)
+
+    def _start_handshakes(self) -> None:
+        """Start a few handshakes, so that the loop's other work is delayed by a few milliseconds at most."""
+        self._scheduled = None
+        now = asyncio.get_running_loop().time()
+        for _ in range(HANDSHAKES_PER_ITERATION):
+            if (admission := self._queue.next(now)) is None:
+                self._schedule(QUEUE_RETRY_S)
+                return
+            pending, ticket = admission
+            self._handshakes += 1
+            self._not_started.add(pending)
+            self._tasks.spawn(self._handshake(pending, ticket))
+        self._schedule()
+
+    async def _handshake(self, pending: _PendingConnection, ticket: Ticket) -> None:
+        self._not_started.discard(pending)
+        early, loop, sock = EarlyData(), asyncio.get_running_loop(), pending.sock
+        try:
+            if pending.hung_up():
+                raise ConnectionResetError("it disconnected while waiting for its handshake")
+            transport, _ = await loop.connect_accepted_socket(
+                lambda: early,
+                sock,
+                ssl=self._context_for(pending),
+                ssl_handshake_timeout=max(HANDSHAKE_S_MIN, pending.deadline - loop.time()),
+                ssl_shutdown_timeout=1.0,
+            )
+        except (OSError, TimeoutError) as error:
+            self._reject(pending, _cause(error))
+            return
+        except asyncio.CancelledError:
+            # The transport may still be reading the socket, so it must be the one that frees the descriptor.
+            with contextlib.suppress(OSError):
+                sock.shutdown(socket.SHUT_RDWR)
+            raise
+        finally:
+            self._handshakes -= 1
+            self._queue.ended(ticket)
+            self._schedule()
+        if pending.joins:
+            self._serve_joining(pending.address, transport, early)
+            return
+        try:
+            ssl_object = transport.get_extra_info("ssl_object")
+            if pending.link is not None:
+                early.hand_over(transport, pending.link.accept(ssl_object))
+            else:
+                self._serve(peer_of(ssl_object, self._datacenter), transport, early)
+        except PkiError as error:
+            self._log_rejection(pending.address, str(error), recurring=isinstance(error, OlderRelease))
+            transport.abort()
+
+    def _context_for(self, pending: _PendingConnection) -> ssl.SSLContext:
+        if pending.joins and self.joining is not None:
+            return self.joining.context
+        return self.context if pending.link is None else pending.link.context
+
+    def _serve_joining(self, address: str, transport: Any, early: EarlyData) -> None:
+        if self.joining is None or len(self._joins) >= JOINING_MAX:
+            self._log_rejection(address, f"{JOINING_MAX} hosts are already joining")
+            transport.abort()
+            return
+        connection = ServerConnection(
+            Peer(address, "joining", self._datacenter),
+            self.joining.methods,
+            self._calls,
+            inflight_max=1,
+            blocked=self._blocked,
+            on_end=self._joins.discard,
+            bytes_max=JOINING_BYTES_MAX,
+        )
+        self._joins.add(connection)
+        asyncio.get_running_loop().call_later(JOINING_TIMEOUT_S, connection.abort)
+        early.hand_over(transport, connection)
+
+    def _serve(self, peer: Peer, transport: Any, early: EarlyData) -> None:
+        protocol = transport.get_extra_info("ssl_object").selected_alpn_protocol()
+        is_rpc = protocol in (ALPN_RPC, ALPN_RPC_PACED)
+        if self._blocked(peer.node):
+            transport.abort()
+        elif self._is_restore_pending():  # the empty state would tell the peer that its tokens were deleted
+            raise PkiError("this server accepts no hosts until `lictor setup server -restore` has finished")
+        elif self._is_banned(peer):
+            raise PkiError(f"{peer.node} {BANNED}")
+        elif is_rpc and peer.role != SERVER and (reason := self._limit_reached()):
+            raise PkiError(reason)
+        elif is_rpc:
+            connection = ServerConnection(
+                peer,
+                self._methods,
+                self._calls,
+                inflight_max=self._limits.rpc_inflight_max,
+                blocked=self._blocked,
+                on_end=self._on_connection_end,
+                paced=protocol == ALPN_RPC_PACED,
+            )
+            self._connections.add(connection)
+            early.hand_over(transport, connection)
+        elif protocol in RAFT_PROTOCOLS and self._accept_raft is not None:
+            if peer.role != SERVER:
+                raise PkiError(f"{peer.node} is a {peer.role}: only a server may use raft")
+            early.hand_over(transport, self._accept_raft(peer, protocol))
+        else:
+            raise PkiError(f"it offered {protocol}, but this port supports only {ALPN_RAFT} and {ALPN_RPC}")

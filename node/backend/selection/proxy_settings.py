@@ -1,0 +1,267 @@
+"""Builds a sidecar's configuration from its registration and configuration entries, and converts the instances of a
+target to endpoints. Does no I/O.
+
+The registration takes precedence over ``service-defaults``, which takes precedence over ``proxy-defaults``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
+
+import msgspec
+
+from raftstate.entries import BadEntry, exposed_by
+from raftstate.model.proxy.caller_address import CALLER_ADDRESS_KEY
+from raftstate.model.proxy.expose import ExposedPath
+from raftstate.model.proxy.plan import Plan, RouterNode, Target
+from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream, settings_of
+from raftstate.model.rows.catalog import CRITICAL, PASSING, WARNING, InstanceHealth
+from raftstate.model.rows.intention import ENFORCE, MODE_KEY, MODES
+from raftstate.model.values.filter import BadFilter, compile_filter
+
+_SIDECAR_FIELDS = {
+    "MaxInboundConnections": "max_inbound_connections",
+    "LocalConnectTimeoutMs": "local_connect_timeout_ms",
+    "LocalRequestTimeoutMs": "local_request_timeout_ms",
+    "BalanceInboundConnections": "balance_inbound_connections",
+    "CallerAddress": CALLER_ADDRESS_KEY,
+}
+_LIMITS = {
+    "MaxConnections": "max_connections",
+    "MaxPendingRequests": "max_pending_requests",
+    "MaxConcurrentRequests": "max_concurrent_requests",
+}
+_PASSIVE = {
+    "Interval": "interval",
+    "MaxFailures": "max_failures",
+    "EnforcingConsecutive5xx": "enforcing_consecutive_5xx",
+    "MaxEjectionPercent": "max_ejection_percent",
+    "BaseEjectionTime": "base_ejection_time",
+}
+"""Fields of entries, and their names in an upstream's ``config``."""
+_DURATION_KEYS = ("interval", "base_ejection_time")
+Entry = Mapping[str, Any]
+
+
+def sidecar_config(config: dict[str, Any], defaults: Entry | None, proxy_defaults: Entry | None) -> dict[str, Any]:
+    """Return the configuration of a service's own sidecar."""
+    values = {name: defaults[field] for field, name in _SIDECAR_FIELDS.items() if defaults and defaults.get(field)}
+    global_config = proxy_defaults.get("Config") if proxy_defaults else None
+    return {**normalize_config(global_config or {}), **values, **config}
+
+
+def upstream_config(config: dict[str, Any], service: str, defaults: Entry | None, peer: str = "") -> dict[str, Any]:
+    """Return the configuration of an upstream to ``service``. ``defaults`` is the caller's ``service-defaults``."""
+    config = normalize_config(config)
+    section = defaults.get("UpstreamConfig") if defaults else None
+    if not isinstance(section, Mapping):
+        return config
+    merged = _upstream_part(section.get("Defaults"))
+    overrides = [item for item in section.get("Overrides") or () if isinstance(item, Mapping)]
+    for override in sorted(overrides, key=lambda item: bool(item.get("Peer"))):
+        if override.get("Name") == service and (override.get("Peer") or "").lower() in ("", peer):
+            merged = _merged(merged, _upstream_part(override))
+    return _merged(merged, config)
+
+
+def upstream_overrides(defaults: Entry | None) -> dict[str, dict[str, Any]]:
+    """Return the configuration for each service that has an override in the caller's ``service-defaults``."""
+    section = defaults.get("UpstreamConfig") if defaults else None
+    if not isinstance(section, Mapping):
+        return {}
+    common = _upstream_part(section.get("Defaults"))
+    overrides: dict[str, dict[str, Any]] = {}
+    for override in section.get("Overrides") or ():
+        if isinstance(override, Mapping) and (name := override.get("Name")) and not override.get("Peer"):
+            overrides[name] = _merged(overrides.get(name, common), _upstream_part(override))
+    return overrides
+
+
+def with_gateway_limits(
+    listener: SidecarUpstream, defaults: Entry, by_service: Mapping[str, Entry]
+) -> SidecarUpstream:
+    """Add `GatewayLimits` to a listener. A route's override the ``service-defaults``, which override ``defaults``."""
+    if not (defaults or by_service):
+        return listener
+    base = _gateway_part(defaults)
+    config = _merged(base, listener.config)
+    overrides = {service: _merged(base, own) for service, own in listener.overrides.items()}
+    for service, limits in by_service.items():
+        overrides[service] = _merged(overrides.get(service, config), _gateway_part(limits))
+    return msgspec.structs.replace(listener, config=config, overrides=overrides)
+
+
+def _gateway_part(limits: Entry) -> dict[str, Any]:
+    return _upstream_part({"Limits": limits, "PassiveHealthCheck": limits.get("PassiveHealthCheck")})
+
+
+def normalize_config(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Normalize a registered configuration, which Consul also decodes loosely.
+
+    Single-item lists from HCL blocks become objects, names become lower case, and numeric strings become numbers.
+    """
+    normalized = {}
+    for name, value in settings_of(config).items():
+        if isinstance(value, list) and len(value) == 1 and isinstance(value[0], Mapping):
+            value = value[0]
+        if isinstance(value, Mapping):
+            value = normalize_config(value)
+        elif isinstance(value, str) and value.isascii() and value.isdigit() and name not in _DURATION_KEYS:
+            value = int(value)
+        normalized[name] = value
+    return normalized
+
+
+def _merged(base: dict[str, Any], override: dict[str, Any]) -> dict[str, Any]:
+    merged = {**base, **override}
+    if isinstance(base.get("limits"), dict) and isinstance(override.get("limits"), dict):
+        merged["limits"] = {**base["limits"], **override["limits"]}
+    return merged
+
+
+def _upstream_part(part: Any) -> dict[str, Any]:
+    if not isinstance(part, Mapping):
+        return {}
+    config: dict[str, Any] = {}
+    if part.get("Protocol"):
+        config["protocol"] = part["Protocol"]
+    if part.get("ConnectTimeoutMs"):
+        config["connect_timeout_ms"] = part["ConnectTimeoutMs"]
+    if part.get("BalanceOutboundConnections"):
+        config["balance_outbound_connections"] = part["BalanceOutboundConnections"]
+    limits = part.get("Limits")
+    if isinstance(limits, Mapping):
+        config["limits"] = {name: limits[field] for field, name in _LIMITS.items() if limits.get(field) is not None}
+    passive = part.get("PassiveHealthCheck")
+    if isinstance(passive, Mapping):
+        values = {name: passive[field] for field, name in _PASSIVE.items() if passive.get(field) is not None}
+        if passive.get("Consecutive5xx"):
+            values["max_failures"] = passive["Consecutive5xx"]
+        config["passive_health_check"] = values
+    return config
+
+
+def protocol_of(config: Mapping[str, Any]) -> str:
+    """Return the protocol in a configuration, or ``""``."""
+    value = settings_of(config).get("protocol", "")
+    return value if isinstance(value, str) else ""
+
+
+def default_protocol(defaults: Entry | None, proxy_defaults: Entry | None) -> str:
+    """Return a service's protocol from ``service-defaults``, else from ``proxy-defaults``."""
+    global_config = proxy_defaults.get("Config") if proxy_defaults else None
+    return protocol_of(defaults or {}) or protocol_of(global_config if isinstance(global_config, Mapping) else {})
+
+
+def mode_of(defaults: Entry | None, proxy_defaults: Entry | None) -> str:
+    """Return a service's intention mode from ``service-defaults``, else from ``proxy-defaults``."""
+    for entry in (defaults, proxy_defaults):
+        meta = entry.get("Meta") if entry else None
+        mode = meta.get(MODE_KEY) if isinstance(meta, Mapping) else None
+        if mode in MODES:
+            return str(mode)
+    return ENFORCE
+
+
+def exposed_paths(
+    registered: tuple[ExposedPath, ...], defaults: Entry | None, proxy_defaults: Entry | None
+) -> tuple[ExposedPath, ...]:
+    """Return the paths that a sidecar exposes, from the first of the three sources that has any."""
+    try:
+        return registered or exposed_by(defaults).paths or exposed_by(proxy_defaults).paths
+    except BadEntry:  # such entries are rejected when they are written
+        return ()
+
+
+def exposes_checks(*entries: Entry | None) -> bool:
+    """Return whether any of the entries sets ``Expose.Checks``."""
+    try:
+        return any(exposed_by(entry).checks for entry in entries)
+    except BadEntry:
+        return False
+
+
+def upstream_protocol(config: Mapping[str, Any], registered_protocol: str, plan: Plan) -> str:
+    """Return an upstream's protocol. ``registered_protocol``: the protocol that all its instances share, or ``""``.
+
+    A plan that routes by request determines the protocol itself.
+    """
+    has_router = isinstance(plan.nodes.get(plan.start), RouterNode)
+    return (
+        (plan.protocol if has_router else "") or protocol_of(config) or registered_protocol or plan.protocol or "tcp"
+    )
+
+
+def endpoint_of(row: InstanceHealth, target: Target | None = None, destination: str = "") -> Endpoint:
+    """Convert an instance to an endpoint for a sidecar.
+
+    ``destination`` is the service being called, which may be behind a terminating gateway. Raises
+    :class:`raftstate.model.values.filter.BadFilter` for a subset behind a gateway.
+    """
+    service, proxy = row.service, row.service.proxy
+    status = row.status()
+    own_name = proxy.destination_service_name if proxy is not None else service.service
+    is_gateway = bool(destination) and own_name != destination and own_name.lower() != destination.lower()
+    port_name = target.port if target is not None else msgspec.UNSET
+    if row.target_ports:
+        is_gateway = False
+        port_name = row.target_ports.get(port_name or "") or msgspec.UNSET
+    if is_gateway and target is not None and target.subset_filter:
+        raise BadFilter(
+            f"the terminating gateway {own_name} does not support subsets; register each subset as a separate service"
+        )
+    return Endpoint(
+        node=service.node,
+        address=row.dial_address(),
+        port=service.port,
+        service=destination if is_gateway else own_name,
+        gateway=own_name if is_gateway else "",
+        service_id=proxy.destination_service_id if proxy is not None else service.id,
+        weight=service.weights.warning if status == WARNING else service.weights.passing,
+        zone=service.locality.get("Zone", "") or row.node.meta.get("zone", ""),
+        healthy=status == PASSING if target is not None and target.only_passing else status != CRITICAL,
+        meta=service.meta,
+        maintenance=(status == CRITICAL and row.in_maintenance()) or msgspec.UNSET,
+        ports=proxy.local_service_ports if proxy is not None else msgspec.UNSET,
+        port_name=port_name,
+    )
+
+
+def selector(target: Target) -> Callable[[InstanceHealth], bool]:
+    """Return a predicate for a target's instances. Raises :class:`raftstate.model.values.filter.BadFilter`."""
+    if not target.subset_filter:
+        return lambda row: _may_serve(row, target)
+    predicate = compile_filter(target.subset_filter)
+    return lambda row: _may_serve(row, target) and bool(predicate(msgspec.to_builtins(row)))
+
+
+def _may_serve(row: InstanceHealth, target: Target) -> bool:
+    """Whether a proxy serves a target's port. A terminating gateway refuses a call if its service lacks the port."""
+    if row.target_ports:
+        return (target.port or "") in row.target_ports
+    if not target.port:
+        return True
+    proxy = row.service.proxy
+    if proxy is None:
+        return False
+    is_gateway = proxy.destination_service_name.lower() != target.service.lower()
+    return is_gateway or any(item.name == target.port for item in row.service.declared_ports)
+
+
+def endpoint_sort_key(endpoint: Endpoint) -> tuple[str, str, int]:
+    """Return an endpoint's sort key. The order is close to the one in which servers list instances."""
+    return endpoint.service_id, endpoint.node, endpoint.port
+
+
+def endpoints_of(
+    rows: Iterable[InstanceHealth], target: Target | None = None, destination: str = ""
+) -> tuple[Endpoint, ...]:
+    """Return the endpoints of a service, or of one of its targets.
+
+    See :func:`endpoint_of` for ``destination``. Raises :class:`raftstate.model.values.filter.BadFilter`.
+    """
+    destination = destination or (target.service if target is not None else "")
+    matches = selector(target) if target is not None else None
+    pairs = [(endpoint_of(row, target, destination), row) for row in rows]  # raises for a subset behind a gateway
+    return tuple(sorted([item for item, row in pairs if matches is None or matches(row)], key=endpoint_sort_key))

@@ -1,0 +1,122 @@
+"""A Consul agent configuration, translated into Lictor's terms."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+import msgspec
+
+from node.config.consul.definitions import ConfiguredCheck, ConfiguredService
+from node.config.resolve import Rank, Source, flattened
+
+ORIGIN = "flags or Consul's files"
+
+
+class RpcTls(msgspec.Struct, frozen=True):
+    """The TLS settings of Consul's RPC port, with which hosts prove their role when they join."""
+
+    ca: str
+    """A file or a directory."""
+    cert_file: str
+    key_file: str
+    server_name: str
+    verify_server_hostname: bool
+
+
+@dataclass(frozen=True)
+class Joining:
+    """How an agent discovers the other agents."""
+
+    addresses: tuple[str, ...] = field(default=(), repr=False)
+    """``HOST`` or ``HOST:PORT`` of other agents' join ports, and auto-join entries, which may contain secrets."""
+    port: int = 8301
+    """This agent's join port, Consul's ``serf_lan``; 0 disables it."""
+    secret: str = ""
+    """The ``encrypt`` key, with which hosts authenticate each other."""
+    keyless: bool = False
+    """Whether this agent joins or accepts joins without any proof. Only clients can join this way, and only a
+    ``-dev`` server. All addresses of both must be on loopback."""
+    tls: RpcTls | None = None
+    """Set if the certificates take part in joining."""
+    verifies_clients: bool = False
+    """See `JoinPolicy`."""
+    auto_encrypt: bool = False
+    trusts_network: bool = False
+    bootstrap_expect: int = 0
+    """The number of servers that bootstrap the cluster; 0 if this agent joins a running one."""
+    token_file: str = ""
+    """The file with a join token, which takes the place of ``encrypt`` for this agent's own join."""
+    server_port: int = 8300
+    """The servers' RPC port, at which a join token is presented."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Definitions:
+    """What a configuration has besides settings: the objects that the agent registers, writes or runs."""
+
+    data_dir: str = ""
+    primary_datacenter: str = ""
+    log_level: str = ""
+    """As the operator has spelled it, for ``/v1/agent/self``."""
+    bootstraps_alone: bool = False
+    initial_token: str = field(default="", repr=False)
+    tokens: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """The agent's own tokens, by kind."""
+    persists_tokens: bool = False
+    """Whether a Consul agent with this configuration saves the tokens that are set through its API."""
+    services: tuple[ConfiguredService, ...] = ()
+    checks: tuple[ConfiguredCheck, ...] = ()
+    local_scripts: bool = False
+    """Whether configured checks may run commands, even if checks registered through the API may not."""
+    entries: tuple[Mapping[str, Any], ...] = ()
+    """The initial configuration entries of a new cluster."""
+    autopilot: Mapping[str, Any] = field(default_factory=dict)
+    """The initial autopilot settings of a new cluster, as the fields of `AutopilotConfig`."""
+    vault: Mapping[str, Any] = field(default_factory=dict, repr=False)
+    """The initial settings of the Vault that signs the mesh's root, as `VaultSettings`; empty for none."""
+    pid_file: str = ""
+    watches: tuple[Mapping[str, Any], ...] = ()
+    """The watch definitions, unparsed: programs to run when something changes."""
+    auto_reload: bool = False
+    """Whether to reload automatically when the files change."""
+    notes: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    """The keys that Lictor does not need, grouped by reason."""
+    warnings: tuple[str, ...] = ()
+
+    def scripts(self) -> frozenset[tuple[str, ...]]:
+        """Return the commands that configured checks may run."""
+        if not self.local_scripts:
+            return frozenset()
+        checks = [item.definition for item in self.checks]
+        checks += [check for service in self.services for check in service.definition.all_checks()]
+        return frozenset(check.args for check in checks if check.args)
+
+
+@dataclass(frozen=True, kw_only=True)
+class ConsulAgent(Definitions):
+    """The translated configuration of one agent."""
+
+    node: str
+    server: bool
+    dev: bool
+    tables: Mapping[str, Mapping[str, Any]] = field(repr=False)
+    """The tables of ``cluster.toml``, where ``node`` is this node's section."""
+    origins: Mapping[str, str]
+    """Maps each ``cluster.toml`` key to the Consul key that it comes from."""
+    given: frozenset[str]
+    """The Consul keys that the operator has set."""
+    joining: Joining
+    own_https_certificate: bool = False
+    """Whether the node CA issues the certificate of the HTTPS API."""
+    node_id: str = ""
+
+    def sources(self) -> tuple[Source, Source]:
+        """Return the values that follow from Consul's defaults, and those that the operator has chosen."""
+        values = flattened(self.tables)
+        chosen = {key: value for key, value in values.items() if self.origins[key] in self.given}
+        return (
+            Source(Rank.DEFAULT, "as Consul would set it", values, self.origins),
+            Source(Rank.CHOSEN, ORIGIN, chosen, self.origins),
+        )

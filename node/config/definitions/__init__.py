@@ -1,0 +1,1 @@
+"""Consul's definitions of services and checks, in files and in requests."""

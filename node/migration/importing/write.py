@@ -1,0 +1,149 @@
+"""Writes the changes of an import: in transactions if the API supports them, otherwise one by one."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import Any
+
+from node.api.client.client import ApiClient, quote
+from node.api.client.errors import Rejected
+from node.api.desired_state.batches import split_batches
+from node.api.desired_state.plan import DELETE, Change, batch_body
+from node.api.desired_state.rows import KEY, POLICY, Row, batch_operation
+from node.api.desired_state.shared_jwt import shared_jwt_changes
+from node.migration.importing.renames import Renames, renamed
+from node.migration.importing.rows import (
+    KINDS_WITH_IDS,
+    METHOD,
+    NODE,
+    QUERY,
+    RULE,
+    TOKEN,
+    Skipped,
+    key_of,
+    node_writes,
+)
+from raftstate.model.rows.acl import ANONYMOUS_ID
+from raftstate.model.rows.migration import IMPORTED_ID_HEADER
+
+_PATHS = {TOKEN: "/v1/acl/token", QUERY: "/v1/query", METHOD: "/v1/acl/auth-method", RULE: "/v1/acl/binding-rule"}
+"""The endpoints of the kinds that are written one by one. Nodes are too, but they use several endpoints."""
+_CONFLICT = 409
+_TOO_LARGE = 413
+
+
+def write_changes(api: ApiClient, changes: Sequence[Change]) -> list[Skipped]:
+    """Write the changes. Returns those that the cluster rejected, with its error messages."""
+    rejected: list[Skipped] = []
+    unbatched_kinds = (NODE, *_PATHS)
+    batched = [item for item in changes if item.row.kind not in (*unbatched_kinds, KEY)]
+    for group in (batched, shared_jwt_changes(api, batched), [item for item in changes if item.row.kind == KEY]):
+        for batch in split_batches(group):
+            rejected += _write_batch(api, batch)
+    # A new object may have the secret, the name or the ID of a deleted one.
+    for change in sorted(
+        changes, key=lambda item: item.sign != DELETE or item.row.kind not in (TOKEN, *KINDS_WITH_IDS)
+    ):
+        if change.row.kind in unbatched_kinds:
+            try:
+                _write_single(api, change)
+            except Rejected as error:
+                rejected.append(_rejection(change, error))
+    return rejected
+
+
+def write_renames(api: ApiClient, existing: Iterable[Row], renames: Renames) -> None:
+    """Rename policies and roles in one transaction, via temporary names so that two can swap. Raises Rejected."""
+    rows = [row for row in existing if key_of(row) in renames]
+    rows.sort(key=lambda row: row.kind == POLICY)  # roles link to the policies' current names
+    steps = [{"Index": row.index, **batch_operation(replace(row, name=str(uuid.uuid4())))} for row in rows]
+    steps += [batch_operation(renamed(row, renames)) for row in reversed(rows)]
+    api.put("/v1/batch", steps)
+
+
+def _write_batch(api: ApiClient, batch: list[Change]) -> list[Skipped]:
+    """Write rows as a batch. If that is rejected, write them one by one, so that only invalid ones are skipped."""
+    try:
+        api.put("/v1/batch", batch_body(batch))
+    except Rejected as error:
+        if error.status in (401, 403) or len(batch) == 1:
+            return [_rejection(change, error) for change in batch]
+        return [skipped for change in batch for skipped in _write_batch(api, [change])]
+    return []
+
+
+def _rejection(change: Change, error: Rejected) -> Skipped:
+    text = str(error)
+    if error.status == _CONFLICT and change.row.kind != NODE:  # nodes are written without check-and-set
+        text = f"it has changed here since it was read: import again ({text})"
+    if error.status == _TOO_LARGE:
+        text += "; see [limits] in the servers' cluster.toml"
+    return Skipped(change.row.kind, change.row.name, text, failed=True)
+
+
+def _write_single(api: ApiClient, change: Change) -> None:
+    before = change.before
+    after = change.after
+    row = change.row
+    if row.kind == NODE:
+        if after is None and not _has_exact_name(api, row.name):
+            return  # renamed already; deregistration ignores case, and could remove it under its new name
+        deregistration = [("/v1/catalog/deregister", {"Node": row.name})]
+        for path, request_body in node_writes(before, after) if after is not None else deregistration:
+            api.put(path, request_body)
+        return
+    path = _PATHS[row.kind]
+    if row.kind == TOKEN and before is not None and (after is None or _is_recreated(before, after)):
+        if before.fields.get("SecretID") == api.token:
+            raise Rejected("it was deleted in Consul, but is still valid here: import with another -token", 400)
+        if after is not None:
+            _recreate_token(api, before, after)
+            return
+    if before is None and row.kind in KINDS_WITH_IDS:
+        _create_with_id(api, row)
+        return
+    if before is not None or row.id == ANONYMOUS_ID:  # the anonymous token always exists
+        path += f"/{quote(row.id if before is None else before.id or before.name)}"
+    if after is None:
+        api.write("DELETE", path)
+    else:
+        api.put(path, _request_body(after))
+
+
+def _create_with_id(api: ApiClient, row: Row) -> None:
+    """Create a query or binding rule. It gets a new ID from an older agent, or without ``acl:write``."""
+    if row.id:
+        api = api.copy_with(headers=api.headers | {IMPORTED_ID_HEADER: row.id})
+    api.write("POST" if row.kind == QUERY else "PUT", _PATHS[row.kind], _request_body(row))
+
+
+def _has_exact_name(api: ApiClient, node: str) -> bool:
+    """Whether a node is registered under this name, in this case."""
+    found = api.get(f"/v1/catalog/node/{quote(node)}").json()
+    return bool(found) and found["Node"]["Node"] == node
+
+
+def _recreate_token(api: ApiClient, before: Row, after: Row) -> None:
+    """Replace a token. If the new one is rejected, the old one stays deleted, as it is in Consul."""
+    api.write("DELETE", f"{_PATHS[TOKEN]}/{quote(before.id)}")
+    try:
+        api.put(_PATHS[TOKEN], _request_body(after))
+    except Rejected as error:
+        text = f"it was deleted here, as in Consul, but its replacement was rejected: {error}"
+        raise Rejected(text, error.status) from None
+
+
+def _is_recreated(before: Row, after: Row) -> bool:
+    """Whether a token was deleted and created again with the same accessor ID: its immutable fields differ."""
+    return any(before.fields.get(name) != after.fields.get(name) for name in ("SecretID", "Local", "ExpirationTime"))
+
+
+def _request_body(row: Row) -> dict[str, Any]:
+    if row.kind == RULE:
+        return row.fields
+    if row.kind != TOKEN:
+        return {"Name": row.name, **row.fields}
+    links = {name: [{"Name": item} for item in row.fields.get(name, ())] for name in ("Policies", "Roles")}
+    return {**row.fields, **links, "AccessorID": row.id}

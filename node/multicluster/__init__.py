@@ -1,0 +1,1 @@
+"""Links to other clusters: federation, peering, and datacenters that still run Consul."""

@@ -1,0 +1,1 @@
+"""What operators see: diagnoses, live traffic and the audit log."""

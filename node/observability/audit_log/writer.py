@@ -1,0 +1,164 @@
+"""The queue between the event loop and a chain. It never waits for the disk: what does not fit becomes a gap."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from node.backend.protocol.audit_log_rpcs import GAP, Record
+from node.observability.audit_log.chain import Chain, View, marker
+from node.tasks import WorkerThread, wait_for_event
+from proxy.logs.line_writer import DROPPED
+from proxy.net.jobs import rounds
+
+log = logging.getLogger("lictor.audit_log")
+
+QUEUE_BYTES_MAX, ITEM_BYTES = 128 * 1024 * 1024, 512
+"""The limit of the queue, and what an item takes in addition to its command."""
+BATCH_S = 0.2
+"""Each hand-over to the thread costs as much CPU time as a hundred records."""
+SYNC_S, IDLE_S, STALLED_S, STOP_S = 1.0, 10.0, 10.0, 5.0
+SNAPSHOT = "the server caught up from a snapshot"
+TOO_SLOW = "the records could not be written fast enough"
+
+
+class Skipped(msgspec.Struct):
+    """Stands for records that will never be written."""
+
+    reason: str
+    last_index: int = 0
+    """0 for events, which get their numbers only when they are written."""
+    count: int = 0
+
+
+class Writer:
+    """Renders and writes the items of one chain in a thread."""
+
+    def __init__(
+        self, chain: Chain, render: Callable[[Any, int], Record | None], applied_index: Callable[[], int] = int
+    ) -> None:
+        """``render`` gets an item and the last index that is accounted for. Events have no ``applied_index``."""
+        self.chain, self._render, self._applied_index = chain, render, applied_index
+        self._thread, self._wake = WorkerThread("audit-log"), asyncio.Event()
+        self._items: list[Any] = []
+        self._bytes = 0
+        self._busy_since, self._synced_at = math.inf, -math.inf
+        self._lost: Skipped | None = None
+        """What failed to be written, until its gap has been."""
+        self._error = ""
+        self._dropped = DROPPED.labels("audit log")
+
+    @property
+    def error(self) -> str:
+        """Why records are not being written; empty if they are."""
+        return self._error or (
+            "the disk is not responding" if time.monotonic() - self._busy_since > STALLED_S else ""
+        )
+
+    def put(self, item: Any, size: int = 0) -> None:
+        """Queue an item."""
+        items = self._items
+        if not items:
+            self._wake.set()
+        if self._bytes < QUEUE_BYTES_MAX:
+            self._bytes += size + ITEM_BYTES
+            items.append(item)
+            return
+        if type(items[-1]) is not Skipped:
+            items.append(Skipped(TOO_SLOW))
+        items[-1].last_index, items[-1].count = self._applied_index(), items[-1].count + 1
+        self._dropped.add(1)
+
+    async def run(self) -> None:
+        """Write in batches. Runs forever."""
+        for _ in rounds():
+            self._busy_since = time.monotonic()
+            await self._in_thread(lambda: None)
+            self._busy_since = math.inf
+            if await wait_for_event(self._wake, SYNC_S if self._error or not self.chain.is_synced else IDLE_S):
+                await asyncio.sleep(BATCH_S)
+
+    async def view(self) -> View:
+        """Write what is queued, and return the lines. Raises OSError."""
+        view: View = await self._in_thread(self.chain.view)
+        return view
+
+    async def close(self) -> None:
+        """Write what is queued, and close the chain."""
+
+        def finish() -> None:
+            with suppress(OSError):  # the next start replays the log, or records a gap
+                self.chain.sync()
+            self.chain.close()
+
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._in_thread(finish), STOP_S)
+
+    def _in_thread(self, then: Callable[[], Any]) -> asyncio.Future[Any]:
+        """Write the queued items, even if the caller is cancelled, and then call a function."""
+        items, self._items, self._bytes, applied_index = self._items, [], 0, self._applied_index()
+        self._wake.clear()
+
+        def work() -> Any:
+            self._write(items, applied_index)
+            return then()
+
+        return asyncio.shield(self._thread.run(work))
+
+    def _write(self, items: list[Any], applied_index: int) -> None:
+        chain, lost, records = self.chain, self._lost, None
+        try:
+            chain.open()
+            records, first_index, index = self._records([lost, *items] if lost else items)
+            chain.append(records, first_index, max(index, applied_index))
+        except Exception as error:  # noqa: BLE001 - even a bug must leave a gap, and not end the log
+            count = sum(type(item) is not Skipped for item in items)
+            count = count if records is None else sum(record.type != GAP for record in records)
+            self._dropped.add(count)
+            count += sum(item.count for item in (lost, *items) if type(item) is Skipped)
+            self._lost = Skipped(self._fail(error), applied_index, count)
+            return
+        self._lost = None
+        try:
+            if not chain.is_synced and (self._error or time.monotonic() >= self._synced_at + SYNC_S):
+                chain.sync()
+                self._synced_at = time.monotonic()
+        except OSError as error:
+            self._fail(error)
+        else:
+            self._error = ""
+
+    def _records(self, items: list[Any]) -> tuple[list[Record], int, int]:
+        """Return the records of items, the index after which they begin, and the last index."""
+        records, render = [], self._render
+        first_index = index = self.chain.position.index
+        for item in items:
+            if type(item) is not Skipped:
+                if (record := render(item, index)) is not None:
+                    records.append(record)
+                    index = record.index
+            elif (last_index := item.last_index or index + item.count) <= index:
+                continue
+            elif self.chain.is_new and not records and item.reason == SNAPSHOT:
+                first_index = index = last_index  # the log begins here
+            else:
+                gap = marker(last_index, GAP, item.reason)
+                gap.first_index, gap.omitted, index = index + 1, item.count, last_index
+                records.append(gap)
+        return records, first_index, index
+
+    def _fail(self, error: Exception) -> str:
+        reason = f"internal error ({type(error).__name__})"
+        if isinstance(error, OSError):
+            reason = f"{error.strerror}: {error.filename}" if error.filename else error.strerror or str(error)
+        if not self._error:
+            log.error("the audit log cannot be written: %s; records are dropped until it recovers", reason)
+        self._error = reason
+        return reason

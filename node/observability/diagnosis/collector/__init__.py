@@ -1,0 +1,208 @@
+"""Collects the evidence: `mesh` for the whole mesh, and `path` for the calls between two services.
+
+This module has their view of the cluster, and the probes that agents run for them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Protocol, TypeVar
+
+import msgspec
+
+from node.backend.acl.reading import Reader
+from node.backend.fairness.subtasks import gather
+from node.backend.interface import Backend, Reads
+from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.reports import AgentProbeReply, AgentProbeRequest, GetRouteTraffic, Probe, RouteTraffic
+from node.config.agent_options import AgentOptions
+from node.errors import NodeError, Refused, Unsupported
+from node.observability.diagnosis.evidence import ListenerKey, PathProbe
+from node.observability.traffic.snapshot import ProxyState, Traffic, decode_traffic
+from node.observability.traffic.view import MeshView
+from raftstate.model.proxy.sidecar import ProbeResult
+from raftstate.model.rows.certificates import CARoots
+from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.linked_trust import LinkedTrust
+from raftstate.model.values.listener_name import is_listener
+from raftstate.model.wire import to_msgpack
+
+T = TypeVar("T")
+CONCURRENT_READS = 20
+
+# Timeouts for probing a listener, for a plain TCP connection, and for a probe from one sidecar to another.
+LISTENER_PROBE_S = 4.0
+PLAIN_CONNECT_S = 0.75
+PATH_PROBE_S = 6.0
+
+RESTRICTED = "access control hides part of the mesh from this token: it needs to read all services, nodes and mesh"
+
+
+class _Prober(Protocol):
+    async def run_probes(self, request: AgentProbeRequest) -> tuple[ProbeResult, ...]: ...
+
+
+class _Leaves(Protocol):
+    def roots(self) -> CARoots | None: ...
+
+
+class DiagnosingAgent(Protocol):
+    """What a diagnosis uses of the agent on which it runs."""
+
+    @property
+    def options(self) -> AgentOptions: ...
+
+    @property
+    def mesh_reports(self) -> _Prober: ...
+
+    @property
+    def leaves(self) -> _Leaves: ...
+
+
+@dataclass(frozen=True)
+class Collector:
+    """One request's access to a datacenter. Its reads raise NodeError."""
+
+    backend: Reads
+    """Returns only what the request's token may read, as ``view`` does."""
+    unfiltered: Backend
+    view: MeshView
+    reader: Reader | None
+    agent: DiagnosingAgent
+    datacenter: str
+    is_remote: bool
+    default_allow: bool
+    shared_services: Callable[[], Awaitable[tuple[Mapping[str, frozenset[str]], Sequence[str]]]]
+    """Reads the services of each datacenter that shares the entries, and names those that could not be read."""
+    fallback_errors: Callable[[], Awaitable[Mapping[str, str]]] | None = None
+
+    def may_read(self, resource: str, name: str = "") -> bool:
+        """Whether the request's token may read a resource."""
+        return self.reader is None or self.reader.can_read(resource, name)
+
+    @property
+    def sees_everything(self) -> bool:
+        """Whether the token may read all the data that a diagnosis reveals."""
+        reader = self.reader
+        return reader is None or (
+            reader.can_read_all("service", "node")
+            and self.may_read("mesh")
+            and reader.can_read_result("intentions.list", {})
+        )
+
+    async def traffic(self) -> Traffic:
+        """Return the latest reports of the agents."""
+        return decode_traffic((await self.view.read())[1])
+
+    async def newer_rows(self, backend: Reads, query: str, kind: type[T], **params: Any) -> list[T]:
+        """Return the rows of a query; none if the servers run a release that does not have it."""
+        try:
+            return (await backend.query(query, params, mode="stale")).decode(list[kind])  # type: ignore[valid-type]
+        except Unsupported:
+            return []
+
+    async def linked_trust(self) -> list[LinkedTrust]:
+        """Return the stored mesh roots of the linked clusters."""
+        return await self.newer_rows(self.unfiltered, "connect.linked_trust", LinkedTrust)
+
+    async def peer_intentions(self, service: str, instance: str) -> list[Intention]:
+        """Return the intentions from the peers to which a service is exported."""
+        return await self.newer_rows(
+            self.backend, "intentions.peers", Intention, name=service, instance=instance, unexported=False
+        )
+
+    async def route_traffic(self, gateway: str = "") -> dict[str, list[RouteTraffic]]:
+        """Return the traffic of the routes of one gateway, or of all."""
+        try:
+            reply = await call_operator(self.unfiltered, GetRouteTraffic(gateway))
+        except (Unsupported, Refused):  # an older server does not know the RPC
+            return {}
+        return msgspec.convert(reply, dict[str, list[RouteTraffic]])
+
+    async def send_probes(self, request: AgentProbeRequest, backend: Reads) -> tuple[ProbeResult, ...]:
+        """Have an agent run probes. There are no results if the servers run a release without them."""
+        if not self.is_remote and request.node == self.agent.options.node:
+            return await self.agent.mesh_reports.run_probes(request)
+        try:
+            return msgspec.convert(await call_operator(backend, Probe(to_msgpack(request))), AgentProbeReply).results
+        except Unsupported:
+            return ()
+
+    async def probe(self, request: AgentProbeRequest, timeout_s: float = LISTENER_PROBE_S) -> tuple[ProbeResult, ...]:
+        """Like `send_probes`, but there are no results if the agent cannot be asked in time."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await self.send_probes(request, self.unfiltered)
+        except (NodeError, TimeoutError):
+            return ()
+
+    async def probe_listeners(self, gateways: Iterable[ProxyState]) -> dict[ListenerKey, ProbeResult]:
+        """Connect to the listeners of these gateways."""
+        requests = [
+            AgentProbeRequest(proxy.node, proxy.service, proxy.instance, (), listeners=names)
+            for proxy in gateways
+            if (names := tuple(item.name for item in proxy.needs.upstreams if is_listener(item.service)))
+        ]
+        return {
+            (request.node, request.instance, name): result
+            for request, results in await self._probe_all(requests)
+            for name, result in zip(request.listeners, results, strict=False)
+        }
+
+    async def probe_upstreams(
+        self, sidecars: Iterable[ProxyState], service: str = ""
+    ) -> dict[ListenerKey, ProbeResult]:
+        """Test the ports of the sidecars' upstreams, or only of those for ``service``."""
+        by_node: dict[str, list[tuple[str, str]]] = {}
+        for proxy in sidecars:
+            for upstream in proxy.needs.upstreams if proxy.ready and not proxy.kind else ():
+                if service in ("", upstream.service) and not upstream.on_demand:
+                    by_node.setdefault(proxy.node, []).append((proxy.instance, upstream.name))
+        requests = [AgentProbeRequest(node, "", "", (), upstreams=tuple(keys)) for node, keys in by_node.items()]
+        return {
+            (request.node, *key): result
+            for request, results in await self._probe_all(requests)
+            for key, result in zip(request.upstreams, results, strict=False)
+        }
+
+    async def probe_apps(self, instances: Iterable[tuple[str, str]]) -> dict[tuple[str, str], ProbeResult]:
+        """Have agents check whether applications, given by node and instance, are hung."""
+        by_node: dict[str, list[str]] = {}
+        for node, instance in instances:
+            by_node.setdefault(node, []).append(instance)
+        requests = [AgentProbeRequest(node, "", "", (), apps=tuple(names)) for node, names in by_node.items()]
+        return {
+            (request.node, name): result
+            for request, results in await self._probe_all(requests)
+            for name, result in zip(request.apps, results, strict=False)
+        }
+
+    async def probe_path(self, caller: ProxyState, callees: Sequence[ProxyState]) -> list[PathProbe]:
+        """Probe the callees' sidecars from a caller, unless its agent can open plain connections to all of them."""
+        targets = tuple((callee.service, *callee.key) for callee in callees)
+        plain = await self.probe(AgentProbeRequest(caller.node, "", "", targets), PLAIN_CONNECT_S)
+        if plain and all(result.cause != "timeout" for result in plain):
+            return []
+        results = await self.probe(
+            AgentProbeRequest(caller.node, caller.service, caller.instance, targets), PATH_PROBE_S
+        )
+        return [PathProbe(caller, callee, result) for callee, result in zip(callees, results, strict=False)]
+
+    async def _probe_all(
+        self, requests: Sequence[AgentProbeRequest]
+    ) -> list[tuple[AgentProbeRequest, tuple[ProbeResult, ...]]]:
+        """Return the requests whose results arrive in time, with those results."""
+        done = []
+        slots = asyncio.Semaphore(CONCURRENT_READS)
+
+        async def run(request: AgentProbeRequest) -> None:
+            async with slots:
+                done.append((request, await self.probe(request)))
+
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(LISTENER_PROBE_S):
+                await gather(*map(run, requests))
+        return done

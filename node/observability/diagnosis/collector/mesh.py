@@ -1,0 +1,583 @@
+"""Collects the evidence about the whole mesh, from the catalog, the servers and the agents."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from datetime import datetime
+
+import msgspec
+
+from node.backend.fairness.subtasks import gather
+from node.backend.overload.callers import load_request
+from node.backend.protocol.audit_log_rpcs import GetAuditLogStatus, ServerStatus
+from node.backend.protocol.ca_rpcs import GetExternalCa
+from node.backend.protocol.consensus_rpcs import Consensus, GetConsensus
+from node.backend.protocol.declarations import A, OperatorRpc, call_operator
+from node.backend.protocol.external_rpcs import NO_AGENT, ExternalNode, ListExternal
+from node.backend.protocol.key_rpcs import GetProtection
+from node.backend.protocol.load_rpcs import Load
+from node.backend.protocol.migration_rpcs import GetMigration, MigrationStatus
+from node.backend.protocol.operator_rpcs import (
+    GetAutopilotHealth,
+    GetFederation,
+    GetPendingUpgrade,
+    GetReviewerExpiries,
+    PeerAddresses,
+)
+from node.backend.protocol.peering_rpcs import peer_links
+from node.backend.protocol.replication_rpcs import ReplicationStatus, replication_status
+from node.backend.selection.gateways import certificate_statuses_of, entries_with_indexes
+from node.backend.selection.ports import declared_port_names
+from node.backend.selection.server_names import SERVER_SERVICE
+from node.config.settings import is_loopback
+from node.errors import NodeError, NoLeader, NoPath, Refused, Unsupported
+from node.multicluster.federation.api import UP
+from node.observability.diagnosis.clusters import Datacenters, Peerings
+from node.observability.diagnosis.collector import CONCURRENT_READS, RESTRICTED, Collector
+from node.observability.diagnosis.declared import without_local_datacenter
+from node.observability.diagnosis.evidence import Decision, Evidence, Servers
+from node.observability.diagnosis.finished_jobs import without_finished_jobs
+from node.observability.diagnosis.rules.cluster import LAST_CONTACT_MAX_S
+from node.observability.diagnosis.rules.consensus import cannot_commit
+from node.observability.diagnosis.rules.streaks import server_errors
+from node.observability.traffic.pairs import Pair
+from node.observability.traffic.snapshot import ProxyState, Traffic
+from proxy.authz import Policy, compile_policy
+from raftstate.model.proxy.sidecar import PROBE_TARGETS_MAX
+from raftstate.model.proxy.traffic import CONNECT_FAILED
+from raftstate.model.rows.canary import Canary
+from raftstate.model.rows.catalog import (
+    ALL_GATEWAYS,
+    CRITICAL,
+    KIND_CONNECT_PROXY,
+    NODE_WARNING,
+    SERF_HEALTH,
+    SIDECAR_SUFFIX,
+    WARNING,
+    CatalogNode,
+    CatalogService,
+    Check,
+    InstanceHealth,
+    ServiceInstance,
+)
+from raftstate.model.rows.certificates import CARoots
+from raftstate.model.rows.exposed_key import ExposedKey
+from raftstate.model.rows.intention import DENY, Intention
+from raftstate.model.rows.peering import Peering
+from raftstate.model.values.address import host_port
+from raftstate.model.values.clusters import split_qualified_name
+from raftstate.model.values.durations import parse_duration_s
+from raftstate.model.values.identity import Identity
+from raftstate.model.values.pods import POD_UID_META, SYNC_PREFIX
+from raftstate.model.values.wording import join_names
+
+# Timeouts after which the servers of this datacenter, and of another, count as unreachable.
+TIMEOUT_S = 1.5
+REPLICATION_TIMEOUT_S = 3.0
+
+LOAD_TIMEOUT_S = 1.0
+"""Less than `TIMEOUT_S`, so that the catalog is still examined if the servers do not respond."""
+FAILED_NODES_MAX = 100
+"""Maximum number of unresponsive nodes whose services are examined."""
+SERVICES_PER_READ = 100
+"""A larger read would block the server's event loop long enough to delay Raft heartbeats."""
+
+# A path is probed if the time since its last call is in this range; but only so many are.
+IDLE_S_MIN = 4.0
+IDLE_S_MAX = 60.0
+PATHS_MAX = 16
+
+EGRESS_PORTS_MAX = 64
+"""Maximum number of ports that are searched for pods that apps dial outside the mesh."""
+NO_SERVER = "the servers have no leader, or this agent cannot reach them"
+LINKS_RESTRICTED = "federation links and replication were not checked either, which operator:read would allow"
+
+
+@dataclass(frozen=True)
+class Census:
+    """What ``lictor status`` counts."""
+
+    servers: int = 0
+    agents: int = 0
+    services: int = 0
+    external_nodes: int = 0
+    is_filtered: bool = False
+    """Whether ACLs hid anything."""
+
+
+async def lost_quorum(collector: Collector) -> str:
+    """Return why there is no leader, or an empty string. Raises NoPath."""
+    if collector.backend.contact().known_leader:
+        return ""
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            await collector.unfiltered.query("catalog.datacenters")
+    except NoLeader as error:
+        return str(error).removeprefix("No cluster leader: ")
+    except NoPath:
+        raise  # nothing is known about the leader of an unreachable datacenter
+    except (NodeError, TimeoutError):
+        return NO_SERVER
+    return ""
+
+
+async def collect_mesh(collector: Collector, no_leader: str = "", *, probe: bool = False) -> tuple[Evidence, Census]:
+    """Return the evidence, except that about links. ``no_leader``: the result of `lost_quorum`.
+
+    ``probe``: test listeners, upstreams, applications, and paths whose calls have stalled.
+    """
+    is_local = is_loopback(collector.agent.options.address)
+    consensus = Consensus() if no_leader else await _consensus(collector)
+    if cannot_commit(consensus):  # a new leader serves no reads until it has committed an entry
+        no_leader = "the leader cannot commit"
+    evidence = Evidence(is_local=is_local, servers=Servers(lost_quorum=no_leader), consensus=consensus)
+    census = Census()
+    try:
+        async with asyncio.timeout(TIMEOUT_S if no_leader else None):
+            evidence, census = await _catalog(collector, evidence)
+    except (NodeError, TimeoutError):
+        if not no_leader:
+            raise
+    if no_leader or not collector.sees_everything:
+        return replace(evidence, gaps=["there is no leader" if no_leader else RESTRICTED]), census
+    evidence = await _without_remote_entries(collector, evidence)
+    evidence, (root, reviewers) = await gather(_declared(collector, evidence), _expiries(collector))
+    evidence = replace(evidence, root_expires=root, reviewer_expiries=reviewers)
+    return (await with_probes(collector, evidence) if probe else evidence), census
+
+
+async def _catalog(collector: Collector, evidence: Evidence) -> tuple[Evidence, Census]:
+    """Add what any token may get a part of: the catalog, the checks, the traffic and the entries."""
+    backend = collector.backend
+    no_leader = evidence.servers.lost_quorum
+    server_rows, agents, services, critical, warnings, (traffic, load) = await gather(
+        backend.query("catalog.service", {"service": SERVER_SERVICE}, mode="stale"),
+        backend.query("health.agents", {}, mode="stale"),
+        backend.query("catalog.services", {}, mode="stale"),
+        backend.query("health.state", {"state": CRITICAL}, mode="stale"),
+        backend.query("health.state", {"state": WARNING}, mode="stale"),
+        gather(collector.traffic(), _load(collector)),
+    )
+    checks = critical.decode(list[Check])
+    names = frozenset(services.raw)
+    addresses = {
+        row.node: host_port(row.address, row.service_port) for row in server_rows.decode(list[CatalogService])
+    }
+    servers = Servers(frozenset(addresses), no_leader, addresses=addresses)
+    (instances, endpoints), decisions, canaries, (evidence, external) = await gather(
+        _unhealthy_services(collector, checks, traffic.pairs),
+        _decisions(collector, traffic.pairs),
+        collector.newer_rows(backend, "canary.list", Canary),
+        _from_leader(collector, replace(evidence, servers=servers), checks),
+    )
+    servers = evidence.servers
+    evidence = replace(
+        evidence,
+        traffic=traffic,
+        load=load,
+        services=names,
+        checks=[*checks, *(item for item in warnings.decode(list[Check]) if item.check_id.startswith(NODE_WARNING))],
+        instances=instances,
+        endpoints=endpoints,
+        unchecked_nodes=[node.node for node in external if any(check.why == NO_AGENT for check in node.checks)],
+        sync_nodes=[node.node for node in external if node.node.startswith(SYNC_PREFIX)],
+        decisions=decisions,
+        canaries=canaries,
+        default_allow=collector.default_allow,
+        now=time.time(),
+    )
+    census = Census(
+        len(servers.names),
+        len({item.node for item in agents.decode(list[Check])} - servers.names - servers.former),
+        len(names - {SERVER_SERVICE} - {name + SIDECAR_SUFFIX for name in names}),
+        len(external),
+        services.filtered or critical.filtered or agents.filtered or collector.view.filtered,
+    )
+    return without_finished_jobs(evidence), census
+
+
+async def _from_leader(
+    collector: Collector, evidence: Evidence, checks: Sequence[Check]
+) -> tuple[Evidence, list[ExternalNode]]:
+    """Add the entries and the Raft peers, and return the external nodes, if there is a leader."""
+    if evidence.servers.lost_quorum:
+        return evidence, []
+
+    async def exposed_keys() -> list[ExposedKey] | None:
+        may_read = collector.may_read("mesh")
+        return (
+            await collector.newer_rows(collector.unfiltered, "config.exposed_keys", ExposedKey) if may_read else None
+        )
+
+    servers, external, (entries, modified), keys, (protection, external_ca, audit_log, upgrade) = await gather(
+        _with_raft_peers(collector, evidence.servers, checks),
+        _external_nodes(collector),
+        entries_with_indexes(collector.backend),
+        exposed_keys(),
+        gather(
+            _for_operators(collector, GetProtection()),
+            _for_operators(collector, GetExternalCa()),
+            _for_operators(collector, GetAuditLogStatus()),
+            _for_operators(collector, GetPendingUpgrade()),
+        ),
+    )
+    orders = await certificate_statuses_of(collector.unfiltered, entries) if keys is not None else ()
+    entries = without_local_datacenter(entries, collector.datacenter)
+    return replace(
+        evidence,
+        servers=servers,
+        entries=entries,
+        modified=modified,
+        exposed_keys=keys,
+        orders=orders,
+        protection=protection,
+        external_ca=external_ca,
+        upgrade=upgrade,
+        migration=await _migration(collector),
+        audit_log=msgspec.convert(audit_log or [], list[ServerStatus]),
+    ), external
+
+
+async def _with_raft_peers(collector: Collector, servers: Servers, checks: Iterable[Check]) -> Servers:
+    """Add the leader's view of the servers. It notices a failure before their checks turn critical."""
+    down = {check.node for check in checks if check.check_id == SERF_HEALTH}
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            health = await call_operator(collector.unfiltered, GetAutopilotHealth())
+    except Refused:
+        return await _with_voters(collector, servers, down)
+    except (NodeError, TimeoutError):
+        return servers
+    rows = [row for row in health["Servers"] if collector.may_read("node", row["Name"])]
+    silent_s = {row["Name"]: parse_duration_s(row["LastContact"]) for row in rows}
+    former = (servers.names & down).difference(silent_s) if rows else frozenset()
+    # force-leave removes a server from the catalog, but not from Raft.
+    names = (servers.names - former) | {name for name, seconds in silent_s.items() if seconds > LAST_CONTACT_MAX_S}
+    return Servers(names, "", silent_s, frozenset(row["Name"] for row in rows if not row["Voter"]), former)
+
+
+async def _with_voters(collector: Collector, servers: Servers, down: set[str]) -> Servers:
+    """Like `_with_raft_peers`, with what any token may read."""
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            voters = await call_operator(collector.unfiltered, PeerAddresses())
+    except (NodeError, TimeoutError):
+        return servers
+    former = frozenset(name for name in servers.names & down if servers.addresses[name] not in voters)
+    return replace(servers, names=servers.names - former, former=former)
+
+
+async def _consensus(collector: Collector) -> Consensus:
+    return msgspec.convert(await _for_operators(collector, GetConsensus()) or {}, Consensus)
+
+
+async def _load(collector: Collector) -> Load:
+    rpc = load_request(collector.agent.options, collector.datacenter)
+    return msgspec.convert(await _for_operators(collector, rpc, LOAD_TIMEOUT_S) or {}, Load)
+
+
+async def _migration(collector: Collector) -> MigrationStatus | None:
+    bundle = collector.agent.leaves.roots()
+    if bundle is None or not bundle.is_migrating:
+        return None
+    status = await _for_operators(collector, GetMigration())
+    return None if status is None else msgspec.convert(status, MigrationStatus)
+
+
+async def _for_operators(collector: Collector, rpc: OperatorRpc[A], timeout_s: float = TIMEOUT_S) -> A | None:
+    if not collector.may_read("operator"):
+        return None
+    try:
+        async with asyncio.timeout(timeout_s):
+            return await call_operator(collector.unfiltered, rpc)
+    except (NodeError, TimeoutError):
+        return None
+
+
+async def _external_nodes(collector: Collector) -> list[ExternalNode]:
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            nodes = msgspec.convert(await call_operator(collector.unfiltered, ListExternal()), list[ExternalNode])
+    except (NodeError, TimeoutError):
+        return []
+    return [node for node in nodes if collector.may_read("node", node.node)]
+
+
+Rows = dict[str, list[InstanceHealth]]
+
+
+async def _unhealthy_services(
+    collector: Collector, checks: Sequence[Check], pairs: Iterable[Pair]
+) -> tuple[Rows, Rows]:
+    """Return the instances and the sidecars of each service that has a critical check or refuses connections."""
+    names = {check.service_name for check in checks if check.service_name}
+    refusing = {pair.destination for pair in pairs if pair.error_rate and pair.failure == CONNECT_FAILED}
+    names |= {name + suffix for name in refusing for suffix in ("", SIDECAR_SUFFIX)}
+    for node in [check.node for check in checks if check.check_id == SERF_HEALTH][:FAILED_NODES_MAX]:
+        result = await collector.backend.query("catalog.node", {"node": node}, mode="stale")
+        if result.raw is not None:
+            names |= {service.service for service in result.decode(CatalogNode).services.values()}
+    instances: Rows = {}
+    sidecars: Rows = {}
+
+    async def read(services: Sequence[str]) -> None:
+        for start in range(0, len(services), SERVICES_PER_READ):
+            params = {"services": services[start : start + SERVICES_PER_READ]}
+            for row in (await collector.backend.query("health.services", params, mode="stale")).decode(
+                list[InstanceHealth]
+            ):
+                if row.service.kind == KIND_CONNECT_PROXY and row.service.proxy is not None:
+                    sidecars.setdefault(row.service.proxy.destination_service_name, []).append(row)
+                else:
+                    instances.setdefault(row.service.service, []).append(row)
+
+    await read(sorted(names - {SERVER_SERVICE}))
+    await read(sorted(sidecars.keys() - names))
+    return instances, sidecars
+
+
+async def _decisions(collector: Collector, pairs: Iterable[Pair]) -> dict[tuple[str, str], Decision]:
+    """Evaluate the intentions for the pairs whose calls were denied or audited."""
+    by_port: dict[tuple[str, str], list[Pair]] = {}
+    for pair in pairs:
+        if pair.last_refusal or pair.last_audited:
+            by_port.setdefault((pair.destination, pair.refusal_cause.port or ""), []).append(pair)
+    decisions = {}
+    for (service, port), denied in by_port.items():
+        params = {"by": "destination", "name": service, "instance": "*"}
+        rows = (await collector.unfiltered.query("intentions.match", params, mode="stale")).decode(list[Intention])
+        if any(Identity.named(pair.source).peer for pair in denied):
+            rows += await collector.peer_intentions(service, "*")
+        policy = compile_policy(rows, collector.default_allow, port=port or None)
+        of_instances = (row for row in rows if row.source_service or row.destination_service)
+        restricting = {row.id for row in of_instances if row.action == DENY or row.permissions}
+        for pair in denied:
+            decision = _decision(policy, Identity.named(pair.source), service)
+            if decision is Decision.ALLOWED and pair.refused_by.intention_id in restricting:
+                decision = Decision.PER_INSTANCE
+            decisions[pair.source, service] = decision
+    return decisions
+
+
+def _decision(policy: Policy, caller: Identity, service: str) -> Decision:
+    result = policy.decide(caller, service, "")
+    row = result.intention
+    if result.permissions:
+        denies = any(permission.action == DENY for permission in result.permissions)
+        return Decision.PER_REQUEST_WITH_DENY if denies else Decision.PER_REQUEST
+    if result.allowed:
+        return Decision.ALLOWED
+    if row is None:
+        return Decision.DENIED
+    if row.ports:
+        return Decision.PER_PORT if row.denies else Decision.OMITTED_PORT
+    is_exact = (row.source_name, row.destination_name) == (caller.service, service)
+    return Decision.DENIED_EXACTLY if is_exact else Decision.DENIED
+
+
+async def _without_remote_entries(collector: Collector, evidence: Evidence) -> Evidence:
+    """Omit the replicated entries that only another datacenter uses, or may use if it could not be checked."""
+    declared = evidence.declared
+    gateways = declared.names_of(*ALL_GATEWAYS)
+    needed = {*gateways, *replace(declared, traffic=Traffic()).users}
+    if not (missing := {name for name in needed - evidence.services if not split_qualified_name(name)[1]}):
+        return evidence
+    remote, unchecked = await collector.shared_services()
+    if not (remote or unchecked):
+        return evidence
+    omitted = [
+        f"the gateway {name} is registered in {join_names(places)} but not here, so it and its routes are not checked"
+        for name in gateways
+        if name in missing and (places := [place for place, services in remote.items() if name in services])
+    ]
+    omitted += (
+        f"datacenter {name} could not be checked, so a gateway or service that is missing here may run there"
+        for name in unchecked
+    )
+    unknown = missing.difference(*remote.values(), evidence.traffic.by_service) if unchecked else set()
+    entries = declared.without_remote([*remote.values(), unknown])
+    gaps = []
+    if entries != declared.without_remote(remote.values()):
+        names = join_names(sorted(unknown))
+        gaps = [f"{join_names(unchecked)} could not be checked for what is not registered here: {names}"]
+    return replace(evidence, entries=entries, omitted=omitted, gaps=gaps)
+
+
+async def _declared(collector: Collector, evidence: Evidence) -> Evidence:
+    """Add what is needed to verify the declared objects."""
+    unreported = evidence.declared.users.keys() - evidence.traffic.by_service.keys()
+    names = sorted({*(name for _, name in evidence.declared.gateways), *unreported})
+    instances, endpoints, intentions = await gather(
+        _health(collector, "health.service", names),
+        _health(collector, "health.connect", names),
+        collector.unfiltered.query("intentions.list", {}, mode="stale"),
+    )
+    trusted = await collector.linked_trust() if any("@" in name for name in unreported) else ()
+    evidence = replace(evidence, intentions=intentions.decode(list[Intention]))
+    return replace(
+        evidence,
+        is_complete=True,
+        instances={**evidence.instances, **instances},
+        endpoints={**evidence.endpoints, **endpoints},
+        port_names=await declared_port_names(collector.unfiltered, evidence.port_uses),
+        registered_endpoints=await _endpoints_on(
+            collector, {item.port for _, item in evidence.dialed_ports if item.address}
+        ),
+        dialed_pods=await _dialed_pods(collector, evidence) if evidence.sync_nodes else (),
+        trusted_clusters=frozenset(row.cluster for row in trusted),
+        route_traffic=await collector.route_traffic() if server_errors(evidence.streaks) else {},
+    )
+
+
+async def _instances_on(collector: Collector, ports: Iterable[int]) -> list[ServiceInstance]:
+    rows: list[ServiceInstance] = []
+    for port in ports:
+        result = await collector.unfiltered.query("catalog.services_by_port", {"port": port}, mode="stale")
+        rows += result.decode(list[ServiceInstance])
+    return rows
+
+
+async def _dialed_pods(collector: Collector, evidence: Evidence) -> list[ServiceInstance]:
+    ports = sorted({row.port for row in evidence.recent_egress})[:EGRESS_PORTS_MAX]
+    return [row for row in await _instances_on(collector, ports) if POD_UID_META in row.meta]
+
+
+async def _endpoints_on(collector: Collector, ports: Iterable[int]) -> frozenset[tuple[str, int]]:
+    """Return the addresses and ports of the services that have an instance on one of these ports."""
+    names = {row.service for row in await _instances_on(collector, ports)}
+    services = await _health(collector, "health.service", sorted(names))
+    return frozenset((row.dial_address(), row.service.port) for rows in services.values() for row in rows)
+
+
+async def _expiries(collector: Collector) -> tuple[float | None, dict[str, float]]:
+    """Return when the mesh CA's root expires, and each auth method's reviewer JWT."""
+    roots = (await collector.unfiltered.query("connect.roots", mode="stale")).decode(CARoots).roots
+    not_after = next((root.not_after for root in roots if root.active), "")
+    root_expires = datetime.fromisoformat(not_after).timestamp() if not_after else None
+    reviewers: dict[str, float] = {}
+    if collector.may_read("acl"):
+        with suppress(Unsupported, Refused):  # an older server does not know the RPC
+            reviewers = await call_operator(collector.unfiltered, GetReviewerExpiries())
+    return root_expires, reviewers
+
+
+async def _health(collector: Collector, query: str, names: Sequence[str]) -> Rows:
+    by_service: Rows = {}
+    for start in range(0, len(names), CONCURRENT_READS):
+        batch = names[start : start + CONCURRENT_READS]
+        results = await gather(
+            *(collector.unfiltered.query(query, {"service": name}, mode="stale") for name in batch)
+        )
+        by_service |= {name: item.decode(list[InstanceHealth]) for name, item in zip(batch, results, strict=True)}
+    return by_service
+
+
+async def with_probes(collector: Collector, evidence: Evidence) -> Evidence:
+    """Add the probes of the whole mesh. Only for a token that may see all of it."""
+    running = [
+        proxy for proxy in evidence.traffic.proxies if proxy.ready and proxy.node not in evidence.traffic.silent
+    ]
+    listeners, upstreams, apps, paths = await gather(
+        collector.probe_listeners(proxy for proxy in running if proxy.kind),
+        collector.probe_upstreams(running),
+        collector.probe_apps(proxy.key for proxy in running if not proxy.kind),
+        gather(*(collector.probe_path(*path) for path in stalled_paths(evidence))),
+    )
+    path_probes = [result for results in paths for result in results]
+    return replace(
+        evidence, listener_probes=listeners, upstream_probes=upstreams, app_probes=apps, path_probes=path_probes
+    )
+
+
+def stalled_paths(evidence: Evidence) -> list[tuple[ProxyState, Sequence[ProxyState]]]:
+    """Return the callers to probe from, one per host, each with the sidecars of a destination.
+
+    If packets are dropped, calls hang for a long time and the destination never sees them. So a path is probed once
+    its calls have stopped arriving.
+    """
+    traffic = evidence.traffic
+    idle_s = {
+        (pair.source, pair.destination): evidence.now - pair.last_call for pair in traffic.pairs if pair.last_call
+    }
+    streaks = (streak for proxy in traffic.proxies for streak in proxy.observed.failures)
+    failing = [(item.source, item.destination) for item in streaks if item.destination and not 0 < item.status < 500]
+    recent = sorted((pair for pair, seconds in idle_s.items() if seconds < IDLE_S_MAX), key=idle_s.__getitem__)
+
+    def running(service: str) -> list[ProxyState]:
+        return [proxy for proxy in traffic.proxies_of(service) if proxy.ready and proxy.node not in traffic.silent]
+
+    paths: list[tuple[ProxyState, Sequence[ProxyState]]] = []
+    for source, destination in dict.fromkeys((*failing, *recent)):
+        if idle_s.get((source, destination), IDLE_S_MIN) >= IDLE_S_MIN and (callees := running(destination)):
+            paths += [
+                (caller, callees[:PROBE_TARGETS_MAX])
+                for caller in {item.node: item for item in running(source)}.values()
+            ]
+    return paths[:PATHS_MAX]
+
+
+async def with_links(collector: Collector, evidence: Evidence) -> Evidence:
+    """Add the state of the links to other datacenters and to peers, or else why it cannot be read."""
+    has_leader = not evidence.servers.lost_quorum
+    gaps = list[str]()
+    datacenters = None
+    peerings = Peerings()
+    try:
+        async with asyncio.timeout(None if has_leader else TIMEOUT_S):
+            if collector.sees_everything or collector.may_read("operator"):
+                datacenters, gaps = await _datacenters(collector, has_leader=has_leader)
+            else:
+                gaps = [LINKS_RESTRICTED]
+    except (NodeError, TimeoutError) as error:
+        gaps = [f"the links to other datacenters cannot be read: {error}"]
+    try:
+        async with asyncio.timeout(None if has_leader else TIMEOUT_S):
+            backend = collector.unfiltered
+            if collector.may_read("peering") and (
+                stored := await collector.newer_rows(backend, "peering.list", Peering)
+            ):
+                roots = (await backend.query("connect.roots", mode="stale")).decode(CARoots)
+                peerings = Peerings(stored, await peer_links(backend), roots.trust_domain)
+    except (NodeError, TimeoutError) as error:
+        gaps.append(f"the peerings cannot be read: {error}")
+    return replace(
+        evidence, datacenters=datacenters, peerings=peerings, gaps=[*evidence.gaps, *(gaps if has_leader else ())]
+    )
+
+
+async def _datacenters(collector: Collector, *, has_leader: bool) -> tuple[Datacenters | None, list[str]]:
+    """Return None if the server runs a release without federation.
+
+    Without a leader, replication is left out: it has stopped, and the missing leader is the cause to report.
+    With one, it is always read: a secondary without links is known only from the replicated state.
+    """
+    try:
+        federation = await call_operator(collector.unfiltered, GetFederation())
+    except Unsupported:
+        return None, []
+    if not has_leader:
+        return Datacenters(federation), []
+    own = federation["Datacenter"]
+    names = [own, *(link["Datacenter"] for link in federation["Links"] if link["State"] == UP)]
+    statuses = await gather(*(_replication(collector, "" if name == own else name) for name in names))
+    replication = {name: status for name, status in zip(names, statuses, strict=True) if isinstance(status, dict)}
+    gaps = [f"the state of replication cannot be read: {statuses[0]}"] if isinstance(statuses[0], str) else []
+    spellings = {name.lower(): name for name in (own, *(link["Datacenter"] for link in federation["Links"]))}
+    for status in replication.values():  # replication uses lowercase names
+        status["PrimaryDatacenter"] = spellings.get(status["PrimaryDatacenter"], status["PrimaryDatacenter"])
+    return Datacenters(
+        federation, replication, await collector.fallback_errors() if collector.fallback_errors else {}
+    ), gaps
+
+
+async def _replication(collector: Collector, datacenter: str) -> ReplicationStatus | str | None:
+    """Return the status, or the error that prevented reading it; None if the server does not support replication."""
+    try:
+        async with asyncio.timeout(REPLICATION_TIMEOUT_S):
+            return await replication_status(collector.unfiltered.at(datacenter))
+    except (NodeError, TimeoutError) as error:
+        return str(error) or "timed out"

@@ -1,0 +1,289 @@
+"""An agent's record of calls between services, built from its sidecars' reports. Pure: the time is passed in.
+
+Each pair of source and destination is kept for a week, even after its sidecar has stopped, so that intentions can be
+learned from observed traffic.
+
+A sidecar's counters cover its whole life. After a gap in its reports, such as the agent's restart, their increase is
+a *backlog*: it adds to the totals, but not to any figure that describes the present.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Container, Sequence
+
+import msgspec
+
+from node.backend.protocol.reports import PAIRS_MAX, REQUESTS_MAX, PairTraffic
+from raftstate.model.proxy.traffic import (
+    CALLERS_MAX,
+    NO_CAUSE,
+    UNRECORDED,
+    CallerCounts,
+    ObservedRequest,
+    Refusal,
+    RefusalCause,
+    SidecarTraffic,
+    merge_requests,
+)  # fmt: skip
+from raftstate.model.values.latency import LATENCY_BOUNDS_S, NO_LATENCY, Histogram, summed_latency
+from raftstate.model.wire import from_fields_of
+
+WINDOW_S = 10.0
+"""The window over which rates and latencies are computed."""
+RECENT_PERIOD_S = 150.0
+"""Recent calls are those in the current period of this length and in the previous one."""
+REPORT_GAP_S_MAX = 20.0
+"""The longest regular time between two reports of a proxy."""
+KEEP_S = 7 * 24 * 3600.0
+"""How long a pair is remembered after its last call."""
+DISCONNECTED_SIDECARS_MAX = 1000
+"""How many disconnected sidecars keep their counters, so that calls are not counted twice after a reconnect."""
+
+
+class _Part(msgspec.Struct):
+    """One caller's counts at one sidecar."""
+
+    counts: CallerCounts
+    samples: deque[tuple[float, CallerCounts]] = msgspec.field(default_factory=deque)
+    """Timestamped counts within the window, plus one older sample."""
+    is_new: bool = False
+    """Whether all of its counts are from the last report interval."""
+
+    def sample(self, now: float) -> None:
+        samples = self.samples
+        if len(samples) > 1 and samples[-2][1] is samples[-1][1] is self.counts:
+            samples.pop()  # during an idle period, only its first and last samples are needed
+        samples.append((now, self.counts))
+        while len(samples) > 2 and samples[1][0] <= now - WINDOW_S:
+            samples.popleft()
+
+    def rates(self) -> tuple[float, float, float]:
+        """Return calls, errors and rejections per second."""
+        if len(self.samples) < 2:
+            return 0.0, 0.0, 0.0
+        (first_at, first), (next_at, after) = self.samples[0], self.samples[1]
+        last_at, last = self.samples[-1]
+        begin = max(first_at, last_at - WINDOW_S)
+        # Interpolate the counts at the start of the window between the two oldest samples.
+        fraction = (begin - first_at) / (next_at - first_at) if next_at > first_at else 0.0
+        elapsed_s = max(last_at - begin, 1e-3)
+
+        def rate(name: str) -> float:
+            low, high = getattr(first, name), getattr(after, name)
+            return max(0.0, float(getattr(last, name) - (low + (high - low) * fraction)) / elapsed_s)
+
+        return rate("calls"), rate("errors"), rate("refusals")
+
+    def latency(self) -> tuple[int, ...]:
+        """Return the latency histogram for the window."""
+        last = self.counts.latency
+        if not last or len(self.samples) < 2:
+            return last if self.is_new else ()
+        first = self.samples[0][1].latency
+        return tuple(b - a for a, b in zip(first, last, strict=True)) if first else last
+
+    def fine_latency(self) -> Histogram:
+        """Like `latency`, in fine buckets."""
+        if len(self.samples) < 2:
+            return self.counts.fine_latency if self.is_new else NO_LATENCY
+        return self.counts.fine_latency.since(self.samples[0][1].fine_latency)
+
+
+class _Sidecar(msgspec.Struct):
+    service: str
+    since: float
+    reported_at: float
+    """Before the first report, when its counters started."""
+    live: bool = False
+    fails: bool = False
+    """Whether the last report included failed or rejected calls."""
+    parts: dict[tuple[str, str], _Part] = msgspec.field(default_factory=dict)
+    """By caller and callee."""
+
+
+class _RecentCounts(msgspec.Struct):
+    """Recent calls and errors, for the current period and the previous one."""
+
+    since: float = 0.0
+    calls: int = 0
+    errors: int = 0
+    before: tuple[int, int] = (0, 0)
+
+    def add(self, calls: int, errors: int, now: float) -> None:
+        """Add recent calls."""
+        if now >= self.since + RECENT_PERIOD_S:
+            self.before = (self.calls, self.errors) if now < self.since + 2 * RECENT_PERIOD_S else (0, 0)
+            self.since, self.calls, self.errors = now, 0, 0
+        self.calls += calls
+        self.errors += errors
+
+    def total(self, now: float) -> tuple[int, int]:
+        """Return calls and errors."""
+        self.add(0, 0, now)
+        return self.calls + self.before[0], self.errors + self.before[1]
+
+
+class _Pair(msgspec.Struct):
+    """A pair's totals, which outlive the sidecars that counted them."""
+
+    protocol: str = "tcp"
+    calls: int = 0
+    errors: int = 0
+    refusals: int = 0
+    last_call: float = 0.0
+    last_refusal: float = 0.0
+    refused_by: Refusal = Refusal()
+    audited: int = 0
+    last_audited: float = 0.0
+    audited_by: Refusal = Refusal()
+    requests: tuple[ObservedRequest, ...] = ()
+    recent: _RecentCounts = msgspec.field(default_factory=_RecentCounts)
+    """The calls and errors in the last few minutes."""
+    last_error: float = 0.0
+    failed_by: str = ""
+    failure_reason: str = ""
+    refusal_cause: RefusalCause = NO_CAUSE
+    backlog: tuple[int, int, int] = (0, 0, 0)
+
+    @property
+    def last(self) -> float:
+        return max(self.last_call, self.last_refusal)
+
+
+_NO_COUNTS = CallerCounts("")
+
+
+class Ledger:
+    """Calls by pair of services. ``now`` is monotonic time and ``at`` is wall-clock time."""
+
+    def __init__(self) -> None:
+        self._pairs: dict[tuple[str, str], _Pair] = {}
+        self._sidecars: dict[str, _Sidecar] = {}
+        self._now = 0.0
+        """When the last report arrived."""
+
+    def record(
+        self, sidecar_id: str, service: str, report: SidecarTraffic, now: float, uptime_s: float = 0.0
+    ) -> bool:
+        """Record a report from a sidecar of ``service``. Return whether calls have started to fail or be rejected.
+
+        ``uptime_s``: how long ago its counters started.
+        """
+        self._now = now
+        sidecar = self._sidecars.get(sidecar_id)
+        if sidecar is None or sidecar.since != report.since or sidecar.service != service:
+            sidecar = self._sidecars[sidecar_id] = _Sidecar(service, report.since, now - uptime_s)
+        gap_s = now - sidecar.reported_at
+        failures = 0
+        for counts in (*report.callers[:CALLERS_MAX], *report.refused[:CALLERS_MAX]):
+            if len(counts.latency) not in (0, len(LATENCY_BOUNDS_S) + 1):
+                continue  # from a release with different buckets
+            key = (counts.source, counts.destination or service)
+            part = sidecar.parts.get(key)
+            before = part.counts if part is not None else _NO_COUNTS
+            if part is None:
+                part = sidecar.parts[key] = _Part(counts)
+                if sidecar.live:  # this is a new caller
+                    part.samples.append((sidecar.reported_at, CallerCounts(counts.source)))
+            part.counts, part.is_new = counts, before is _NO_COUNTS and gap_s <= REPORT_GAP_S_MAX
+            self._add(key, counts, before, gap_s)
+            failures += sum(
+                getattr(counts, name) - getattr(before, name) for name in ("errors", "refusals", "audited")
+            )
+        for part in sidecar.parts.values():
+            part.sample(now)
+        sidecar.live, sidecar.reported_at = True, now
+        failed_before, sidecar.fails = sidecar.fails, failures > 0
+        return sidecar.fails and not failed_before
+
+    def _add(self, key: tuple[str, str], counts: CallerCounts, before: CallerCounts, gap_s: float) -> None:
+        """Add the increase of a caller's counts in the last ``gap_s`` seconds."""
+        pair = self._pairs.get(key)
+        if pair is None:
+            if len(self._pairs) >= PAIRS_MAX:
+                self._evict_idle_pairs()
+            pair = self._pairs[key] = _Pair()
+        pair.protocol = counts.protocol if counts.calls or not pair.calls else pair.protocol
+        calls, errors = max(0, counts.calls - before.calls), max(0, counts.errors - before.errors)
+        refusals = max(0, counts.refusals - before.refusals)
+        pair.calls += calls
+        pair.errors += errors
+        pair.refusals += refusals
+        if gap_s <= RECENT_PERIOD_S:
+            pair.recent.add(calls, errors, self._now)
+        if gap_s > REPORT_GAP_S_MAX:
+            pair.backlog = pair.backlog[0] + calls, pair.backlog[1] + errors, pair.backlog[2] + refusals
+        if counts.last_error > pair.last_error:
+            pair.last_error, pair.failed_by = counts.last_error, counts.failed_by
+            pair.failure_reason = counts.failure_reason
+        pair.last_call = max(pair.last_call, counts.last_call)
+        if counts.last_refusal > pair.last_refusal:
+            pair.last_refusal, pair.refused_by = counts.last_refusal, counts.refused_by
+            pair.refusal_cause = counts.refusal_cause
+        pair.audited += max(0, counts.audited - before.audited)
+        if counts.last_audited > pair.last_audited:
+            pair.last_audited, pair.audited_by = counts.last_audited, counts.audited_by
+        if counts.requests and counts.requests != before.requests:
+            pair.requests = merge_requests((pair.requests, counts.requests))
+
+    def _evict_idle_pairs(self) -> None:
+        """Drop the 10% of pairs that have been idle longest."""
+        for key in sorted(self._pairs, key=lambda item: self._pairs[item].last)[: PAIRS_MAX // 10]:
+            del self._pairs[key]
+
+    def end(self, sidecar_id: str) -> None:
+        """Record that a sidecar's stream has ended. It may reconnect with the same counters."""
+        if (sidecar := self._sidecars.get(sidecar_id)) is not None:
+            sidecar.live = False
+            for part in sidecar.parts.values():
+                part.is_new = False
+                part.samples.clear()
+        disconnected_ids = [id for id, item in self._sidecars.items() if not item.live]
+        for id in disconnected_ids[: max(0, len(disconnected_ids) - DISCONNECTED_SIDECARS_MAX)]:
+            del self._sidecars[id]
+
+    def rows(self, at: float, unresponsive: Container[str] = ()) -> tuple[PairTraffic, ...]:
+        """Return all pairs. The ``unresponsive`` sidecars add to the totals, but not to the rates."""
+        for key in [key for key, pair in self._pairs.items() if pair.last < at - KEEP_S]:
+            del self._pairs[key]
+        live: dict[tuple[str, str], list[_Part]] = {}
+        for sidecar_id, sidecar in self._sidecars.items():
+            if sidecar.live and sidecar_id not in unresponsive:
+                for key, part in sidecar.parts.items():
+                    live.setdefault(key, []).append(part)
+        rows = []
+        request_budget = REQUESTS_MAX
+        for key, pair in self._pairs.items():
+            requests = pair.requests
+            if len(requests) > max(request_budget, 1):
+                requests = (ObservedRequest(*UNRECORDED, max(request.last for request in requests)),)
+            request_budget -= len(requests)
+            rows.append(_row(key, pair, live.get(key, ()), requests, pair.recent.total(self._now)))
+        return tuple(rows)
+
+
+def _row(
+    key: tuple[str, str],
+    pair: _Pair,
+    parts: Sequence[_Part],
+    requests: tuple[ObservedRequest, ...],
+    recent: tuple[int, int],
+) -> PairTraffic:
+    rates = [part.rates() for part in parts]
+    latencies = [latency for part in parts if (latency := part.latency())]
+    return from_fields_of(
+        PairTraffic,
+        pair,
+        source=key[0],
+        destination=key[1],
+        active=sum(part.counts.active for part in parts),
+        calls_per_s=round(sum(rate[0] for rate in rates), 3),
+        errors_per_s=round(sum(rate[1] for rate in rates), 3),
+        refusals_per_s=round(sum(rate[2] for rate in rates), 3),
+        latency=tuple(map(sum, zip(*latencies, strict=True))),
+        fine_latency=summed_latency(part.fine_latency() for part in parts),
+        requests=requests,
+        recent_calls=recent[0],
+        recent_errors=recent[1],
+    )

@@ -1,0 +1,242 @@
+"""Merges the reports of all agents into the mesh traffic that the API returns. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from datetime import UTC, datetime
+from typing import Any
+
+import msgspec
+
+from node.backend.protocol.access_settings import differences
+from node.backend.protocol.reports import AgentTraffic, PairTraffic
+from node.observability.traffic import older
+from node.observability.traffic.caller_side import pairs_by_key, reports_calls
+from node.observability.traffic.pairs import current_rate
+from raftstate.model.proxy.external import ExternalState
+from raftstate.model.proxy.route_traffic import histogram_sum
+from raftstate.model.proxy.traffic import merge_requests
+from raftstate.model.proxy.transparent import BLOCK_REASONS, EgressCounts, merged_egress
+from raftstate.model.rows.catalog import GATEWAYS
+from raftstate.model.values.clusters import split_qualified_name
+from raftstate.model.values.latency import quantile_ms, summed_latency
+
+
+def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str]) -> dict[str, Any]:
+    """Return the body of ``/v1/mesh/traffic``.
+
+    ``reports`` is by node; ``silent`` lists nodes with no recent report.
+
+    Some fields keep their released names for compatibility: ``Tested`` (fault injection and mirroring), ``Copied``
+    (mirrored requests), ``Outside`` (external services), ``LeftOut`` (ejected instances) and ``Trouble`` (error).
+    """
+    pairs = pairs_by_key([report for _, report in reports])
+    failed_on = {_last_failure(row): node for node, report in reports for row in report.pairs if row.failed_by}
+    sidecars = []
+    for node, report in reports:
+        sidecars += [
+            {
+                "Service": sidecar.service,
+                "Instance": sidecar.instance,
+                "Node": node,
+                "Kind": sidecar.kind,
+                "Ready": sidecar.ready,
+                "ReportsCalls": reports_calls(sidecar),
+                "ReportPending": sidecar.report_pending,
+                "Starting": sidecar.starting,
+                "CertificateExpires": sidecar.certificate_expires,
+                "Trouble": sidecar.error,
+                "Intentions": sidecar.mode,
+                "Transparent": sidecar.transparent,
+                "Redirection": sidecar.redirection,
+                "Connected": sidecar.connected,
+                "Configuration": sidecar.configuration,
+                "Tested": sidecar.active_tests,
+                "TestedBy": sidecar.tests_entry,
+                "Copied": msgspec.to_builtins(sidecar.mirrored),
+                "Outside": [_external_service_row(entry) for entry in sidecar.external],
+                "Observations": msgspec.to_builtins(sidecar.observations),
+                "Plaintext": msgspec.to_builtins(sidecar.plaintext),
+                "Dependencies": msgspec.to_builtins(sidecar.dependencies),
+                "LeftOut": [
+                    {"Reason": "", "Cause": "", **msgspec.to_builtins(entry), "Until": time_text(entry.until)}
+                    for entry in sidecar.ejected
+                ],
+            }
+            for sidecar in report.sidecars
+        ]
+    return {
+        "Pairs": [_pair(rows) | _failed_on(rows, failed_on) for _, rows in sorted(pairs.items())],
+        "Sidecars": sorted(sidecars, key=lambda item: (item["Service"], item["Instance"], item["Node"])),
+        "Silent": sorted(silent),
+        "Egress": _egress_rows(reports),
+        "DeniedLookups": [
+            {"Node": node, "Streak": msgspec.to_builtins(streak)}
+            for node, report in reports
+            for streak in report.denied_lookups
+        ],
+        "FailingJobs": [
+            {"Node": node, "Job": msgspec.to_builtins(job)} for node, report in reports for job in report.failing_jobs
+        ],
+        "TrustingNodes": sorted(node for node, report in reports if report.trusts_network),
+        "ExpiringTokens": [
+            {
+                "Node": node,
+                "Kind": user.kind,
+                "Name": user.name,
+                "Service": user.service,
+                "Expires": time_text(user.expires_at),
+            }
+            for node, report in reports
+            for user in report.token_users or ()
+            if user.expires_at
+        ],
+        "UnappliedSettings": [
+            {"Node": node, "Setting": key} for node, report in reports for key in report.unapplied_settings
+        ],
+        "DifferingSettings": differences(
+            {node: report.access_defaults for node, report in reports if report.access_defaults is not None}
+        ),
+    }
+
+
+def _egress_rows(reports: Iterable[tuple[str, AgentTraffic]]) -> list[dict[str, Any]]:
+    grouped: dict[tuple[str, str, int], list[EgressCounts]] = {}
+    for _, report in reports:
+        for row in report.egress:
+            grouped.setdefault((row.source, row.counts.host, row.counts.port), []).append(row.counts)
+    return [
+        {
+            "Source": source,
+            "Host": host,
+            "Port": port,
+            "Connections": counts.connections,
+            "Failed": counts.failed,
+            "Active": counts.active,
+            "LastConnection": time_text(counts.last_connection),
+            "Blocked": counts.blocked,
+            "LastBlocked": time_text(counts.last_blocked),
+            "BlockedBy": counts.blocked_by,
+            "BlockedText": BLOCK_REASONS.get(counts.blocked_by, ""),
+        }
+        for (source, host, port), parts in sorted(grouped.items())
+        for counts in merged_egress(tuple(parts))
+    ]
+
+
+def _external_service_row(state: ExternalState) -> dict[str, Any]:
+    return {
+        "Service": state.service,
+        "Places": list(state.endpoints),
+        "TLS": state.tls,
+        "CertificateNames": list(state.names),
+        "CertificateExpires": time_text(state.expires),
+        "Trouble": state.error,
+    }
+
+
+def seen_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str]) -> dict[str, Any]:
+    """Return the body of ``/v1/mesh/seen``: the calls between services, as far back as each agent's records go.
+
+    Calls to other clusters are omitted, because the intentions of those clusters apply to them.
+    """
+    local = {sidecar.service for _, report in reports for sidecar in report.sidecars}
+    pairs: dict[tuple[str, str], list[PairTraffic]] = {}
+    since = {}
+    uncounted: set[str] = set()
+    for node, report in reports:
+        since[node] = time_text(report.since)
+        uncounted.update(sidecar.service for sidecar in report.sidecars if not sidecar.counts_admitted)
+        for pair in report.pairs:
+            if pair.destination in local or not split_qualified_name(pair.destination)[1]:
+                pairs.setdefault((pair.source, pair.destination), []).append(pair)
+    return {
+        "Pairs": [_seen(rows) for _, rows in sorted(pairs.items())],
+        "Since": since,
+        "Silent": sorted(silent),
+        "Uncounted": sorted(uncounted),
+        "Egress": _egress_rows(reports),
+    }
+
+
+def _seen(rows: Sequence[PairTraffic]) -> dict[str, Any]:
+    merged_pair = _pair(rows)
+    names = ("Source", "Destination", "Protocol", "Calls", "Refusals", "Audited", "Active")
+    requests = sorted(merge_requests(row.requests for row in rows), key=lambda item: (item.path, item.method))
+    return {name: merged_pair[name] for name in (*names, "LastCall", "LastRefusal", "LastAudited")} | {
+        "Requests": [
+            {"Method": request.method, "Path": request.path, "LastSeen": time_text(request.last)}
+            for request in requests
+        ]
+    }
+
+
+def _last_failure(row: PairTraffic) -> tuple[float, str]:
+    return row.last_error, row.failed_by
+
+
+def _failed_on(rows: Sequence[PairTraffic], nodes: dict[tuple[float, str], str]) -> dict[str, str]:
+    """Name the node of the instance that failed last. It is unknown if only the callers count the calls."""
+    last_failed_row = max(rows, key=lambda row: row.last_error)
+    return {"FailedOn": nodes.get(_last_failure(last_failed_row), "")}
+
+
+def _pair(rows: Sequence[PairTraffic]) -> dict[str, Any]:
+    last_rejected_row = max(rows, key=lambda row: row.last_refusal)
+    last_audited_row = max(rows, key=lambda row: row.last_audited)
+    last_failed_row = max(rows, key=lambda row: row.last_error)
+    last_called_row = max(rows, key=lambda row: row.last_call)
+    last_call = last_called_row.last_call
+    errors_per_s = round(sum(row.errors_per_s for row in rows), 3)
+    refusals_per_s = round(sum(row.refusals_per_s for row in rows), 3)
+    return {
+        "Source": last_called_row.source,
+        "Destination": last_called_row.destination,
+        "Protocol": last_called_row.protocol,
+        "CallsPerSecond": round(sum(row.calls_per_s for row in rows), 3),
+        "ErrorsPerSecond": current_rate(errors_per_s, last_failed_row.last_error, last_call),
+        "RefusalsPerSecond": current_rate(refusals_per_s, last_rejected_row.last_refusal, last_call),
+        "Active": sum(row.active for row in rows),
+        **_percentiles(rows),
+        "Calls": sum(row.calls for row in rows),
+        "Errors": sum(row.errors for row in rows),
+        "Refusals": sum(row.refusals for row in rows),
+        "LastCall": time_text(last_called_row.last_call),
+        "LastRefusal": time_text(last_rejected_row.last_refusal),
+        "RefusedBy": msgspec.to_builtins(last_rejected_row.refused_by),
+        "RefusalCause": msgspec.to_builtins(last_rejected_row.refusal_cause),
+        "Audited": sum(row.audited for row in rows),
+        "LastAudited": time_text(last_audited_row.last_audited),
+        "AuditedBy": msgspec.to_builtins(last_audited_row.audited_by),
+        "RecentCalls": sum(row.recent_calls for row in rows),
+        "RecentErrors": sum(row.recent_errors for row in rows),
+        "LastError": time_text(last_failed_row.last_error),
+        "FailedBy": older.failure_text(last_failed_row.failed_by),
+        "FailureReason": last_failed_row.failure_reason or older.failure_reason(last_failed_row.failed_by),
+    }
+
+
+def service_latencies(reports: Sequence[AgentTraffic]) -> list[dict[str, Any]]:
+    """Return the percentiles of the calls from all callers to each service, and through each gateway."""
+    proxies = [proxy for report in reports for proxy in report.sidecars]
+    ingress = {proxy.service for proxy in proxies if proxy.kind in GATEWAYS}
+    terminating: dict[str, set[str]] = {}
+    for proxy in proxies:
+        for external in proxy.external:
+            terminating.setdefault(external.service, set()).add(proxy.service)
+    received: dict[str, list[PairTraffic]] = {}
+    for (source, destination), rows in pairs_by_key(reports).items():
+        for name in {destination, *terminating.get(destination, ()), *ingress & {source}}:
+            received.setdefault(name, []).extend(row for row in rows if any(row.latency))
+    return [{"Service": name, **_percentiles(rows)} for name, rows in sorted(received.items()) if rows]
+
+
+def _percentiles(rows: Sequence[PairTraffic]) -> dict[str, float]:
+    coarse = histogram_sum(row.latency for row in rows)
+    fine = summed_latency(row.fine_latency for row in rows)
+    return {"P50Ms": quantile_ms(coarse, 0.5, fine), "P99Ms": quantile_ms(coarse, 0.99, fine)}
+
+
+def time_text(at: float) -> str:
+    """Format a Unix time as RFC 3339. Return an empty string for 0."""
+    return datetime.fromtimestamp(at, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z") if at else ""

@@ -1,0 +1,96 @@
+"""Logs a pod in with its service account, and registers it with its node's agent. The agent removes both later."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from node.api.client.client import IDENTITY_PROVIDER_S, ApiClient
+from node.api.client.errors import Rejected
+from node.host.files import update_private
+from node.processes.kubernetes.errors import IntegrationError
+from node.processes.kubernetes.pod_settings import JWT_DIR, SOCKET, STATE_DIR, instance_id_of, pod_variable
+from node.processes.sidecar.startup import RetryingApi
+from raftstate.model.reason_codes import TOKEN_NOT_FOUND
+from raftstate.model.values.pods import (
+    CLUSTER_META,
+    NAMESPACE_META,
+    POD_META,
+    POD_UID_META,
+    READY_CHECK,
+    auth_method_of,
+)
+from raftstate.user_errors import UserFacingError
+
+_LOGIN_FILE = Path(STATE_DIR, "login.json")
+"""Outlives the container, so that a restart does not create another token."""
+_ADVICE = "Check the pod of the DaemonSet lictor-agent on this node"
+_NO_IDENTITY = (
+    ". Only the namespaces given to lictor kubernetes setup have identities, and the default account of an "
+    "older one needs its -migrate"
+)
+Define = Callable[[Sequence[str]], Mapping[str, Any]]
+"""Returns a partial service definition, given the identities of the pod's token."""
+
+
+def instance_id() -> str:
+    """Return this pod's instance ID."""
+    return instance_id_of(pod_variable("POD_NAME"), pod_variable("POD_UID"))
+
+
+def enroll(cluster: str, define: Define) -> tuple[ApiClient, str]:
+    """Register this pod. Return the agent's API with the pod's token, and the name of its service.
+
+    It waits for the agent and the servers. Raises UserFacingError.
+    """
+    agent = RetryingApi(f"unix://{SOCKET}", unreachable_advice=_ADVICE)
+    if _LOGIN_FILE.exists():
+        try:
+            return _register(agent, json.loads(_LOGIN_FILE.read_bytes()), cluster, define)
+        except Rejected as error:
+            if error.reason != TOKEN_NOT_FOUND:
+                raise
+    return _register(agent, _log_in(agent, cluster), cluster, define)
+
+
+def is_unenrolled(error: UserFacingError) -> bool:
+    """Whether an error from the agent means that this pod's registration or its ACL token no longer exists."""
+    return isinstance(error, Rejected) and (error.status == 404 or error.reason == TOKEN_NOT_FOUND)
+
+
+def _log_in(agent: ApiClient, cluster: str) -> dict[str, Any]:
+    pod = f"{pod_variable('POD_NAMESPACE')}/{pod_variable('POD_NAME')}"
+    jwt = Path(JWT_DIR, "token").read_text()
+    body = {"AuthMethod": auth_method_of(cluster), "BearerToken": jwt, "Meta": {"pod": pod}}
+    try:
+        response = agent.write("POST", "/v1/acl/login", body, takes_s=IDENTITY_PROVIDER_S)
+    except Rejected as error:
+        advice = _NO_IDENTITY if error.status == 403 else ""
+        raise IntegrationError(f"the pod {pod} cannot log in: {error}{advice}") from None
+    update_private(_LOGIN_FILE, response.body)
+    login: dict[str, Any] = response.json()
+    return login
+
+
+def _register(agent: RetryingApi, login: Mapping[str, Any], cluster: str, define: Define) -> tuple[ApiClient, str]:
+    definition = define([item["ServiceName"] for item in login.get("ServiceIdentities") or ()])
+    id = instance_id()
+    meta = {
+        "external-source": "kubernetes",
+        CLUSTER_META: cluster,
+        NAMESPACE_META: pod_variable("POD_NAMESPACE"),
+        POD_META: pod_variable("POD_NAME"),
+        POD_UID_META: pod_variable("POD_UID"),
+    }
+    ready = {"CheckID": READY_CHECK + id, "Name": "Pod Ready", "TTL": "100000h"}  # the agent updates it
+    complete = {
+        **definition,
+        "ID": id,
+        "Address": pod_variable("POD_IP"),
+        "Meta": {**definition.get("Meta", {}), **meta},
+        "Checks": [ready, *definition.get("Checks", ())],
+    }
+    agent.copy_with(token=login["SecretID"]).put("/v1/agent/service/register", complete)
+    return ApiClient(agent.address, token=login["SecretID"], unreachable_advice=_ADVICE), definition["Name"]

@@ -1,0 +1,75 @@
+"""Connects the configuration stream's client to the agent that the flags name, and to the health check runner."""
+
+from __future__ import annotations
+
+import socket
+
+import msgspec
+
+from node.api.client.client import ApiClient
+from node.api.client.errors import NoAgent, NoLeader, Rejected
+from node.api.client.tls import client_context
+from node.processes.sidecar.startup import WAITING_FOR_TOKEN
+from node.processes.sidecar.status_lines import log_status
+from proxy.control.stream import AgentEndpoint, AgentNotReady, StreamError, StreamRejected, UpdateStream
+from proxy.net.light_aiohttp import aiohttp
+from proxy.net.namespace import NamespaceLink, loopback_for
+from raftstate.model.proxy.sidecar import ProbeResult
+from raftstate.model.rows.catalog import CRITICAL
+from raftstate.model.values.address import LOOPBACK
+
+
+def agent_endpoint(api: ApiClient) -> AgentEndpoint:
+    """Return the address, TLS settings and credentials of ``api`` for the stream's client."""
+
+    def connector() -> aiohttp.BaseConnector:
+        if api.endpoint.scheme == "unix":
+            return aiohttp.UnixConnector(api.endpoint.path)
+        if api.endpoint.scheme == "https":
+            return aiohttp.TCPConnector(ssl=client_context(api.tls))
+        return aiohttp.TCPConnector()
+
+    return AgentEndpoint(api.endpoint.url, connector, api.tls.server_name or None, api.credentials, bool(api.token))
+
+
+async def open_stream(stream: UpdateStream, api: ApiClient, wait_s: float) -> None:
+    """Open the stream for the first time. Raises UserFacingError."""
+    try:
+        await stream.open(wait_s, lambda: log_status(WAITING_FOR_TOKEN))
+    except StreamRejected as error:
+        raise Rejected(str(error), error.status, error.reason) from None
+    except AgentNotReady as error:
+        raise NoLeader(str(error)) from None
+    except StreamError as error:
+        text = f"cannot reach an agent at {api.address} ({error}). Start one with lictor cluster up"
+        raise NoAgent(text) from None
+
+
+async def run_check(encoded: str, app_address: str, namespace: NamespaceLink | None) -> ProbeResult:
+    """Run a check once against the app's address, whatever its host. The result's ``cause`` is the status."""
+    # Few sidecars need these modules; see `node.agent.streams.exposed_checks`.
+    from node.agent.checks.connections import SOCKET_FACTORY
+    from node.agent.checks.probes import probe_for
+    from node.agent.checks.resolving import all_addresses
+    from node.agent.checks.runner import run_probe
+    from node.config.definitions.services_and_checks import CheckDefinition
+
+    async def resolve(host: str) -> list[str]:
+        if namespace is None:
+            return await all_addresses(app_address)
+        hosts = [loopback_for(host), loopback_for(app_address), *(namespace.app_addresses() or ())]
+        addresses: list[str] = []
+        for name in hosts:
+            addresses += [LOOPBACK, "::1"] if name == "localhost" else [name]
+        return list(dict.fromkeys(addresses))
+
+    try:
+        definition = msgspec.json.decode(encoded, type=CheckDefinition)
+        probe = None if definition.args else probe_for(definition, resolve)
+    except (msgspec.DecodeError, ValueError) as error:
+        return ProbeResult(CRITICAL, f"the sidecar cannot run this check: {error}")
+    if probe is None:
+        return ProbeResult(CRITICAL, "the sidecar runs only HTTP, gRPC, H2PING, TCP and UDP checks")
+    SOCKET_FACTORY.set(namespace.new_socket if namespace is not None else socket.socket)
+    result = await run_probe(probe, definition)
+    return ProbeResult(result.status, result.output)

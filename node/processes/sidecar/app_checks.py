@@ -1,0 +1,63 @@
+"""The health check that Lictor adds when it registers an instance for the user.
+
+An app with a port has a TCP check. One without has a TTL check, which passes while ``lictor connect -register`` runs.
+Without either check, nothing would detect that the sidecar and app were killed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import Any
+
+from node.api.client.client import ApiClient, quote
+from proxy.net.jobs import rounds
+from raftstate.model.rows.catalog import SIDECAR_CHECK
+from raftstate.model.values.address import host_port
+from raftstate.user_errors import UserFacingError
+
+TTL = "30s"
+INTERVAL_S = 10.0
+APP_CHECK = "App listening"
+
+
+def app_check(address: str, port: int, *, supervised: bool = False) -> dict[str, Any]:
+    """Return a check that passes only while the app is listening.
+
+    A ``supervised`` app is started by Lictor, which waits for the check to pass. Any other app may start after its
+    sidecar, so its check starts as passing, and the first failure does not count.
+    """
+    check = {"Name": APP_CHECK, "TCP": host_port(address, port)}
+    if supervised:
+        return {**check, "Interval": "1s"}
+    return {**check, "Interval": "5s", "FailuresBeforeCritical": 2, "Status": "passing"}
+
+
+def register_check(api: ApiClient, instance: str, deregister_after: str = "") -> None:
+    """Register the TTL check with the agent. The instance is deregistered once it has been critical for
+    ``deregister_after``.
+
+    Raises UserFacingError.
+    """
+    check = {
+        "CheckID": _check_id(instance),
+        "Name": SIDECAR_CHECK,
+        "ServiceID": instance,
+        "TTL": TTL,
+        "Status": "passing",
+        **({"DeregisterCriticalServiceAfter": deregister_after} if deregister_after else {}),
+    }
+    api.put("/v1/agent/check/register", check)
+
+
+async def keep_passing(api: ApiClient, instance: str) -> None:
+    """Refresh the TTL check periodically, starting now: registering an expired check again leaves it critical."""
+    for _ in rounds():
+        # The configuration stream already reports an agent that is down, or an instance that was deregistered.
+        with contextlib.suppress(UserFacingError):
+            await asyncio.to_thread(api.put, f"/v1/agent/check/pass/{quote(_check_id(instance))}")
+        await asyncio.sleep(INTERVAL_S)
+
+
+def _check_id(instance: str) -> str:
+    return f"service:{instance}"

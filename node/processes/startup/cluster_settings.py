@@ -1,0 +1,99 @@
+"""Keeps a node's copy of the settings that the cluster owns, and publishes the changes in a server's configuration.
+
+Heartbeats announce the settings' version. The node then reads them from the leader, so that a server which has fallen
+behind cannot take a change back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+import msgspec
+from msgspec.structs import replace
+
+from node.backend.interface import Backend
+from node.config.resolve import Configuration
+from node.config.settings import ClusterConfig, NodeConfig
+from node.config.shared import known, offers, shared_values, with_cluster
+from node.errors import NodeError
+from node.host.directory import StateDirectory
+from node.host.files import read_json_file, update_private
+from node.processes.startup.installation import Installation
+from proxy.logs.limited_log import LimitedLog
+from proxy.net.jobs import rounds
+from raftstate.errors import RaftError
+from raftstate.model.rows.cluster_settings import ClusterSettings
+from raftstate.state.commands import SetClusterSetting
+
+log = logging.getLogger("lictor.configuration")
+
+
+class SettingsFollower:
+    """One node's view of the cluster's settings."""
+
+    def __init__(self, config: ClusterConfig, node: NodeConfig, installation: Installation) -> None:
+        """``config`` has the node's own values. Raises Unreadable."""
+        self._installation = installation
+        self._is_server = node.is_server
+        self._files = StateDirectory(node.data_dir)
+        self.settings = read_json_file(self._files.cluster_settings, ClusterSettings) or ClusterSettings()
+        self._saved_version = self.settings.version
+        self._announced_version = self._saved_version
+        self._own = shared_values(config, node) if node.is_server else {}
+        self._offered = read_json_file(self._files.offered_settings, dict[str, str]) or {}
+        self._wake = asyncio.Event()
+        self._log = LimitedLog(log)
+
+    def effective(self, local: Configuration) -> Configuration:
+        """Add the cluster's values, except for those that this server is about to replace."""
+        replaced = {row.name for row in offers(local, self._offered, self.settings)}
+        rows = tuple(row for row in self.settings.rows if row.name not in replaced)
+        return with_cluster(local, replace(self.settings, rows=rows))
+
+    def differing(self, config: ClusterConfig, node: NodeConfig) -> tuple[str, ...]:
+        """Return the settings in which a running node differs from the cluster."""
+        values = shared_values(config, node)
+        return tuple(key for key, row in known(self.settings).items() if values[key] != row.field_value)
+
+    def reload(self, local: Configuration) -> None:
+        """Take note of the node's reloaded configuration."""
+        if self._is_server:
+            self._own = shared_values(local.cluster, local.node)
+
+    def announce(self, version: str) -> None:
+        """Take the version from a heartbeat. This also repeats work that has failed."""
+        self._announced_version = version
+        if version != self._saved_version or self._own != self._offered:
+            self._wake.set()
+
+    async def run(self, backend: Backend, apply: Callable[[], object]) -> None:
+        """Call ``apply`` whenever the settings have changed. Runs forever."""
+        for _ in rounds():
+            self._wake.clear()
+            try:
+                if self._announced_version != self._saved_version:
+                    await self._follow(backend, apply)
+                if self._own != self._offered:
+                    await self._offer(backend, apply)
+            except (NodeError, RaftError) as error:
+                self._log.warning("settings", f"cannot synchronize with the cluster's settings yet: {error}")
+            await self._wake.wait()
+
+    async def _follow(self, backend: Backend, apply: Callable[[], object]) -> None:
+        self.settings = (await backend.query("settings.get", {})).decode(ClusterSettings)
+        apply()  # first, so that a full disk cannot hold up a denial
+        await asyncio.to_thread(update_private, self._files.cluster_settings, msgspec.json.encode(self.settings))
+        self._saved_version = self.settings.version
+
+    async def _offer(self, backend: Backend, apply: Callable[[], object]) -> None:
+        own = self._own
+        if self._offered:  # at a server's first start, nothing has changed
+            await self._follow(backend, apply)
+            for row in offers(self._installation.local, self._offered, self.settings):
+                (await backend.apply(SetClusterSetting(row))).unwrap()
+                log.warning("%s has changed on this server, and is now %s in the cluster", row.name, row.field_value)
+            await self._follow(backend, apply)
+        await asyncio.to_thread(update_private, self._files.offered_settings, msgspec.json.encode(own))
+        self._offered = own

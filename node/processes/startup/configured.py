@@ -1,0 +1,307 @@
+"""Applies a configuration's registrations, tokens and initial entries to a running agent."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from node.agent.agent import LocalAgent
+from node.agent.local import Item
+from node.agent.registrations import NotRegistered
+from node.agent.sync import denied_services_warning
+from node.api.http.endpoints.config import checked_entry
+from node.api.http.requests.errors import HttpError
+from node.api.http.writes.certificate_keys import with_sealed_keys
+from node.backend.acl.tokens import AgentTokens, hash_secret, using_token
+from node.backend.interface import Backend
+from node.backend.protocol.ca_rpcs import OfferVault
+from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.levels import wait_for_level
+from node.config.consul.agent import Definitions
+from node.config.consul.definitions import ConfiguredCheck, ConfiguredService
+from node.config.consul.persisted_tokens import read_persisted_tokens
+from node.config.consul.translate import AUTOPILOT_KEYS
+from node.config.definitions.services_and_checks import BadDefinition, sidecar_of
+from node.errors import BadRequest, NodeError, Refused
+from node.host.directory import StateDirectory
+from node.host.files import read_json_file, update_private
+from node.multicluster.replication.roles import effective_state
+from node.tasks import Tasks
+from raftstate.backoff import Backoff
+from raftstate.model.levels import NO_LEVEL
+from raftstate.model.rows.autopilot import AutopilotConfig
+from raftstate.model.rows.replication import ReplicationState
+from raftstate.model.values.input_warnings import WarningsTo, lenient
+from raftstate.state.commands import Command, SetAutopilot, SetConfigEntry
+from raftstate.state.levels import required_level
+
+log = logging.getLogger("lictor.configuration")
+
+APPLIED = ("services", "checks", "tokens", "watches")
+"""The parts of a Consul configuration that apply to a running agent, besides the keys of ``cluster.toml``."""
+SERVERS_WAIT_S = 60.0
+RETRY_MIN_S, RETRY_MAX_S = 1.0, 15.0
+
+
+class Registered(msgspec.Struct, frozen=True):
+    """What the configuration registered, so that it can be deregistered when it is removed from the configuration."""
+
+    services: tuple[str, ...] = ()
+    checks: tuple[str, ...] = ()
+    tokens: dict[str, str] = {}
+    """The hashes of the agent tokens, by kind."""
+
+
+class ConfiguredAgent:
+    """Keeps a running agent in sync with its configuration."""
+
+    def __init__(
+        self, agent: LocalAgent, backend: Backend, tokens: AgentTokens | None, registered: Registered | None = None
+    ) -> None:
+        """``registered``: what a previous process registered; see `read_registered`."""
+        self._agent, self._backend, self._tokens = agent, backend, tokens
+        self._file = StateDirectory(agent.options.data_dir).configured
+        self._registered = registered or Registered()
+        self._is_first_start = registered is None
+        self._applied: Definitions | None = None
+        self._retrying: asyncio.Task[None] | None = None
+        """Registers the services that ACLs have denied."""
+        self._checks_by_service: dict[str, list[ConfiguredCheck]] = {}
+        """The configured checks by service ID. They are registered again each time that their service reappears."""
+        self._present: set[str] = set()
+        """The IDs in ``_checks_by_service`` whose services are currently registered."""
+        self._tasks = Tasks("configuration")
+        self._stop = agent.local.listen(self._changed)
+
+    async def close(self) -> None:
+        """Stop applying changes."""
+        self._stop()
+        await self._tasks.close()
+
+    async def change(self, configuration: Definitions | None) -> tuple[str, ...]:
+        """Apply a new configuration; return the keys that changed."""
+        configuration = configuration or Definitions()
+        before = self._applied
+        await self.apply(configuration)
+        return tuple(key for key in APPLIED if before is None or getattr(before, key) != getattr(configuration, key))
+
+    async def apply(self, configuration: Definitions) -> None:
+        """Set the agent's tokens, register what is in the configuration, and deregister what was removed from it.
+
+        Rejected items are logged; the rest is still applied.
+        """
+        if self._retrying is not None:
+            self._retrying.cancel()
+            await self._agent.registrations.drain()
+        self._applied, self._checks_by_service, self._retrying = configuration, {}, None
+        if self._tokens is not None:
+            await self._set_tokens(self._tokens, configuration)
+        for script in configuration.scripts() - self._agent.options.configured_scripts:
+            self._agent.options.configured_scripts |= {script}
+        before = self._registered
+        services = {item.definition.service_id(): item for item in configuration.services}
+        checks = {item.check_id(): item for item in configuration.checks}
+        for check_id in set(before.checks) - checks.keys():
+            await self._run_or_log(f"check {check_id}", self._agent.registrations.deregister_check(check_id))
+        for service_id in set(before.services) - services.keys():
+            await self._run_or_log(f"service {service_id}", self._agent.registrations.deregister_service(service_id))
+        self._registered = Registered(tuple(services), tuple(checks), _token_hashes(configuration))
+        await asyncio.to_thread(update_private, self._file, msgspec.json.encode(self._registered))
+        denied = await self._register_all(services.values(), self._register_service)
+        node_checks = [check for check in checks.values() if not check.definition.service_id]
+        for check in checks.values():
+            if service_id := check.definition.service_id:
+                self._checks_by_service.setdefault(service_id, []).append(check)
+        await self._register_checks(node_checks)
+        self._present = {
+            service_id for service_id in self._checks_by_service if service_id in self._agent.local.services
+        }
+        for service_id, service_checks in self._checks_by_service.items():
+            if service_id in self._present:
+                await self._register_checks(service_checks)
+            else:
+                names = ", ".join(check.check_id() for check in service_checks)
+                log.info("configured check %s is waiting for its service %s to be registered", names, service_id)
+        if denied:
+            self._retrying = self._tasks.spawn(self._retry(denied))
+
+    async def _set_tokens(self, tokens: AgentTokens, configuration: Definitions) -> None:
+        if self._is_first_start and configuration.persists_tokens and configuration.data_dir:
+            persisted = await asyncio.to_thread(read_persisted_tokens, Path(configuration.data_dir))
+            for kind, secret in persisted.items():
+                if kind == tokens.RECOVERY:
+                    log.warning("acl: %s", tokens.RECOVERY_WARNING)
+                elif configuration.tokens.get(kind, secret) == secret:
+                    tokens.set(kind, secret)
+                    log.info("acl: adopted the %s token that Consul had persisted", kind)
+                else:
+                    log.warning("acl: acl.tokens.%s replaces the different token that Consul had persisted", kind)
+        self._is_first_start = False
+        _replace_tokens(tokens, self._registered, configuration)
+        self._agent.sidecar_tokens.recheck()
+
+    async def _register_service(self, service: ConfiguredService) -> str:
+        """Register a service. Return the problem if ACLs deny it, and otherwise an empty string."""
+        what = f"service {service.definition.service_id()}"
+        with using_token(service.token):
+            work = self._agent.registrations.register_service(service.definition, replace_checks=True)
+            error = await self._run_or_log(what, work)
+        is_denied = isinstance(error, Refused) and error.http_status == 403
+        return f"{what} in the configuration was rejected: {error}" if is_denied else ""
+
+    async def _register_again(self, service: ConfiguredService) -> str:
+        """Like `_register_service`, but never replace what has been registered through the API in the meantime."""
+        service_id = service.definition.service_id()
+        if service_id in self._agent.local.services:
+            return ""
+        if in_use := self._id_in_use(service):
+            return f"service {service_id} in the configuration must wait while the ID {in_use} is in use"
+        return await self._register_service(service)
+
+    def _id_in_use(self, service: ConfiguredService) -> str:
+        """Return an ID of the service's sidecar or checks that is already registered; empty if there is none."""
+        local, definition = self._agent.local, service.definition
+        check_ids = [check.check_id() for check in self._checks_by_service.get(definition.service_id(), ())]
+        check_ids += [check.check_id for check in definition.all_checks()]
+        if (sidecar := sidecar_of(definition, 0, "")) is not None:
+            if sidecar.id in local.services:
+                return sidecar.id
+            check_ids += [check.check_id for check in sidecar.all_checks()]
+        return next((check_id for check_id in check_ids if check_id in local.checks), "")
+
+    async def _register_all(
+        self, services: Iterable[ConfiguredService], register: Callable[[ConfiguredService], Awaitable[str]]
+    ) -> list[ConfiguredService]:
+        """Return the services to try again, and report their problems as a node warning."""
+        failed = [(service, problem) for service in services if (problem := await register(service))]
+        self._agent.set_node_warning("configured-services", denied_services_warning([text for _, text in failed]))
+        return [service for service, _ in failed]
+
+    async def _retry(self, denied: list[ConfiguredService]) -> None:
+        """Keep registering services, because their token may be set or created later."""
+        backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S, jitter=0.0)
+        while denied:
+            await asyncio.sleep(backoff.next_s())
+            denied = await self._register_all(denied, self._register_again)
+
+    def _changed(self, item: Item) -> None:
+        """Register the checks of each newly registered service."""
+        kind, name = item
+        if kind != "service" or name not in self._checks_by_service:
+            return
+        if name not in self._agent.local.services:
+            self._present.discard(name)
+        elif name not in self._present:
+            self._present.add(name)
+            self._tasks.spawn(self._register_checks(self._checks_by_service[name]))
+
+    async def _register_checks(self, checks: Iterable[ConfiguredCheck]) -> None:
+        for check in checks:
+            with using_token(check.token):
+                await self._run_or_log(
+                    f"check {check.check_id()}", self._agent.registrations.register_check(check.definition)
+                )
+
+    async def initialize_cluster(self, configuration: Definitions) -> None:
+        """Write the initial entries and settings of a new cluster, without overwriting existing ones."""
+        with using_token(configuration.initial_token or configuration.tokens.get("default", "")):
+            if configuration.vault:
+                offer = OfferVault(dict(configuration.vault))
+                await self._run_or_log("connect.ca_config", call_operator(self._backend, offer))
+            if configuration.entries:
+                await self._run_or_log("config_entries.bootstrap", self._write_entries(configuration))
+            if configuration.autopilot:
+                await self._run_or_log("autopilot", self._write_autopilot(configuration.autopilot))
+
+    async def _write_autopilot(self, settings: Mapping[str, Any]) -> None:
+        configured = msgspec.convert(settings, AutopilotConfig)
+        if await self._write(SetAutopilot(configured, 0)):
+            log.info("autopilot: stored the configured settings, because the cluster had none")
+            return
+        stored = (await self._backend.query("operator.autopilot", {})).decode(AutopilotConfig)
+        actual, wanted = msgspec.to_builtins(stored), msgspec.to_builtins(configured)
+        if differing := [
+            key
+            for key, (field, *_) in AUTOPILOT_KEYS.items()
+            if field in settings and actual.get(field) != wanted.get(field)
+        ]:
+            log.warning(
+                "autopilot: the cluster has stored other values for %s, so the configured ones have no effect. "
+                "To change the stored values, run: lictor operator autopilot set-config",
+                ", ".join(differing),
+            )
+
+    async def _write_entries(self, configuration: Definitions) -> None:
+        """Write the entries that are missing, if this datacenter is currently the primary."""
+        stored = None
+        with suppress(BadRequest):  # a leader that runs 0.3.0 does not know the query
+            if (result := await self._backend.query("replication.state")).raw is not None:
+                stored = result.decode(ReplicationState)
+        primary = configuration.primary_datacenter
+        if effective_state(stored, self._agent.options.datacenter.lower(), primary.lower()).is_secondary:
+            return
+        for entry in configuration.entries:
+            await self._run_or_log("config_entries.bootstrap", self._write_entry(dict(entry)))
+
+    async def _write_entry(self, entry: dict[str, Any]) -> None:
+        await self._write(await entry_command(self._backend, entry))
+
+    async def _write(self, command: Command) -> Any:
+        """Apply a command, after the servers of a new cluster have reported whether they support it."""
+        if (needed := required_level(command)) != NO_LEVEL:
+            await wait_for_level(self._backend, needed, SERVERS_WAIT_S)
+        return (await self._backend.apply(command)).unwrap()
+
+    @staticmethod
+    async def _run_or_log(what: str, work: Awaitable[Any]) -> Exception | None:
+        """Return the error if the work was rejected."""
+        try:
+            with lenient(), WarningsTo(log.debug):  # the warnings were logged when the files were read
+                await work
+        except NotRegistered:
+            pass  # it was already deregistered manually
+        except (NodeError, BadDefinition, HttpError) as error:
+            log.error("%s in the configuration was rejected: %s", what, error)  # noqa: TRY400 - the text says it all
+            return error
+        return None
+
+
+async def entry_command(backend: Backend, entry: Mapping[str, Any]) -> Command:
+    """Return the write of a bootstrap entry, which never replaces a stored one. Raises HttpError, NodeError."""
+    kind, name, fields = checked_entry(dict(entry))
+    command: Command = await with_sealed_keys(backend, SetConfigEntry(kind, name, fields, cas_index=0))
+    return command
+
+
+def update_tokens(tokens: AgentTokens, configuration: Definitions | None, data_dir: Path) -> None:
+    """Apply the changes to the configured tokens since the previous process. Raises Unreadable, OSError."""
+    configuration = configuration or Definitions()
+    before = read_registered(data_dir)
+    if before is None or before.tokens == _token_hashes(configuration):
+        return
+    _replace_tokens(tokens, before, configuration)
+    after = msgspec.structs.replace(before, tokens=_token_hashes(configuration))
+    update_private(StateDirectory(data_dir).configured, msgspec.json.encode(after))
+
+
+def _replace_tokens(tokens: AgentTokens, before: Registered, configuration: Definitions) -> None:
+    for kind, secret_hash in before.tokens.items():
+        if kind not in configuration.tokens and tokens.hash_for(kind) == secret_hash:
+            tokens.set(kind, "")  # unless it has been replaced through the API
+    for kind, secret in configuration.tokens.items():
+        tokens.set(kind, secret)
+
+
+def _token_hashes(configuration: Definitions) -> dict[str, str]:
+    return {kind: hash_secret(secret) for kind, secret in configuration.tokens.items()}
+
+
+def read_registered(data_dir: Path) -> Registered | None:
+    """Return what a previous agent process registered from its configuration. Raises Unreadable."""
+    return read_json_file(StateDirectory(data_dir).configured, Registered)

@@ -1,0 +1,436 @@
+"""Starts an agent from a Consul configuration: writes its files, gets its certificate, and joins the cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import os
+import tomllib
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from node.config.auto_join.resolver import JoinAddresses
+from node.config.auto_join.sources import describe
+from node.config.consul.agent import ConsulAgent
+from node.config.consul.keyring import read_primary_key
+from node.config.resolve import Configuration, Rank, Source, flattened, resolve, tables_of
+from node.config.settings import SERVER, ClusterConfig
+from node.config.sources import JOIN
+from node.config.state_ownership import adopt_state, certified_name, reject_foreign_data
+from node.config.toml_text import toml_of
+from node.errors import NodeError, PkiError
+from node.host.addresses import split_address
+from node.host.directory import Author, HostDirectory, StateDirectory
+from node.host.files import update_private, write_private
+from node.host.logs import setup_logging
+from node.host.service_manager import notify_ready
+from node.host.text_files import NotText, read_text
+from node.processes.startup.installation import Installation
+from node.security.join_port.admission import JoinPolicy
+from node.security.join_port.discovery import AgentInfo, DiscoveredCluster
+from node.security.join_port.port import Certificates, JoinPort
+from node.security.join_port.secret import SharedSecret
+from node.security.tls.contexts import TlsFiles
+from proxy.logs.limited_log import LimitedLog
+from raftstate.model.values.address import host_port
+
+if TYPE_CHECKING:
+    from node.backend.rpc.join import Joined
+    from node.processes.startup.credentials import SharedCredential
+
+log = logging.getLogger("lictor.join")
+
+JOIN_ONLY_WAIT_S = 10
+UNVERIFIED_SERVERS = (
+    "join: this agent cannot verify the new servers, which have another node CA. If they are yours, delete {} and "
+    "restart it"
+)
+_NOT_INHERITED = ("acl_key_list_policy", "peering_enabled")
+"""Settings of the cluster at the time of the join, which must not outlast their removal from the configuration."""
+
+
+class ConsulStart(Installation):
+    """A node that only Consul's flags and files describe."""
+
+    def __init__(
+        self,
+        agent: ConsulAgent,
+        directory: Path,
+        reread: Callable[[], ConsulAgent] | None = None,
+        overrides: Sequence[Source] = (),
+    ) -> None:
+        self._agent = agent
+        self._directory = directory
+        self._reread = reread
+        self._overrides = overrides
+        self._files = HostDirectory(directory)
+        self._tls = TlsFiles(self._files.tls)
+        self._log = LimitedLog(log)
+
+    def read(self) -> Configuration:
+        return self._resolve(self._reread() if self._reread is not None else self._agent)
+
+    async def servers_at(self, entries: Sequence[str]) -> list[str]:
+        servers = await self.join_port.reported_servers(entries) if self.join_port is not None else []
+        addresses = [(server.address, server.rpc_port) for server in servers]
+        if self._agent.joining.token_file:  # its servers may have no join port
+            addresses += self._at_server_port(entries)
+        return [host_port(*address) for address in addresses]
+
+    def _at_server_port(self, entries: Sequence[str]) -> list[tuple[str, int]]:
+        return [(split_address(entry, 0)[0], self._agent.joining.server_port) for entry in entries]
+
+    def _join_addresses(self) -> JoinAddresses:
+        settings = self.local.cluster.join
+        return JoinAddresses(settings.retry_join, settings.retry_interval_s)
+
+    def join_beside_consul(self) -> None:
+        """Load the configuration and join, without opening a port or adopting registrations. Raises NodeError."""
+        if self._agent.server:
+            raise NodeError("-join-only is for client agents")
+        self._prepare_directory()
+        agent = replace(self._agent, node_id="")  # that file's time tells when this agent last ran
+        config = self.write(agent)
+        if self._has_joined():
+            return
+        if self._agent.joining.token_file:
+            asyncio.run(self._join_with_token())
+        elif config.join.retry_join:
+            asyncio.run(self._join_running_cluster(config))
+        else:
+            raise NodeError("this agent has no way to find its cluster: set retry_join")
+        self.write(agent)  # now with the servers
+
+    async def _join_running_cluster(self, config: ClusterConfig) -> None:
+        port = await self._port_for_first_join(config)
+        if port is None:
+            raise NodeError("this agent cannot join: ports.serf_lan is disabled, or its certificates are not usable")
+        async with self._join_addresses().watch() as addresses:
+            cluster = await port.discover(addresses, JOIN_ONLY_WAIT_S, 1.0)
+        await self._join(cluster, port)
+
+    def _has_joined(self) -> bool:
+        node = self._agent.node
+        return self._tls.cert(certified_name(self._files.states / node) or node).exists()
+
+    def _prepare_directory(self) -> None:
+        self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        node, state_dir = self._agent.node, self._files.states
+        setup_logging(
+            str(self._agent.tables["cluster"]["log_level"]),
+            as_json=self._agent.tables.get("log", {}).get("json", False),
+        )
+        if self._agent.server and not self._agent.dev and not self._files.config.exists():
+            reject_foreign_data(self._directory, node)
+        adopt_state(state_dir, node, server=self._agent.server, others=self._other_nodes())
+
+    def prepare(self) -> None:
+        """Write the node's files. On the first start, join or bootstrap the cluster. Raises NodeError."""
+        self._prepare_directory()
+        if (self._directory / "serf").is_dir():  # Consul has used this directory
+            from node.migration.adoption import adopt_registrations
+
+            adopt_registrations(self._directory, self._files.states / self._agent.node, self._agent)
+        config = self.write(self._agent)
+        joining = self._agent.joining
+        has_joined = self._has_joined()
+        self.join_port = self._make_join_port(config, joining.secret, has_joined=has_joined)
+        if not has_joined:
+            asyncio.run(self._join_with_token() if joining.token_file else self._join_or_bootstrap(config))
+            config = self.write(self._agent)
+        if (port := self.join_port) is not None:
+            port.policy = JoinPolicy(
+                SharedSecret(joining.secret).join_key,
+                certified=self._tls.join_key.exists(),
+                verifies_clients=joining.verifies_clients,
+                auto_encrypt=joining.auto_encrypt,
+                local_clients=joining.keyless,
+                trusts_network=joining.trusts_network,
+                cluster_key=SharedSecret(joining.secret).cluster_key,
+            )
+            port.certified &= port.policy.certified
+        self._update_known_servers(config)
+        self._ensure_https(config)
+
+    async def _port_for_first_join(self, config: ClusterConfig) -> JoinPort | None:
+        """Return the join port, with the key from Consul's keyring if the servers accept only that one.
+
+        Consul ignores ``encrypt`` once it has a keyring, so the files of older hosts often have a previous key.
+        """
+        configured = self._agent.joining.secret
+        port = self.join_port or self._make_join_port(config, configured, has_joined=False)
+        key = await asyncio.to_thread(read_primary_key, self._directory) if configured else ""
+        if port is None or self._agent.server or key in ("", configured):
+            return port
+        addresses = await self._join_addresses().resolve()
+        other = self._make_join_port(config, key, has_joined=False)
+        if other is None or await port.reported_servers(addresses) or not await other.reported_servers(addresses):
+            return port
+        log.warning("join: the servers reject `encrypt`, so the key in Consul's keyring is used: set `encrypt` to it")
+        return other
+
+    def _make_join_port(self, config: ClusterConfig, secret: str, *, has_joined: bool) -> JoinPort | None:
+        """Return the join port; None if this agent has no way to admit or join others. Raises NodeError."""
+        joining, node = self._agent.joining, config.node(self._agent.node)
+        certificates = None
+        if joining.tls is not None and (not has_joined or self._tls.join_key.exists()):
+            from node.processes.startup.join_certificates import usable_certificates
+
+            certificates = usable_certificates(self._agent, log.warning, has_joined=has_joined)
+        may_join = joining.secret or joining.keyless or joining.trusts_network or certificates is not None
+        if not (joining.port and (may_join or (joining.tls is not None and not node.is_server))):
+            return None
+        info = AgentInfo(
+            node.name,
+            node.advertise_address,
+            node.is_server,
+            node.rpc_port,
+            joining.port,
+            joining.bootstrap_expect,
+            config.datacenter,
+        )
+        bind = node.bind_address if node.is_server else str(self._agent.tables["node"]["bind_address"])
+        return JoinPort(info, SharedSecret(secret), bind, certificates, loopback_only=joining.keyless)
+
+    def _other_nodes(self) -> set[str]:
+        """Return the nodes that the cluster reported."""
+        return set(self._cluster_tables().get("nodes", ()))
+
+    def _cluster_tables(self) -> dict[str, Any]:
+        """Return the tables that this agent received from the cluster."""
+        return tomllib.loads(self._files.servers.read_text()) if self._files.servers.exists() else {}
+
+    def write(self, agent: ConsulAgent) -> ClusterConfig:
+        """Make this the node's configuration. Raises ConfigErrors, using Consul's key names."""
+        self.local = self._resolve(agent)
+        return self.local.cluster
+
+    def _resolve(self, agent: ConsulAgent) -> Configuration:
+        """Resolve the configuration, and write it as a ``cluster.toml`` for commands such as ``lictor check``."""
+        files = self._files
+        if files.author() not in (None, Author.TRANSLATION):
+            raise NodeError(
+                f"{files.config} was not generated from a Consul configuration: choose another data_dir, or start "
+                "this node as before"
+            )
+        layout = files.layout | ({"acl_token_file": files.initial_token.name} if agent.initial_token else {})
+        paths = Source(Rank.DEFAULT, "default", flattened({"cluster": layout}))
+        sources = (self._learned(agent), paths, *agent.sources(), *self._overrides)
+        configuration = resolve(sources, agent.node, files.config)
+        if configuration.node.include:
+            raise NodeError("node.include is for a cluster.toml: use -config-dir")
+        if agent.node_id:
+            update_private(StateDirectory(configuration.node.data_dir).node_id, agent.node_id.encode())
+        if agent.initial_token:
+            update_private(files.initial_token, agent.initial_token.encode())
+        tables = tables_of(configuration.sources, agent.node) | {"log": {}, "join": {}}  # 0.6.0 rejects these
+        update_private(files.config, f"{Author.TRANSLATION}\n\n{toml_of(tables)}".encode())
+        self._agent = agent
+        self.definitions = agent
+        return configuration
+
+    def _learned(self, agent: ConsulAgent) -> Source:
+        tables = self._cluster_tables()
+        for key in _NOT_INHERITED:
+            tables.get("cluster", {}).pop(key, None)
+        if tables.pop("joined", None) and agent.server:
+            tables["node"] = {"join": True}
+        return Source(Rank.LEARNED, JOIN, flattened(tables))
+
+    def _update_known_servers(self, config: ClusterConfig) -> None:
+        if self.join_port is not None:
+            self.join_port.servers = tuple(
+                AgentInfo(server.name, server.advertise_address, True, server.rpc_port, datacenter=config.datacenter)
+                for server in config.servers()
+            )
+
+    def _ensure_https(self, config: ClusterConfig) -> None:
+        """Issue an HTTPS certificate if the configuration has none; disable HTTPS if that is not possible."""
+        agent = self._agent
+        if not agent.own_https_certificate or self._tls.cert(f"{agent.node}-https").exists():
+            return
+        if self._tls.ca_key.exists():
+            from node.security.tls.certificates import issue_https_cert
+
+            issue_https_cert(self._tls.directory, agent.node, (config.node(agent.node).https_address,))
+            return
+        log.warning(
+            "HTTPS is disabled because this host cannot issue a certificate: set tls.https.cert_file and key_file"
+        )
+        node_table = {key: value for key, value in agent.tables["node"].items() if not key.startswith("https_")}
+        if "grpc_tls_port" in node_table and not {"grpc_tls_cert_file", "grpc_tls_key_file"} <= node_table.keys():
+            log.warning("gRPC over TLS is disabled for the same reason: set tls.grpc.cert_file and key_file")
+            node_table = {key: value for key, value in node_table.items() if not key.startswith("grpc_tls_")}
+        self.write(replace(agent, tables={**agent.tables, "node": node_table}, own_https_certificate=False))
+
+    async def _join_with_token(self) -> None:
+        from node.processes.startup.credentials import TokenCredential
+        from node.processes.startup.enrollment import enroll, patience_of
+        from node.security.tls.join_tokens import parse_token
+
+        file = self._agent.joining.token_file
+        node = self.local.node
+        settings = self.local.cluster.join
+        try:
+            token = parse_token(read_text(file))
+        except (OSError, NotText) as error:
+            raise PkiError(f"join_token_file {file} cannot be read: {error}") from None
+        if token.role != node.role:
+            raise PkiError(f"join_token_file has a token for a {token.role}, but this agent is a {node.role}")
+        if not (token.servers or settings.retry_join):
+            raise PkiError("this join token has no server addresses: set retry_join")
+        notify_ready()  # otherwise a service manager would time out while the servers are down
+        async with self._join_addresses().watch() as entries:
+            credential = TokenCredential(token, lambda: self._at_server_port(entries))
+            self._save_joined(await enroll(credential, node.name, patience_of(settings)))
+
+    async def _join_or_bootstrap(self, config: ClusterConfig) -> None:
+        """Discover the cluster, then bootstrap or join it."""
+        joining = self._agent.joining
+        port = await self._port_for_first_join(config) if self.join_port is not None else None
+        if port is None or (joining.bootstrap_expect == 1 and not await self._finds_cluster(port)):
+            self._bootstrap((), config)
+            return
+        if not port.loopback_only:  # only a -dev server tells agents without a key where to join
+            await port.start()
+        notify_ready()  # otherwise a service manager would time out while the hosts are set up one by one
+        try:
+            if config.join.retry_join or joining.bootstrap_expect:
+                entries = ", ".join(map(describe, config.join.retry_join))
+                log.info("join: %s is looking for its cluster at %s", self._agent.node, entries or "…")
+                async with self._join_addresses().watch() as addresses:
+                    cluster = await port.discover(addresses, config.join.retry_max, config.join.retry_interval_s)
+            else:
+                cluster = await self._wait_for_join(config, port)
+            has_random_keys = port.random_keys or cluster.certified
+            if cluster.is_new or (cluster.is_initial_server and not has_random_keys):
+                self._bootstrap(cluster.servers, config)
+            else:
+                await self._join(cluster, port)
+        finally:
+            await port.stop()
+
+    async def _finds_cluster(self, port: JoinPort) -> bool:
+        """Whether ``retry_join`` finds a cluster, as it does when the first server has lost its disk."""
+        return await port.has_running_cluster(await self._join_addresses().resolve())
+
+    async def _wait_for_join(self, config: ClusterConfig, port: JoinPort) -> DiscoveredCluster:
+        """Wait for an ``agent/join`` request, and return the cluster that it points to."""
+        from node.security.join_port.waiting import WaitingApi
+
+        api = WaitingApi(config.node(self._agent.node), port)
+        try:
+            await api.start()
+            return await api.cluster()
+        finally:
+            await api.stop()
+
+    def _bootstrap(self, servers: tuple[AgentInfo, ...], config: ClusterConfig) -> None:
+        """Create the keys of a new cluster. Only `encrypt` without TLS certificates determines the node CA."""
+        from node.security.ca.key_ring import KEY_BYTES
+        from node.security.tls.certificates import create_directory, ensure_local_pki
+        from node.security.tls.shared_ca import install_shared_ca
+
+        self._write_initial_servers(servers)
+        secret = SharedSecret(self._agent.joining.secret)
+        certified = self.join_port is not None and self.join_port.certified
+        if certified and not self._tls.join_key.exists():
+            create_directory(self._tls.directory)
+            write_private(self._tls.join_key, os.urandom(KEY_BYTES))
+        if secret.is_public:
+            ensure_local_pki(config)
+            return
+        seed = os.urandom(KEY_BYTES) if certified else secret.derive("node authority")
+        install_shared_ca(self._tls.directory, seed, secret.cluster_key, self._agent.node, config.datacenter)
+
+    def _write_initial_servers(self, servers: tuple[AgentInfo, ...]) -> None:
+        nodes = {
+            info.node: {
+                "role": SERVER,
+                "advertise_address": info.address,
+                "rpc_port": info.rpc_port,
+                "http_port": 0,
+                "dns_port": 0,
+            }
+            for info in servers
+            if info.node != self._agent.node
+        }
+        write_private(self._files.servers, toml_of({"nodes": nodes}).encode())
+
+    async def _join(self, cluster: DiscoveredCluster, port: JoinPort) -> None:
+        """Get a certificate and the cluster's settings from a server. The servers may still be bootstrapping."""
+        from node.processes.startup.enrollment import enroll, install_joined
+
+        joining, node = self._agent.joining, self._agent.node
+        verifies = cluster.certified or not (joining.secret or joining.trusts_network)
+        joined = await enroll(
+            self._credential(cluster, port.secret, port.certificates, verifies=verifies), node, math.inf
+        )
+        if cluster.is_initial_server:
+            self._write_initial_servers(cluster.servers)
+            install_joined(joined, self._directory, node)
+        else:
+            self._save_joined(joined)
+
+    def _save_joined(self, joined: Joined) -> None:
+        """Write what a server sent. The certificate comes last, because it marks the join as complete."""
+        from node.processes.startup.enrollment import install_joined
+
+        node, cluster_tables = self._agent.node, tomllib.loads(joined.reply.settings)
+        cluster_tables.get("nodes", {}).pop(node, None)
+        write_private(self._files.servers, toml_of(cluster_tables | {"joined": {"node": node}}).encode())
+        if (shared := joined.reply.cluster_settings) is not None and shared.rows:  # they override Consul's defaults
+            write_private(StateDirectory(self.local.node.data_dir).cluster_settings, msgspec.json.encode(shared))
+        install_joined(joined, self._directory, node)
+
+    async def rejoin(self, node: str) -> bool:
+        """Get a client agent's certificate from the cluster that has replaced its own; return whether that worked.
+
+        The server must prove what it had to at the first join. After ``lictor secure``, ``encrypt`` is not enough.
+        """
+        from node.processes.startup.enrollment import install_joined
+        from node.processes.startup.join_certificates import usable_certificates
+
+        joining, port = self._agent.joining, self.join_port
+        has_only_encrypt = bool(joining.secret) and joining.tls is None and not joining.token_file
+        trusts_encrypt = has_only_encrypt and not self._tls.secured.exists()
+        verifies = not (joining.trusts_network or trusts_encrypt)
+        try:
+            certificates = await asyncio.to_thread(usable_certificates, self._agent, log.warning)
+            if port is None or (certificates is None and verifies):
+                self._log.warning("unverified", UNVERIFIED_SERVERS.format(self._tls.directory))
+                return False
+            addresses = await self._join_addresses().resolve()
+            cluster = DiscoveredCluster((*await port.reported_servers(addresses), *port.servers), False)
+            joined = await self._credential(cluster, port.secret, certificates, verifies=verifies).present(node)
+            await asyncio.to_thread(install_joined, joined, self._directory, node)
+        except (NodeError, OSError) as error:
+            log.warning("join: cannot join the new servers: %s", error)
+            return False
+        return True
+
+    def _credential(
+        self, cluster: DiscoveredCluster, secret: SharedSecret, certificates: Certificates | None, *, verifies: bool
+    ) -> SharedCredential:
+        """``verifies``: whether the server must present its TLS certificate."""
+        from node.backend.rpc.join import TlsProof
+        from node.processes.startup.credentials import SharedCredential
+
+        joining = self._agent.joining
+        tls = None
+        if certificates is not None:
+            tls = TlsProof(certificates, verifies, self._acl_token() if joining.auto_encrypt and verifies else "")
+        return SharedCredential(secret, tls, self.local.node.role, cluster.servers)
+
+    def _acl_token(self) -> str:
+        """Return the token with which ``auto_encrypt`` asks for a certificate."""
+        from node.config.consul.persisted_tokens import read_persisted_tokens
+
+        tokens = read_persisted_tokens(self._directory) if self._agent.persists_tokens else {}
+        tokens |= self._agent.tokens
+        return tokens.get("agent") or tokens.get("default", "")

@@ -1,0 +1,107 @@
+"""All that differs between the ways to start a node: where its settings come from, and how it finds its servers.
+
+The remaining differences have these reasons:
+
+- A handwritten ``cluster.toml`` keeps its address, because the operator chose it. Such a node has no join, so it
+  learns the cluster's settings only once it runs.
+- Consul's address templates are evaluated at the start, as in Consul, and a pod's environment is fixed.
+- Only ``lictor setup`` records the machine ID, because containers have no stable one. Its unit passes the hostname.
+- ``lictor setup join``, and a token without ``retry_join``, fail at once if no server responds, because scripts rely
+  on the exit code.
+- Consul's keys for identity and credentials do not combine with a ``cluster.toml``: the node's certificate decides
+  those.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from node.config.file import EMPTY
+from node.config.placement import detect_address, with_detected_address
+from node.config.resolve import Configuration, Source
+from node.config.sources import read_cluster_file
+from node.errors import ConfigErrors
+
+if TYPE_CHECKING:
+    from node.config.consul.agent import Definitions
+    from node.security.join_port.port import JoinPort
+
+
+class Installation(ABC):
+    """A node's files. Its synchronous methods block on disk I/O, and raise NodeError."""
+
+    definitions: Definitions | None = None
+    """The services, checks and watches that were last read."""
+    join_port: JoinPort | None = None
+    """The port on which hosts with a shared secret or certificates find each other."""
+
+    @abstractmethod
+    def read(self) -> Configuration:
+        """Read the node's own sources."""
+
+    @cached_property
+    def local(self) -> Configuration:
+        """The configuration without the cluster's settings, as of the start or the last reload."""
+        return self.read()
+
+    def detect(self) -> bool:
+        """Look for a new address of this host; return whether `read` would now differ. Raises ClonedHost."""
+        return False
+
+    async def servers_at(self, entries: Sequence[str]) -> list[str]:
+        """Return the RPC addresses that the hosts of ``retry_join`` or ``lictor join`` lead to."""
+        return list(entries)
+
+    async def rejoin(self, node: str) -> bool:
+        """Get a client agent's certificate from a cluster that has replaced its own; return whether that worked."""
+        return False
+
+
+class Overlay(msgspec.Struct, frozen=True):
+    """What flags and further files add to a ``cluster.toml``."""
+
+    source: Source
+    definitions: Definitions
+
+
+def _no_overlay(base: Configuration) -> Overlay | None:
+    if base.node.include:
+        raise ConfigErrors("the configuration", ["node.include: only `lictor agent` reads further files"])
+    return None
+
+
+class ClusterFile(Installation):
+    """A node with a ``cluster.toml``, which an operator, ``lictor setup`` or a join has written."""
+
+    def __init__(
+        self,
+        path: Path,
+        name: str,
+        renamed: Mapping[str, str] = EMPTY,
+        overrides: Sequence[Source] = (),
+        overlay: Callable[[Configuration], Overlay | None] = _no_overlay,
+    ) -> None:
+        """``renamed``: see `ClusterConfig`. The ``overlay`` overrides the file, and ``overrides`` both."""
+        self._path = path
+        self._name = name
+        self._renamed = renamed
+        self._overrides = overrides
+        self._overlay = overlay
+
+    def read(self) -> Configuration:
+        file = read_cluster_file(self._path, self._name, self._renamed)
+        configuration = file.with_sources(*self._overrides)
+        overlay = self._overlay(configuration)
+        if overlay is not None:
+            configuration = file.with_sources(overlay.source, *self._overrides)
+        self.definitions = overlay.definitions if overlay is not None else None
+        return with_detected_address(configuration)
+
+    def detect(self) -> bool:
+        return detect_address(self.local)

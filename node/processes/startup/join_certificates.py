@@ -1,0 +1,47 @@
+"""Checks whether the TLS certificates in a Consul configuration can prove an agent's role when it joins."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec.structs import asdict
+
+from node.config.consul.agent import ConsulAgent
+from node.config.consul.joining import NEEDS_PROOF, UNVERIFIED
+from node.config.settings import SERVER
+from node.errors import PkiError
+from node.security.tls.consul_certificates import ConsulCertificates
+
+
+def usable_certificates(
+    agent: ConsulAgent, warn: Callable[[str], object], *, has_joined: bool = False
+) -> ConsulCertificates | None:
+    """Return the agent's certificates; None if it has no usable ones. Raises PkiError if it cannot join without.
+
+    A server that ``has_joined`` keeps unusable ones, because their files may be renewed while it runs.
+    """
+    joining = agent.joining
+    if joining.tls is None:
+        return None
+    certificates = ConsulCertificates(**asdict(joining.tls))
+    try:
+        role = certificates.own_role()
+        if agent.server and role != SERVER:
+            raise PkiError(f"{certificates.cert_file} is not a certificate for {certificates.server_name}")
+        if agent.server and not certificates.checks_server_name():
+            warn(
+                f"any certificate from {certificates.ca} admits a server, as in Consul: give the servers "
+                f"certificates for {certificates.server_name}, and set verify_server_hostname"
+            )
+    except PkiError as error:
+        if has_joined:
+            warn(f"no server can join through this one until its TLS certificate is usable: {error}")
+            return certificates
+        if joining.secret and agent.server:
+            warn(f"{UNVERIFIED}: {error}")
+        elif joining.secret or joining.token_file or joining.trusts_network or joining.bootstrap_expect == 1:
+            warn(f"the TLS certificates are not used for joining: {error}")
+        else:
+            raise PkiError(f"the TLS certificates cannot be used: {error}. Without them, {NEEDS_PROOF}") from None
+        return None
+    return certificates

@@ -1,0 +1,193 @@
+"""``lictor agent``: the process of one node, from its configuration to its exit status."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import gc
+import importlib
+import logging
+import signal
+from collections.abc import Callable
+from contextlib import closing
+
+import msgspec
+
+from node.config.settings import ClusterConfig, NodeConfig
+from node.config.state_ownership import open_data_dir
+from node.errors import NodeError
+from node.host.inherited_listeners import LISTENERS
+from node.host.log_files import LogFile, add_log_files
+from node.host.logs import setup_logging
+from node.host.reload import SUCCEEDED, ReloadReport
+from node.host.service_manager import notify_ready
+from node.processes.startup.installation import Installation
+from node.processes.startup.process import Extension, NodeProcess
+from node.tasks import Tasks
+from proxy.net.descriptors import raise_limit
+from raftstate.clock import boot_clock
+from raftstate.errors import RaftError
+from raftstate.freed_memory import release_freed_memory
+from raftstate.model.values.address import host_port
+from raftstate.model.values.input_warnings import WarningsTo
+
+log = logging.getLogger("lictor.node")
+
+
+class Hooks(msgspec.Struct, frozen=True):
+    """What the command that runs a node adds to it."""
+
+    on_configured: Callable[[], None] = lambda: None
+    """Called at the start once the log is set up, and after each reload."""
+    ready_line: str = ""
+    """Logged when the node is ready, for programs that wait for it."""
+    extension: Extension | None = None
+
+
+def run_agent(installation: Installation, hooks: Hooks) -> int:
+    """Run an enrolled node until a signal or a failure stops it; return the exit status. Raises NodeError."""
+    gc.disable()  # until the modules are loaded and frozen: collections take a third of the startup time
+    importlib.import_module("proxy.net.light_aiohttp")
+    _set_up_log(installation.local.cluster)
+    with closing(open_data_dir(installation.local.cluster, installation.local.node)):
+        locked_at = boot_clock()
+        raise_limit()  # each blocking query and each sidecar needs a socket
+        if installation.detect():
+            installation.local = installation.read()
+        hooks.on_configured()
+        try:
+            with WarningsTo(log.warning), asyncio.Runner(loop_factory=_loop_factory()) as runner:
+                return runner.run(_run(installation, hooks, locked_at))
+        except RaftError as error:
+            raise NodeError(str(error)) from error
+
+
+def _set_up_log(config: ClusterConfig) -> None:
+    settings = config.log
+    setup_logging(config.log_level, as_json=settings.json)
+    add_log_files(
+        LogFile(
+            path=settings.file,
+            json=settings.json,
+            rotate_bytes=settings.rotate_bytes,
+            rotate_after_s=settings.rotate_after_s,
+            files_max=settings.files_max,
+            syslog_facility=settings.syslog_facility if settings.syslog else "",
+        )
+    )
+
+
+async def _run(installation: Installation, hooks: Hooks, locked_at: float) -> int:
+    node = installation.local.node
+    loop = asyncio.get_running_loop()
+    stop_reason: asyncio.Future[signal.Signals | str] = loop.create_future()
+
+    def end(reason: signal.Signals | str) -> None:
+        if not stop_reason.done():
+            stop_reason.set_result(reason)
+
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, end, number)
+    if node.is_server:
+        importlib.import_module("node.server.node")
+    gc.freeze()  # modules hold next to no garbage, so the collection after the start need not visit them
+    process = NodeProcess(
+        installation.local.cluster,
+        node,
+        installation=installation,
+        on_stop=end,
+        on_reloaded=hooks.on_configured,
+        data_dir_locked_at=locked_at,
+    )
+    reloads = Tasks("reload")
+    loop.add_signal_handler(signal.SIGHUP, lambda: reloads.spawn(_reload(process)))
+    try:
+        await process.start()
+    except OSError as error:
+        log.critical("cannot start: %s%s", error, remedy(error))
+        return 1
+    if hooks.extension is not None:
+        process.extend(hooks.extension)
+    configure_garbage_collection(full=not node.is_server)
+    _report_ready(node, hooks.ready_line)
+    reason = await stop_reason
+    await reloads.close()
+    return await _stop(process, reason)
+
+
+def _report_ready(node: NodeConfig, ready_line: str) -> None:
+    log.info(
+        "ready: node=%s role=%s http=%s dns=%s%s",
+        node.name,
+        node.role,
+        host_port(node.http_address, node.http_port or node.https_port),
+        host_port(node.dns_address, node.dns_port),
+        f" rpc={node.rpc_endpoint}" if node.is_server else "",
+    )
+    if ready_line:
+        log.info("%s", ready_line)
+    LISTENERS.close_unused()
+    notify_ready()
+
+
+async def _reload(process: NodeProcess) -> None:
+    """Reload in response to a signal, and report the result to the log and to ``systemctl reload``."""
+    report = ReloadReport()
+    try:
+        await process.reload()
+    except NodeError as error:
+        log.error("cannot reload the configuration: %s", error)  # noqa: TRY400 - the text says it all
+        report.finish(str(error))
+    else:
+        report.finish(SUCCEEDED)
+
+
+async def _stop(process: NodeProcess, reason: signal.Signals | str) -> int:
+    failed = process.failed
+    log.info("stopping: %s", reason if isinstance(reason, str) else f"{reason.name} received")
+    if process.node.leave_on_terminate and reason is signal.SIGTERM:
+        try:
+            await process.leave()
+        except NodeError as error:
+            log.warning("stopping without leaving the cluster: %s", error)
+    await process.stop()
+    log.info("stopped: node=%s", process.node.name)
+    if process.refusal is not None:
+        raise process.refusal
+    if failed:
+        log.critical("%s", reason)
+    return 1 if failed else 0
+
+
+_REMEDIES = {
+    errno.EADDRINUSE: "; `ss -ltnp` shows which program uses the port: stop it, or give this node another port",
+    errno.EACCES: "; a port below 1024 requires root or CAP_NET_BIND_SERVICE: use a higher port",
+    errno.EADDRNOTAVAIL: "; this host has no such address: `ip address` lists its addresses",
+}
+"""Advice for each error that can occur when binding an address."""
+
+
+def remedy(error: OSError) -> str:
+    """Return advice to append to a startup error, or "" if there is none."""
+    return _REMEDIES.get(error.errno or 0, "") if "bind on address" in str(error) else ""
+
+
+def configure_garbage_collection(*, full: bool) -> None:
+    """Avoid long garbage collection pauses. The state's rows are long-lived and form no cycles.
+
+    A middle-generation collection visits the objects created since the last one: 50,000 take about 20 ms. With a
+    million, a leader would miss its heartbeats. ``full``: also collect the oldest generation occasionally.
+    """
+    gc.collect()
+    gc.freeze()
+    gc.set_threshold(5_000, 10, 100 if full else 1_000_000)
+    gc.enable()
+    release_freed_memory()
+
+
+def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
+    try:
+        import uvloop
+    except ImportError:
+        return asyncio.new_event_loop
+    return uvloop.new_event_loop

@@ -1,0 +1,351 @@
+"""One node's parts: how they are built, and the order in which they start, reload and stop."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import logging
+from collections.abc import Callable, Coroutine
+from contextlib import AsyncExitStack
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from node.agent.servers.node import ClientNode
+from node.agent.servers.rediscovery import rejoin_replaced_cluster
+from node.backend.acl.tokens import AgentTokens
+from node.backend.interface import Backend
+from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.operator_rpcs import GetKnownServers
+from node.backend.protocol.wire import Versions
+from node.config.explain import NodeSettings
+from node.config.reload import Changes, reloaded
+from node.config.resolve import Configuration
+from node.config.settings import ClusterConfig, NodeConfig
+from node.config.shared import shared_values
+from node.errors import ClonedHost, NodeError
+from node.host.directory import StateDirectory
+from node.host.host_tokens import DNS, read_token
+from node.host.logs import set_log_level
+from node.jobs import AgentJob, ClientJob
+from node.processes.startup.cluster_settings import SettingsFollower
+from node.processes.startup.installation import ClusterFile, Installation
+from node.processes.startup.server_search import ServerSearch
+from node.security.join_port.discovery import AgentInfo
+from node.tasks import Tasks, supervisor
+from proxy.net.jobs import Job
+
+if TYPE_CHECKING:
+    from node.agent.agent import LocalAgent
+    from node.processes.startup.configured import ConfiguredAgent
+    from node.processes.startup.host_services import HostServices
+    from node.security.join_port.port import JoinPort
+    from node.server.node import ServerNode
+
+log = logging.getLogger("lictor.node")
+
+HAND_OVER_TIMEOUT_S = 2.0
+Extension = Callable[["LocalAgent"], Coroutine[Any, Any, None]]
+"""Work that runs in the agent's process, from its start until it stops."""
+
+
+class NodeProcess:
+    """One node: a server or client of the cluster, and the services for its host."""
+
+    def __init__(
+        self,
+        config: ClusterConfig,
+        node: NodeConfig,
+        *,
+        on_stop: Callable[[str], None],
+        on_reloaded: Callable[[], None] = lambda: None,
+        data_dir_locked_at: float | None = None,
+        installation: Installation | None = None,
+    ) -> None:
+        """``config`` is what the ``installation`` has read, by default from its file alone. Raises NodeError.
+
+        `data_dir_locked_at`: a `boot_clock` time; see `RaftCore`.
+        """
+        self._installation = installation or ClusterFile(config.path, node.name, config.renamed)
+        self._follower = SettingsFollower(config, node, self._installation)
+        self.config = self._wanted().cluster if self._follower.settings.rows else config
+        self.node = node
+        self._on_stop = on_stop
+        self._on_reloaded = on_reloaded
+        self._data_dir_locked_at = data_dir_locked_at
+        self._tasks = Tasks("node")
+        self._started = AsyncExitStack()
+        self._server: ServerNode | None = None
+        self._client: ClientNode | None = None
+        self._services: HostServices | None = None
+        self._configured: ConfiguredAgent | None = None
+        self.failed = False
+        """Whether the node is stopping because Raft or an essential job has failed."""
+        self.refusal: ClonedHost | None = None
+        """Set if the node is stopping because it is a copy of another."""
+
+    @property
+    def member(self) -> ServerNode | ClientNode | None:
+        """The node's role in the cluster, once it is starting."""
+        return self._server or self._client
+
+    # Starting
+
+    async def start(self) -> None:
+        """Start all parts. If one fails, those already started are stopped."""
+        self.jobs = supervisor()
+        self.jobs.on_exit = self._job_failed
+        try:
+            await self._start()
+        except BaseException:
+            await self.stop()
+            raise
+
+    async def _start(self) -> None:
+        on_stop = self._started.push_async_callback
+        on_stop(self._tasks.close)
+        tokens = await asyncio.to_thread(_read_agent_tokens, self.config, self.node)
+
+        member = self._build_server(tokens) if self.node.is_server else self._build_client(tokens)
+        on_stop(member.stop)
+        await member.start()
+        if self._installation.join_port is not None:
+            await self._open_join_port(self._installation.join_port, member.backend)
+        search = ServerSearch(member, self.config, self._installation)
+        self._tasks.start_job(AgentJob.SERVER_SEARCH, search.run)
+        self._tasks.start_job(AgentJob.CONFIGURED_LIMITS, partial(member.limits.follow_choice, member.backend))
+
+        await self._update_tokens(tokens)
+        services = await self._build_services(member, tokens, search)
+        on_stop(services.stop)
+        await services.start()
+        self._services = services
+
+        jobs = Tasks("configuration")
+        on_stop(jobs.close)
+        jobs.start_job(AgentJob.CLUSTER_SETTINGS, partial(self._follower.run, member.backend, self._apply_settings))
+        if (configured := await self._configured_agent(services)) is not None:
+            self._tasks.spawn(self._apply_definitions(configured))
+
+    async def _update_tokens(self, tokens: AgentTokens | None) -> None:
+        """A token that was removed from the configuration must be gone before the API and DNS are served."""
+        if tokens is not None and StateDirectory(self.node.data_dir).configured.exists():
+            await _load("node.processes.startup.configured")
+            from node.processes.startup.configured import update_tokens
+
+            await asyncio.to_thread(update_tokens, tokens, self._installation.definitions, self.node.data_dir)
+
+    def _build_server(self, tokens: AgentTokens | None) -> ServerNode:
+        from node.server.hosts.host_admission import HostAdmission
+        from node.server.node import ServerNode  # server-only modules would cost a client agent 3 MiB
+
+        port = self._installation.join_port
+        self._server = ServerNode(
+            self.config,
+            self.node,
+            admission=HostAdmission(port.policy, port.certificates) if port is not None else None,
+            agent_tokens=tokens,
+            on_heartbeat=self._on_heartbeat,
+            on_failure=self._raft_failed,
+            data_dir_locked_at=self._data_dir_locked_at,
+        )
+        return self._server
+
+    def _build_client(self, tokens: AgentTokens | None) -> ClientNode:
+        self._client = ClientNode(
+            self.config,
+            self.node,
+            agent_tokens=tokens,
+            on_heartbeat=self._on_heartbeat,
+            on_moved=self._moved,
+            on_copy=self._refuse,
+        )
+        return self._client
+
+    async def _open_join_port(self, port: JoinPort, backend: Backend) -> None:
+        """Let other hosts find the cluster through this one. Without a key, a port conflict is not fatal."""
+        if self._client is not None:
+            rejoin = partial(rejoin_replaced_cluster, self._client, self._installation.rejoin)
+            self._tasks.start_job(ClientJob.CLUSTER_REJOIN, rejoin)
+            if port.loopback_only:
+                return
+        is_secured = self._server.is_secured if self._server is not None else lambda: False
+        try:
+            await port.serve_cluster(partial(_servers_of, backend), is_secured)
+        except OSError as error:
+            if not port.keyless:
+                raise
+            log.warning("join: no agent can join this one: %s; to allow it, set another ports.serf_lan", error)
+            return
+        self._started.push_async_callback(port.stop)
+
+    async def _build_services(
+        self, member: ServerNode | ClientNode, tokens: AgentTokens | None, search: ServerSearch
+    ) -> HostServices:
+        await _load("node.processes.startup.host_services")
+        from node.processes.startup.host_services import HostServices
+
+        client = self._client
+        definitions = self._installation.definitions
+        services = HostServices(
+            self.config,
+            self.node,
+            member.backend,
+            on_stop=self._on_stop,
+            on_reload=self.reload,
+            on_join=search.add,
+            settings=self._settings,
+            limits=member.limits,
+            node_warnings=member.node_warnings,
+            agent_tokens=tokens,
+            configured_scripts=definitions.scripts() if definitions is not None else frozenset(),
+            certificate=client.certificate if client is not None else None,
+            access_settings=client.access_settings if client is not None else None,
+            peering_port=self._server.peering.port if self._server is not None else None,
+            migration_worker=self._server.migration_worker if self._server is not None else None,
+        )
+        if client is not None:
+            client.backend.subscriptions.on_exhausted = services.agent.on_subscriptions_exhausted
+        self._report_settings(services.agent)
+        return services
+
+    async def _configured_agent(self, services: HostServices) -> ConfiguredAgent | None:
+        """Return what applies the configuration's definitions; None if this node has never had any."""
+        is_needed = self._installation.definitions or StateDirectory(self.node.data_dir).configured.exists()
+        if is_needed and self._configured is None:
+            await _load("node.processes.startup.configured")
+            from node.processes.startup.configured import ConfiguredAgent, read_registered
+
+            tokens = services.access.agent_tokens if services.access is not None else None
+            registered = await asyncio.to_thread(read_registered, self.node.data_dir)
+            self._configured = ConfiguredAgent(services.agent, services.backend, tokens, registered)
+            self._started.push_async_callback(self._configured.close)
+        return self._configured
+
+    async def _apply_definitions(self, configured: ConfiguredAgent) -> None:
+        definitions = self._installation.definitions
+        await configured.change(definitions)
+        if definitions is not None and self.node.is_server:
+            await configured.initialize_cluster(definitions)
+
+    def extend(self, extension: Extension) -> None:
+        """Run an extension. It is cancelled before the agent stops."""
+        assert self._services is not None, "the node has started"
+        tasks = Tasks("extension")
+        self._started.push_async_callback(tasks.close)
+        tasks.start_job(AgentJob.EXTENSION, partial(extension, self._services.agent))
+
+    # Events
+
+    def _on_heartbeat(self, versions: Versions) -> None:
+        if versions.settings is not None:
+            self._follower.announce(versions.settings)
+        if self._services is not None:
+            self._services.agent.external.announce(versions.assigned_checks)
+
+    def _raft_failed(self, error: BaseException) -> None:
+        self.failed = True
+        self._on_stop(f"raft has stopped: {error}")
+
+    def _refuse(self, error: ClonedHost) -> None:
+        self.refusal = error
+        self._on_stop("this host is a copy of another")
+
+    def _job_failed(self, job: Job) -> None:
+        self.failed = True
+        self._on_stop(f"the job {job.label} has failed")
+
+    def _moved(self) -> None:
+        self._tasks.spawn(self._follow_address())
+
+    async def _follow_address(self) -> None:
+        try:
+            if await asyncio.to_thread(self._installation.detect):
+                await self.reload()
+        except (NodeError, OSError) as error:
+            log.error("cannot use this host's new address: %s", error)  # noqa: TRY400 - the text says it all
+
+    # Reloading
+
+    async def reload(self) -> Changes:
+        """Reread the configuration, and apply what needs no restart. Raises NodeError, without changing anything."""
+        local = await asyncio.to_thread(self._installation.read)
+        config, _ = reloaded(self.config, local.cluster, self.node.name)
+        if self._services is not None:
+            await self._services.reload_certificates(config.node(self.node.name))
+        self._installation.local = local
+        self._follower.reload(local)
+        changes = self._apply_settings()
+        if self._services is not None and (configured := await self._configured_agent(self._services)) is not None:
+            applied = await configured.change(self._installation.definitions)
+            changes = Changes((*changes.applied, *applied), changes.need_restart)
+        self._on_reloaded()
+        log.info("configuration reloaded: changed %s", ", ".join(changes.applied) or "nothing")
+        return changes
+
+    def _wanted(self) -> Configuration:
+        """Return what this node would start with."""
+        return self._follower.effective(self._installation.local)
+
+    def _settings(self) -> NodeSettings:
+        wanted = self._wanted()
+        return NodeSettings(Configuration(self.config, self.node, wanted.sources), wanted, self._follower.settings)
+
+    def _apply_settings(self) -> Changes:
+        """Pass the node's own and the cluster's settings to the parts that can change while they run."""
+        self.config, changes = reloaded(self.config, self._wanted().cluster, self.node.name)
+        self.node = self.config.node(self.node.name)
+        if self._services is not None:
+            self._services.reload(self.config, self.node)
+            self._report_settings(self._services.agent)
+        if self.member is not None:
+            self.member.reload(self.config)
+            self.member.limits.configure(self.config)
+        set_log_level(self.config.log_level)
+        if changes.need_restart:
+            log.warning("changes that need a restart of this node: %s", ", ".join(changes.need_restart))
+        return changes
+
+    def _report_settings(self, agent: LocalAgent) -> None:
+        """Update what is only shown: in the log, ``/v1/agent/self`` and ``lictor status``."""
+        definitions = self._installation.definitions
+        agent.options.log_level = (definitions.log_level if definitions else "") or self.config.log_level.upper()
+        agent.options.bootstrap = definitions is not None and definitions.bootstraps_alone
+        if self._follower.settings.rows:
+            values = shared_values(self.config, self.node)
+            log.info("cluster-wide settings in effect: %s", " ".join(map("=".join, values.items())))
+        agent.mesh_reports.unapplied_settings = self._follower.differing(self.config, self.node)
+
+    # Stopping
+
+    async def leave(self) -> None:
+        """Leave the cluster. Raises NodeError."""
+        if self._services is not None:
+            await self._services.agent.leave()
+
+    async def stop(self) -> None:
+        """Transfer leadership while the API is still up, then stop all parts in reverse order."""
+        if self._server is not None:
+            await self._server.hand_over(HAND_OVER_TIMEOUT_S)
+        await self._started.aclose()
+
+
+async def _load(module: str) -> None:
+    """Import a large module in a thread, while Raft is already running: the other servers are waiting for it."""
+    await asyncio.to_thread(importlib.import_module, module)
+
+
+def _read_agent_tokens(config: ClusterConfig, node: NodeConfig) -> AgentTokens | None:
+    """Return the agent's ACL tokens. DNS uses the one from the host's join, unless the agent has another."""
+    if not config.acl_enabled:
+        return None
+    tokens = AgentTokens(StateDirectory(node.data_dir).agent_tokens)
+    if DNS not in tokens.in_use() and (secret := read_token(config.path.parent, DNS)):
+        tokens.set(DNS, secret)
+    return tokens
+
+
+async def _servers_of(backend: Backend) -> tuple[AgentInfo, ...]:
+    """Return the servers that this node last saw. Raises NodeError."""
+    members = await call_operator(backend, GetKnownServers())
+    addresses = {row["Node"]: row["Address"].rpartition(":") for row in members["Servers"]}
+    return tuple(AgentInfo(node, host.strip("[]"), True, int(port)) for node, (host, _, port) in addresses.items())

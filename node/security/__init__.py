@@ -1,0 +1,1 @@
+"""Certificates and credentials: TLS between nodes, the mesh CA, joining and logins."""

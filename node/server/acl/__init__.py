@@ -1,0 +1,1 @@
+"""ACL writes, logins, and the other writes that a server authorizes itself."""

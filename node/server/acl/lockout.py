@@ -1,0 +1,121 @@
+"""Rejects an ACL write with which its caller would lock the operators out.
+
+Only a token with ``acl:write`` can change ACLs, so that permission is lost only if a write takes it from its own
+caller. This is checked before the write is proposed: the state machine must apply whatever an older release accepted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any
+
+from node.backend.acl.tokens import caller_token, lookup_key, principal_of
+from node.errors import BadRequest
+from raftstate.acl import DENY, WRITE
+from raftstate.acl.templates import MANAGEMENT_RULES
+from raftstate.model.rows.acl import ANONYMOUS_ID, Grants, Token
+from raftstate.state import commands as c
+from raftstate.state.acl_grants import grants_of
+from raftstate.state.replication_tables import replication_state
+from raftstate.state.store import Store
+
+if TYPE_CHECKING:
+    from node.backend.interface import Applied
+    from node.server.backend.backend import ServerBackend
+
+Rules = tuple[str, ...]
+_ACL_CHANGES = (c.UpsertToken, c.DeleteToken, c.UpsertPolicy, c.DeletePolicy, c.UpsertRole, c.DeleteRole)
+
+
+async def apply_unless_lockout(
+    backend: ServerBackend, datacenter: str, command: c.Command, *, request_id: str | None = None
+) -> Applied:
+    """Apply a write of the current `caller_token`. Raises BadRequest if it `locks_out` the operators."""
+    secret_hash = lookup_key(caller_token.get())
+    caller = backend.replica.machine.store.tokens.by_secret_hash.get(secret_hash)
+    if any(_may_affect(change, caller) for change in _acl_changes(command)):
+        # This server may not know yet that a management token was just created or deleted.
+        await backend.catch_up((await backend.query("acl.bootstrap")).applied_index)
+        if locks_out(backend.replica.machine.store, datacenter, secret_hash, command):
+            raise BadRequest(
+                "Deletion of the request's authorization token, or of its acl:write permission, is not permitted, "
+                "because no other management token would remain. First create one that does not expire: lictor acl "
+                "token create -policy-name global-management"
+            )
+    return await backend.apply(command, request_id=request_id)
+
+
+def locks_out(store: Store, datacenter: str, secret_hash: str, command: c.Command) -> bool:
+    """Whether a write takes ``acl:write`` from its caller, and leaves no permanent token in place of the last one.
+
+    Tokens that expire or come from a login are not permanent. In a secondary datacenter, local ones do not count.
+    """
+    changes = _acl_changes(command)
+    caller = store.tokens.by_secret_hash.get(secret_hash) if secret_hash else store.tokens.rows.get(ANONYMOUS_ID)
+    if caller is None or not changes:
+        return False
+    after, changed_tokens = _changed(store, changes)
+
+    def grants(state: Store, tokens: Iterable[Token | None], is_enough: Callable[[Rules], bool]) -> bool:
+        return any(token is not None and is_enough(grants_of(state, token, datacenter).rules) for token in tokens)
+
+    if grants(after, [changed_tokens.get(caller.accessor_id, caller)], _writes_acls):
+        return False
+    replication = replication_state(store)
+    needs_global = replication is not None and replication.is_secondary
+
+    def permanent(tokens: Iterable[Token | None]) -> Iterable[Token]:
+        lasting = (token for token in tokens if token and not (token.expiration_time or token.auth_method))
+        return (token for token in lasting if not (token.local and needs_global))
+
+    return any(
+        grants(store, permanent(store.tokens.rows.values()), is_enough)
+        and not grants(after, permanent((store.tokens.rows | changed_tokens).values()), is_enough)
+        for is_enough in (_is_management, _writes_acls)
+    )
+
+
+def _acl_changes(command: c.Command) -> list[c.Command]:
+    writes = [change.command for change in command.changes] if isinstance(command, c.Batch) else [command]
+    return [write for write in writes if isinstance(write, _ACL_CHANGES)]
+
+
+def _may_affect(change: c.Command, caller: Token | None) -> bool:
+    """Whether a change may alter the caller's permissions. Writing another token, the most frequent one, cannot."""
+    if caller is None or not isinstance(change, c.UpsertToken):
+        return True
+    return change.token.accessor_id == caller.accessor_id
+
+
+def _changed(store: Store, changes: Iterable[Any]) -> tuple[Store, dict[str, Token | None]]:
+    """Return a store with the policies and roles after the changes, and the changed tokens; None for deleted ones."""
+    after = Store(())
+    policies, roles = after.acl_policies.rows, after.acl_roles.rows
+    policies.update(store.acl_policies.rows)
+    roles.update(store.acl_roles.rows)
+    tokens: dict[str, Token | None] = {}
+    for change in changes:
+        match change:
+            case c.UpsertToken(token=token):
+                tokens[token.accessor_id] = token
+            case c.DeleteToken(accessor_id=accessor_id):
+                tokens[accessor_id] = None
+            case c.UpsertPolicy(policy=policy):
+                policies[policy.id] = policy
+            case c.DeletePolicy(id=id):
+                policies.pop(id, None)
+            case c.UpsertRole(role=role):
+                roles[role.id] = role
+            case c.DeleteRole(id=id):
+                roles.pop(id, None)
+    return after, tokens
+
+
+def _is_management(rules: Rules) -> bool:
+    return MANAGEMENT_RULES in rules and _writes_acls(rules)
+
+
+@lru_cache(maxsize=64)
+def _writes_acls(rules: Rules) -> bool:
+    return principal_of(Grants("", "", rules), DENY).authorizer.allows("acl", "", WRITE)

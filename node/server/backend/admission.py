@@ -1,0 +1,131 @@
+"""Admission of configuration entries and intentions: what the leader checks before it appends a write to the log.
+
+The state machine must apply everything that an older release has accepted, so newer limits cannot be enforced there.
+Every write passes through here, whichever agent or server received it; log replay and restores do not.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from typing import Any
+
+import msgspec
+
+from node.backend.protocol.wire import command_name
+from node.server.backend.key_admission import KeyAdmission
+from node.tasks import VALIDATION
+from raftstate.entries import INTENTIONS, KINDS, BadEntry, check_entry
+from raftstate.entries.checks import body_fields
+from raftstate.entries.entry_limits import intention_entry, limit_problem
+from raftstate.entries.ingress import INGRESS
+from raftstate.entries.listener_plan import ListenerCompiler
+from raftstate.entries.permissive import permissive_problem
+from raftstate.entries.plan_limits import size_problem
+from raftstate.model.rows.intention import Intention
+from raftstate.model.wire import to_msgpack
+from raftstate.state import commands as c
+from raftstate.state import config_entries, intentions
+from raftstate.state.refusal import INVALID, Refused
+from raftstate.state.store import Store
+
+AdmissibleCommand = c.SetConfigEntry | c.DeleteConfigEntry | c.UpsertIntention | c.Batch
+_ENTRY_WRITES = frozenset(kind.tag() for kind in (c.SetConfigEntry, c.DeleteConfigEntry, c.Batch))
+_ADMITTED_TAGS = _ENTRY_WRITES | {c.UpsertIntention.tag()}
+_decoder = msgspec.msgpack.Decoder(AdmissibleCommand)
+
+
+def needs_admission(name: str) -> bool:
+    """Whether commands of this name must pass :meth:`Admission.admit`."""
+    return name in _ADMITTED_TAGS
+
+
+class Admission:
+    """Validates writes on the leader, one at a time."""
+
+    def __init__(self, store: Callable[[], Store], keys: KeyAdmission) -> None:
+        self._store, self._keys = store, keys
+        self._entry_write_lock = asyncio.Lock()
+        self._compiler = ListenerCompiler()
+        """Used only in the validation thread. The store's own compiler belongs to the event loop."""
+
+    def lock_for(self, command: msgspec.Raw) -> AbstractAsyncContextManager[Any]:
+        """Return the lock to hold from a command's admission until it is applied. Entries are checked against the
+        stored ones, so each write must see the one before it."""
+        return self._entry_write_lock if command_name(command) in _ENTRY_WRITES else nullcontext()
+
+    async def admit(self, encoded: msgspec.Raw) -> msgspec.Raw:
+        """Validate a command, and return what to append to the log. Raises the state machine's ``Refused``."""
+        try:
+            command: AdmissibleCommand = _decoder.decode(encoded)
+        except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
+            return encoded  # the state machine reports what is malformed
+        if (check := _LimitCheck(self._store(), command, self._compiler)).is_needed:
+            await VALIDATION.run(check.run)
+        admitted = await self._keys.admit(command)
+        return encoded if admitted == command else msgspec.Raw(to_msgpack(admitted))
+
+
+def require_within_limits(store: Store, command: AdmissibleCommand) -> None:
+    """Reject a write of entries that are too large, alone or together with the stored ones. Raises ``Refused``."""
+    _LimitCheck(store, command, store.config_entries.listeners).run()
+
+
+class _LimitCheck:
+    """Checks the size of a write. Only the constructor reads the store, so :meth:`run` can be called in a thread."""
+
+    def __init__(self, store: Store, command: AdmissibleCommand, compiler: ListenerCompiler) -> None:
+        self._changes = [change.command for change in command.changes] if isinstance(command, c.Batch) else [command]
+        self._written = [
+            (change, config_entries.get(store, change.kind, change.name).value)
+            for change in self._changes
+            if isinstance(change, c.SetConfigEntry)
+        ]
+        self._intentions = [
+            (change.intention, _stored_intention(store, change))
+            for change in self._changes
+            if isinstance(change, c.UpsertIntention) and (change.intention.permissions or change.intention.jwt)
+        ]
+        self.is_needed = bool(self._written or self._intentions)
+        self._entries = config_entries.all_entries(store) if self._written else {}
+        self._datacenter = config_entries.datacenter_of(store) if self._written else ""
+        has_ingress = any(change.kind == INGRESS for change, _ in self._written) or (
+            self._written and store.config_entries.by_kind.get(INGRESS)
+        )
+        self._services = tuple(config_entries.StoredEntries(store).services()) if has_ingress else ()
+        self._compiler = compiler
+
+    def run(self) -> None:
+        """Raise ``Refused`` if the write is too large, or turns on permissive mTLS where that is not allowed."""
+        for problem in filter(None, self._problems()):
+            raise Refused(INVALID, problem)
+
+    def _problems(self) -> Iterator[str]:
+        for change, stored in self._written:
+            yield limit_problem(change.kind, change.name, change.entry, stored)
+        for intention, existing in self._intentions:
+            stored = intention_entry(existing) if existing is not None else None
+            yield limit_problem(INTENTIONS, intention.destination_name, intention_entry(intention), stored)
+        try:
+            changes = dict(_entry_changes(self._changes))
+        except BadEntry:
+            return  # the state machine rejects the write
+        if any(entry is not None for entry in changes.values()):
+            yield permissive_problem(changes, self._entries)
+            yield size_problem(changes, self._entries, self._datacenter, lambda: self._services, self._compiler)
+
+
+def _stored_intention(store: Store, command: c.UpsertIntention) -> Intention | None:
+    with suppress(Refused):  # the state machine reports a name that it cannot resolve
+        return intentions.stored_for_pair(store, command)
+    return None
+
+
+def _entry_changes(changes: list[Any]) -> Iterator[tuple[tuple[str, str], dict[str, Any] | None]]:
+    """Yield the entries as they would be stored, None for a deleted one. Raises BadEntry."""
+    for change in changes:
+        if isinstance(change, c.DeleteConfigEntry):
+            yield (change.kind, change.name), None
+        elif isinstance(change, c.SetConfigEntry) and change.kind in KINDS and KINDS[change.kind].stored:
+            yield (change.kind, change.name), check_entry(change.kind, change.name, body_fields(change.entry))

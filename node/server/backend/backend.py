@@ -1,0 +1,283 @@
+"""Backend of a server: reads its replica, and sends writes and consistent reads to the leader."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from node.backend.fairness.scheduler import charged_to
+from node.backend.interface import (
+    APPLY_TIMEOUT_S,
+    OMITTED,
+    QUERY_TIMEOUT_S,
+    WAIT_S_MAX,
+    Applied,
+    Backend,
+    Contact,
+    OnApplied,
+    QueryResult,
+    ReadMode,
+    ViewEvent,
+)
+from node.backend.protocol import wire
+from node.backend.protocol.callers import API, Caller, current_caller
+from node.backend.protocol.wire import OperatorRequest, QueryReply, QueryRequest, SignRequest, decode, encode
+from node.backend.rpc.client import ClientConnection
+from node.backend.state_reads.replies import SIGN_TIMEOUT_S, as_result
+from node.backend.state_reads.store_reads import StoreReads
+from node.errors import TimedOut
+from node.server.backend.leader_route import LeaderRoute
+from node.server.backend.writes import ServerWrites
+from raftstate.errors import RaftError
+from raftstate.state.commands import RecordHost
+from raftstate.state.hosts import Hosts
+from raftstate.state.levels import level_of
+from raftstate.state.result import Scan
+
+if TYPE_CHECKING:
+    from node.multicluster.links.backend import RemoteBackends
+    from node.server.backend.operator_handlers import OperatorHandlers
+    from node.server.mesh_ca.authority import MeshCa
+    from raftstate.replica.replica import Replica
+    from raftstate.state.commands import Command
+
+CATCH_UP_TIMEOUT_S = 2.0
+"""How long a read waits for this server to catch up with the index that its client has already seen."""
+
+
+class ServerBackend:
+    """Backend of a server. Reads on this node are monotonic, and reflect its own earlier writes."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        route: LeaderRoute,
+        reads: StoreReads,
+        writes: ServerWrites,
+        authority: MeshCa,
+        handlers: OperatorHandlers,
+        *,
+        remote: Callable[[], RemoteBackends],
+        node: str,
+        datacenter: str,
+        host_id: str = "",
+    ) -> None:
+        """``remote`` returns the backends of other clusters, which are loaded on first use."""
+        self.replica, self.route, self.reads, self.writes, self.node = replica, route, reads, writes, node
+        self.authority, self.handlers, self._remote = authority, handlers, remote
+        self._datacenter, self.host_id = datacenter.lower(), host_id
+        self._read_index = 0
+        """The highest index that other servers have returned for this server's reads."""
+
+    @property
+    def applied_index(self) -> int:
+        """This server's applied index, comparable with the ``ModifyIndex`` of rows."""
+        return self.replica.applied_index
+
+    def at(self, datacenter: str) -> Backend:
+        """See Backend.at."""
+        return self if datacenter.lower() in ("", self._datacenter) else self._remote().get(datacenter)
+
+    def peer(self, name: str) -> Backend:
+        """See Backend.peer."""
+        return self._remote().peer(name)
+
+    def _min_read_index(self, query: str) -> int:
+        """Return the index that this server must have applied, so that stale reads never go back in time."""
+        writes = self.writes
+        written = writes.newest_grant_index if query == "acl.resolve" else writes.newest_index
+        return max(self._read_index, written)
+
+    async def apply(
+        self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
+    ) -> Applied:
+        """See Backend.apply."""
+        return await self.writes.apply(command, request_id=request_id, timeout_s=timeout_s)
+
+    def submit(self, command: Command, on_applied: OnApplied, address: str = "", token: str = "") -> bool:
+        """See Submitting.submit."""
+        return self.writes.submit(command, on_applied, Caller(API, self.node, address, token))
+
+    # -- reads -----------------------------------------------------------------------------------------------------
+
+    async def query(
+        self,
+        name: str,
+        params: Mapping[str, Any] | None = None,
+        *,
+        mode: ReadMode = "default",
+        min_index: int = 0,
+        wait_s: float = 0.0,
+    ) -> QueryResult:
+        """See Backend.query. A blocking query waits on this server, so a leader change does not interrupt it."""
+        params = params or {}
+        result = await self.start_query(name, params, mode, min_index, wait_s)
+        if result.raw is not OMITTED:
+            return result
+        await self.catch_up(result.applied_index)
+        return (await self.reads.large_result(name, params, result.applied_index)).fill(result)
+
+    async def start_query(
+        self, name: str, params: Mapping[str, Any], mode: ReadMode, min_index: int, wait_s: float
+    ) -> QueryResult:
+        """Like `query`, but the rows of a large result are `OMITTED`."""
+        if min_index <= 0:
+            return await self._read(name, params, mode)
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + min(wait_s, WAIT_S_MAX)
+        while True:
+            result = await self._read(name, params, mode)
+            remaining_s = deadline - loop.time()
+            if remaining_s <= 0 or result.ends_wait(min_index):
+                return result
+            await self.reads.park(name, params, min_index, remaining_s)
+
+    async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
+        """Wait until the query's index may exceed ``min_index``, or for ``wait_s``. See Backend.wait_for_change."""
+        await self.reads.park(name, params, min_index, wait_s)
+
+    async def _read(self, name: str, params: Mapping[str, Any], mode: ReadMode) -> QueryResult:
+        if mode == "stale":
+            return await self._read_locally(name, params, mode, QUERY_TIMEOUT_S)
+        if self.replica.is_leader:
+            try:
+                return await self._read_locally(name, params, mode, QUERY_TIMEOUT_S)
+            except RaftError:
+                pass  # leadership is uncertain: use the slow path, which waits for it
+        result = await self.read_on_leader(name, params, mode, forwarded=False)
+        self._read_index = max(self._read_index, result.index)
+        return result
+
+    def contact(self) -> Contact:
+        """See Backend.contact."""
+        if not self.replica.started:
+            return Contact(False, 2**31 - 1)
+        status = self.replica.status()
+        return Contact(status.leader is not None, status.last_contact_ms)
+
+    def query_now(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
+        """See Backend.query_now."""
+        stamp = self.replica.reads.stale_stamp()
+        if stamp is None or stamp.index < self._min_read_index(name):
+            return None
+        result = self.reads.start(name, params)
+        value = result.value
+        if type(value) is Scan:
+            if (version := self.reads.large_result_now(name, params)) is None:
+                return None
+            value = version.rows
+        return QueryResult(result.index, stamp.known_leader, stamp.last_contact_ms, value, "stale", stamp.index)
+
+    async def _read_locally(
+        self, name: str, params: Mapping[str, Any], mode: ReadMode, remaining_s: float
+    ) -> QueryResult:
+        """Read this server's state. Raises RaftError when it may not be read in this mode."""
+        if mode == "stale":
+            await self.catch_up(self._min_read_index(name))
+        stamp = await self.replica.reads.barrier(mode, remaining_s)
+        response = self.reads.start(name, params)
+        value = OMITTED if response.is_large else response.value
+        return QueryResult(response.index, stamp.known_leader, stamp.last_contact_ms, value, mode, stamp.index)
+
+    async def catch_up(self, index: int) -> None:
+        """Wait until this server has applied `index`. Raises TimedOut."""
+        try:
+            await self.replica.reads.wait_applied(index, CATCH_UP_TIMEOUT_S)
+        except RaftError as error:
+            raise TimedOut(
+                f"this server has not caught up with the index that the client has already seen ({error}): retry, "
+                "or try another server"
+            ) from None
+
+    async def read_on_leader(
+        self, name: str, params: Mapping[str, Any], mode: ReadMode, *, forwarded: bool
+    ) -> QueryResult:
+        """Like `start_query`, on the leader. ``forwarded``: see `LeaderRoute.run`."""
+
+        async def forward(leader: ClientConnection, remaining_s: float) -> QueryResult:
+            request = QueryRequest(
+                name, dict(params), mode, forwarded=True, accepts_pages=True, charged_to=charged_to()
+            )
+            return as_result(
+                decode(await leader.call(wire.QUERY, encode(request), remaining_s), QueryReply), mode, name
+            )
+
+        run_locally = partial(self._read_locally, name, params, mode)
+        return await self.route.run(run_locally, forward, timeout_s=QUERY_TIMEOUT_S, write=False, forwarded=forwarded)
+
+    def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
+        """See Backend.subscribe."""
+        return self.reads.subscribe(name, params)
+
+    # -- the leader's other work -----------------------------------------------------------------------------------
+
+    async def sign_leaf(
+        self, csr_pem: str, *, service: str, instance: str = "", api_names: tuple[str, ...] = ()
+    ) -> str:
+        """See Backend.sign_leaf."""
+        request = SignRequest(csr_pem, service, instance, self.node, host_id=self.host_id, api_names=api_names)
+        body = await self.sign_raw(request, forwarded=False)
+        return body.decode()
+
+    async def sign_raw(self, request: SignRequest, *, forwarded: bool) -> bytes:
+        """Sign a leaf certificate for `request.node`; return the PEM chain."""
+
+        async def run_locally(remaining_s: float) -> bytes:
+            await self.replica.reads.barrier("default", remaining_s)
+            await self._await_registration(request)
+            await self._record_host(request)
+            if request.api_names:
+                return self.authority.sign_api(
+                    request.csr_pem, request.api_names, request.node, request.host_id
+                ).encode()
+            chain = self.authority.sign(
+                request.csr_pem,
+                service=request.service,
+                instance=request.instance,
+                node=request.node,
+                host_id=request.host_id,
+            )
+            return chain.encode()
+
+        body = encode(request)
+        return await self.route.run(
+            run_locally,
+            lambda leader, remaining_s: leader.call(wire.SIGN, body, remaining_s),
+            timeout_s=SIGN_TIMEOUT_S,
+            write=False,
+            forwarded=forwarded,
+        )
+
+    async def _record_host(self, request: SignRequest) -> None:
+        """Record a host before it gets its first leaf, so that its leaves can be revoked by its name."""
+        store = self.replica.machine.store
+        if request.host_id and request.host_id not in store.of(Hosts).rows and level_of(store) >= Hosts.since_level:
+            is_server = any(member.id == request.node for member in self.replica.members())
+            (await self.apply(RecordHost(request.host_id, request.node, is_server=is_server))).unwrap()
+
+    async def _await_registration(self, request: SignRequest) -> None:
+        """Wait for the instance's registration: an agent requests a leaf while that write may still be in flight."""
+        store = self.replica.machine.store
+        key = (request.node, request.instance)
+        if request.instance and key not in store.services.rows:
+            params = {"node": request.node}
+            index = self.reads.query("catalog.node", params).index
+            await self.reads.park("catalog.node", params, index, CATCH_UP_TIMEOUT_S)
+
+    async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
+        """See Backend.operator."""
+        body = await self.handlers.run(OperatorRequest(rpc_name, dict(params or {}), caller=current_caller()))
+        return msgspec.msgpack.decode(body)
+
+    async def snapshot_save(self, *, stale: bool = False) -> AsyncIterator[bytes]:
+        """See Backend.snapshot_save."""
+        async for chunk in self.handlers.snapshot_save(current_caller(), forwarded=False, stale=stale):
+            yield chunk
+
+    async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> None:
+        """See Backend.snapshot_restore."""
+        await self.handlers.snapshot_restore(chunks, current_caller(), forwarded=False, foreign=foreign)

@@ -1,0 +1,279 @@
+"""The cluster's feature level: the leader raises it, writes depend on it, and joining servers must support it.
+
+See `raftstate.model.levels` for what a level is. After an upgrade, the newest level is held back so that the servers
+can be rolled back. The hold is a countdown, not a deadline: neither a wrong clock nor the time spent on the previous
+release can end it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import time
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import msgspec
+
+from node.backend.protocol.levels import (
+    LEVEL_UNSUPPORTED,
+    ServerLevels,
+    check_leader,
+    finalize_error,
+    held_error,
+    level_error,
+    needed_by_encoded,
+    older_servers_error,
+)
+from node.backend.protocol.operator_rpcs import (
+    FinalizeResult,
+    FinalizeUpgrade,
+    GetFeatureLevel,
+    GetPendingUpgrade,
+    PendingUpgrade,
+    RaiseFeatureLevel,
+)
+from node.backend.protocol.wire import OPERATOR, OperatorRequest, encode
+from node.errors import NodeError, Refused, Unsupported
+from node.server.backend.peers import PeerConnections
+from proxy.net.jobs import rounds
+from raftstate.errors import RaftError
+from raftstate.model.levels import LEVEL, RequiredLevel
+from raftstate.replica.replica import Replica
+from raftstate.state.commands import Command, KVCas, KVDelete, RecordHost
+from raftstate.state.hosts import RECORDED_LEVEL, unrecorded_hosts
+from raftstate.state.levels import HOLD_KEY, KEY, level_of, remaining_hold_s, required_level
+from raftstate.state.store import Store
+
+log = logging.getLogger("lictor.server")
+
+CHECK_INTERVAL_S = 1.0
+QUERY_TIMEOUT_S = 2.0
+HOLD_S = 7 * 24 * 3600
+HOLD_STEP_S = 3600
+
+
+class FeatureLevel:
+    """One server's view of the feature level."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        peers: PeerConnections,
+        apply: Callable[[Command], Awaitable[Any]],
+        operator: Callable[[str, dict[str, Any]], Awaitable[Any]],
+    ) -> None:
+        """``apply`` and ``operator`` are the methods of the server's backend."""
+        self._replica, self._peers, self._apply, self._operator = replica, peers, apply, operator
+        self._at_own_level = False
+        """Whether the cluster has reached this server's level. The level never decreases."""
+        self._counted_at = time.monotonic()
+        """When this server started, or last saw the hold change."""
+        self._counted_hold_s: int | None = None
+
+    @property
+    def _store(self) -> Store:
+        return self._replica.machine.store
+
+    @property
+    def current(self) -> int:
+        """The cluster's level, as far as this server has applied the log."""
+        return level_of(self._store)
+
+    def has_reached(self, level: int) -> bool:
+        """Whether the cluster has a level that this server supports."""
+        return self._at_own_level or self.current >= level
+
+    # -- writes ----------------------------------------------------------------------------------------------------
+
+    def missing_level(self, command: Command | msgspec.Raw) -> RequiredLevel | None:
+        """Return the level that a command needs, if the cluster has not reached it."""
+        if self._at_own_level:
+            return None
+        cluster_level = self.current
+        self._at_own_level = cluster_level >= LEVEL
+        needed = needed_by_encoded(command) if isinstance(command, msgspec.Raw) else required_level(command)
+        return needed if needed.level > cluster_level else None
+
+    async def require(self, needed: RequiredLevel) -> None:
+        """Return once the cluster has reached a level. Raises Refused, naming the servers that do not support it."""
+        try:
+            check_leader(
+                needed,
+                await self._operator(RaiseFeatureLevel.spec.name, {"level": needed.level, "by": needed.feature}),
+            )
+        except Unsupported:  # the leader is older and does not know this RPC
+            raise level_error(needed.feature, _servers_below(await self._query_levels(), needed.level)) from None
+
+    # -- older servers ---------------------------------------------------------------------------------------------
+
+    def rejection_reason(self, server: str, supported: int) -> str:
+        """Return why a server that supports only this level may not take part, or ""."""
+        if supported >= self.current:
+            return ""
+        return (
+            f"{server} runs an older release of Lictor, which cannot apply what this cluster stores: upgrade it to "
+            "the release that the other servers run"
+        )
+
+    async def admit(self, server: str, address: str) -> None:
+        """Reject a joining server that is too old. Raises Refused.
+
+        A server that does not respond is allowed, because it may be added before it starts. It is checked again when
+        it opens a Raft connection.
+        """
+        if self.current and server != self._replica.id:
+            supported = await self._query_level(server, address)
+            if supported is not None and (reason := self.rejection_reason(server, supported)):
+                raise Refused(reason, reason=LEVEL_UNSUPPORTED, http_status=409)
+
+    async def prepare_restore(self) -> ServerLevels:
+        """Raise the level if all servers support the next one; return those that do not. Runs on the leader."""
+        return _servers_below(await self._raise_level(), LEVEL) if self.current < LEVEL else {}
+
+    def admit_backup(self, store: Store, outdated: ServerLevels) -> None:
+        """Reject a backup from a level that this cluster has not reached. Raises Refused.
+
+        ``outdated``: the result of `prepare_restore`.
+        """
+        if level_of(store) > LEVEL:
+            raise Refused(
+                "this backup is from a cluster with a newer release of Lictor: upgrade the servers first",
+                reason=LEVEL_UNSUPPORTED,
+                http_status=409,
+            )
+        if level_of(store) > self.current:
+            raise self._rejection("this backup", level_of(store), outdated)
+
+    # -- the leader ------------------------------------------------------------------------------------------------
+
+    async def keep_current(self, on_raised: Callable[[], None]) -> None:
+        """Raise the level as soon as all servers support the next one, unless it is held. Runs forever.
+
+        ``on_raised`` is called when this server sees a level above 0, including one loaded from disk.
+        """
+        last_level = 0
+        for _ in rounds():
+            if self.current != last_level:
+                last_level = self.current
+                on_raised()
+            self._note_hold()
+            if self._replica.started and self._replica.is_leader and self.current < LEVEL:
+                try:
+                    await self._count_down(await self._raise_level())
+                except (NodeError, RaftError) as error:
+                    log.debug("server: the feature level stays at %d: %s", self.current, error)
+            if last_level == LEVEL:
+                await self._replica.watches.until(lambda: self.current != LEVEL)
+            await asyncio.sleep(CHECK_INTERVAL_S * random.uniform(0.5, 1.5))
+
+    async def reach(self, request: RaiseFeatureLevel) -> int:
+        """Raise the level if that is allowed; return the level that this server supports. Raises Refused."""
+        if self.current < request.level:
+            outdated = _servers_below(await self._raise_level(), request.level)
+            if outdated or (self.current < request.level == LEVEL and self._is_held):
+                raise self._rejection(request.by, request.level, outdated)
+        return LEVEL
+
+    async def finalize(self, request: FinalizeUpgrade) -> FinalizeResult:
+        """End the hold. Raises Refused."""
+        await self._replica.reads.barrier("default")
+        if self.current >= LEVEL:
+            return {"Changed": False, "FeatureLevel": self.current}
+        if outdated := _servers_below(await self._raise_level(is_final=True), LEVEL):
+            raise finalize_error(outdated)
+        return {"Changed": True, "FeatureLevel": LEVEL}
+
+    async def require_upgraded_servers(self, what: str) -> None:
+        """Raise Refused unless all servers are known to run this release, whether or not the level is held."""
+        if self.current < LEVEL and (outdated := _servers_below(await self._query_levels(), LEVEL)):
+            raise older_servers_error(what, outdated)
+
+    def _rejection(self, what: str, level: int, outdated: ServerLevels) -> Refused:
+        """Return the error for a write that needs a level. A hold outlasts servers that merely do not respond."""
+        is_held = level == LEVEL and self._is_held and set(outdated.values()) <= {None}
+        return held_error(what) if is_held else level_error(what, outdated)
+
+    async def _raise_level(self, *, is_final: bool = False) -> ServerLevels:
+        """Raise the level to the highest that is supported and not held; return the other servers' responses."""
+        responses = await self._query_levels()
+        await self._replica.reads.barrier("default")  # a new leader may not have applied the whole log yet
+        highest = LEVEL - 1 if self._is_held and not is_final else LEVEL
+        level = min([highest, *(supported or 0 for supported in responses.values())])
+        if RecordHost.since_level <= self.current < RECORDED_LEVEL <= level:
+            for id, node in unrecorded_hosts(self._store).items():
+                await self._apply(RecordHost(id, node, is_server=True))
+        while level > self.current:  # a concurrent call may raise it only part of the way
+            if await self._replace(KEY, level):
+                log.info("server: raised the cluster to feature level %d, which all servers support", level)
+                break
+        return responses
+
+    async def _replace(self, key: str, value: int) -> bool:
+        """Write a number, unless another write comes first."""
+        row = self._store.kv.rows.get(key)
+        applied = await self._apply(KVCas(key, str(value).encode(), row.modify_index if row is not None else 0))
+        return bool(applied.unwrap())
+
+    # -- the hold --------------------------------------------------------------------------------------------------
+
+    @property
+    def _is_held(self) -> bool:
+        """Whether `LEVEL` is held back. A cluster without a CA is new, and its leader is about to record that."""
+        return bool(self._store.ca_roots.rows) and remaining_hold_s(self._store) != 0
+
+    async def pending_upgrade(self, request: GetPendingUpgrade) -> PendingUpgrade | None:
+        """Return the upgrade that waits to be finalized."""
+        remaining_s = remaining_hold_s(self._store)
+        return {"FinalizesInSeconds": remaining_s} if remaining_s and self.current < LEVEL else None
+
+    def _note_hold(self) -> None:
+        """Followers do this too, so that a change of leader does not delay the countdown."""
+        if (remaining_s := remaining_hold_s(self._store)) != self._counted_hold_s:
+            self._counted_hold_s, self._counted_at = remaining_s, time.monotonic()
+
+    async def _count_down(self, responses: ServerLevels) -> None:
+        """Start or advance the countdown while all servers support `LEVEL`. An older server cancels it."""
+        if self.current >= LEVEL:
+            return
+        self._note_hold()
+        remaining_s = self._counted_hold_s
+        if outdated := _servers_below(responses, LEVEL):
+            if remaining_s and set(outdated.values()) != {None}:
+                await self._apply(KVDelete(HOLD_KEY))
+        elif remaining_s is None:
+            if await self._replace(HOLD_KEY, HOLD_S):
+                log.info("server: all servers are upgraded; they can be rolled back until `lictor upgrade -finalize`")
+        elif time.monotonic() - self._counted_at >= HOLD_STEP_S:
+            await self._replace(HOLD_KEY, max(0, remaining_s - HOLD_STEP_S))
+
+    # -- supported levels ------------------------------------------------------------------------------------------
+
+    async def supported_level(self, request: GetFeatureLevel) -> int:
+        """Return the level that this server supports."""
+        return LEVEL
+
+    async def _query_levels(self) -> ServerLevels:
+        """Return the levels that the other servers support, by name."""
+        others = [member for member in self._replica.members() if member.id != self._replica.id]
+        responses = await asyncio.gather(*(self._query_level(member.id, member.address) for member in others))
+        return {member.id: supported for member, supported in zip(others, responses, strict=True)}
+
+    async def _query_level(self, server: str, address: str) -> int | None:
+        """Return the level that a server supports: 0 for an older release, None if it does not respond."""
+        try:
+            connection = await self._peers.get(server, address)
+            response = await connection.call(
+                OPERATOR, encode(OperatorRequest(GetFeatureLevel.spec.name)), QUERY_TIMEOUT_S
+            )
+            return msgspec.msgpack.decode(response, type=int)
+        except Unsupported:
+            return 0
+        except NodeError:
+            return None
+
+
+def _servers_below(levels: ServerLevels, level: int) -> ServerLevels:
+    """Return the servers that are not known to support a level."""
+    return {server: supported for server, supported in levels.items() if supported is None or supported < level}

@@ -1,0 +1,141 @@
+"""RPC connections to the other servers, one each, dialled when first needed."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+import msgspec
+
+from node.backend.protocol.consensus_rpcs import GetUnreachable
+from node.backend.protocol.declarations import A, OperatorRpc, encode_rpc
+from node.backend.protocol.wire import OPERATOR, OperatorRequest, encode
+from node.backend.rpc.client import ClientConnection, dial
+from node.errors import Unreachable
+from node.security.tls.contexts import ALPN_PEER, ALPN_RPC, offer_protocols
+from raftstate.transport.link import server_address
+
+DIAL_TIMEOUT_S = 1.0
+
+
+async def call_server(connection: ClientConnection, rpc: OperatorRpc[A], timeout_s: float) -> A:
+    """Run an operator RPC on the server at the other end; return its result as builtins. Raises NodeError."""
+    request = OperatorRequest(rpc.spec.name, encode_rpc(rpc))
+    result: A = msgspec.msgpack.decode(await connection.call(OPERATOR, encode(request), timeout_s))
+    return result
+
+
+class PeerConnections:
+    """One RPC connection per server. Concurrent callers share one connection attempt."""
+
+    def __init__(
+        self,
+        context: ssl.SSLContext,
+        datacenter: str,
+        *,
+        addresses_of: Callable[[str], Sequence[str]] = lambda node: (),
+        blocked: Callable[[str], bool] = lambda node: False,
+        by_address: bool = False,
+    ) -> None:
+        """``by_address``: accept any server at the requested address, because it may have been renamed."""
+        self._cluster_id = ""
+        self.set_context(context)
+        self._datacenter, self._blocked = datacenter, blocked
+        self._by_address = by_address
+        self._addresses_of = addresses_of
+        """Returns where a server may be. It may have moved since the log was written."""
+        self._open: dict[str, tuple[str, ClientConnection]] = {}
+        self._dialling: dict[tuple[str, str], asyncio.Task[ClientConnection]] = {}
+        self._unreachable_since: dict[str, float] = {}
+        self._closed = False
+
+    def set_context(self, context: ssl.SSLContext) -> None:
+        """Use this TLS context for new connections."""
+        self._context = context
+        self.set_cluster_id(self._cluster_id)
+
+    def set_cluster_id(self, cluster_id: str) -> None:
+        """Send this cluster ID on new connections, so that servers of other clusters reject them."""
+        self._cluster_id = cluster_id
+        offer_protocols(self._context, (ALPN_RPC, ALPN_PEER), cluster_id)
+
+    async def get(self, node: str, address: str) -> ClientConnection:
+        """Return the connection to `node` at ``host:port``. Raises Unreachable."""
+        existing = self.cached(node, address)
+        if existing is not None:
+            return existing
+        if self._closed:
+            raise Unreachable("this node is stopping")
+        key = (node, address)
+        task = self._dialling.get(key)
+        if task is None:
+            task = asyncio.get_running_loop().create_task(self._dial(node, address))
+            self._dialling[key] = task
+            task.add_done_callback(lambda done: self._on_dial_done(key, done))
+        # Shielded: one caller's deadline must not fail the others that wait for the same connection.
+        return await asyncio.shield(task)
+
+    def cached(self, node: str, address: str) -> ClientConnection | None:
+        """Return the connection to `node` at ``host:port`` if there is one."""
+        existing = self._open.get(node)
+        return existing[1] if existing is not None and existing[0] == address and not existing[1].closed else None
+
+    async def _dial(self, node: str, address: str) -> ClientConnection:
+        connection = await self._dial_any(node, address)
+        existing = self._open.pop(node, None)
+        if existing is not None:
+            existing[1].close()
+        self._open[node] = (address, connection)
+        return connection
+
+    async def _dial_any(self, node: str, address: str) -> ClientConnection:
+        *first_choices, last_choice = dict.fromkeys([address, *self._addresses_of(node)])
+        for choice in first_choices:
+            with suppress(Unreachable):
+                return await self._dial_at(node, choice)
+        return await self._dial_at(node, last_choice)
+
+    async def _dial_at(self, node: str, address: str) -> ClientConnection:
+        return await dial(
+            server_address(address),
+            self._context,
+            self._datacenter,
+            expect_node=None if self._by_address else node,
+            timeout_s=DIAL_TIMEOUT_S,
+            blocked=self._blocked,
+        )
+
+    def _on_dial_done(self, key: tuple[str, str], task: asyncio.Task[ClientConnection]) -> None:
+        self._dialling.pop(key, None)
+        if not task.cancelled():
+            task.exception()  # marks the exception as retrieved, since nobody may be waiting
+
+    async def preconnect(self, servers: Sequence[tuple[str, str]]) -> None:
+        """Connect to each of these (node, address) pairs, skipping those that are unreachable."""
+        await asyncio.gather(*(self.get(node, address) for node, address in servers), return_exceptions=True)
+        now = asyncio.get_running_loop().time()
+        failed = [node for node, address in servers if self.cached(node, address) is None]
+        self._unreachable_since = {node: self._unreachable_since.get(node, now) for node in failed}
+
+    async def unreachable(self, request: GetUnreachable) -> dict[str, float]:
+        """Return for how many seconds every `preconnect` has failed, by server."""
+        now = asyncio.get_running_loop().time()
+        return {node: now - since for node, since in self._unreachable_since.items()}
+
+    def drop_all_but(self, node: str) -> None:
+        """Close the connections to all other servers; calls in progress on them fail with Unreachable."""
+        for other in [name for name in self._open if name != node]:
+            self._open.pop(other)[1].abort()
+
+    async def close(self) -> None:
+        """Close all connections."""
+        self._closed = True
+        tasks = list(self._dialling.values())
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        for _, connection in self._open.values():
+            connection.close()
+        self._open.clear()

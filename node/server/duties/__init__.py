@@ -1,0 +1,1 @@
+"""The periodic work of the leader, and of every server."""

@@ -1,0 +1,1 @@
+"""Admits and expels hosts, and issues their certificates and tokens."""

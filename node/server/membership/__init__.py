@@ -1,0 +1,1 @@
+"""Who the servers are: bootstrap, joining, health and recovery."""

@@ -1,0 +1,145 @@
+"""Servers that miss each other exchange their status, and so learn each other's addresses.
+
+A server without a leader greets every address that it knows, and a leader greets the members that do not respond to
+it. A healthy cluster sends no greetings.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import ssl
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from typing import NamedTuple
+
+import msgspec
+
+from node.backend.protocol.operator_rpcs import GetRaftStatus
+from node.backend.rpc.client import ClientConnection, dial
+from node.errors import NodeError, Unsupported
+from node.server.backend.peers import DIAL_TIMEOUT_S, call_server
+from node.server.membership.bootstrap import MEMBER, BootstrapStatus, GetBootstrapStatus
+from node.server.membership.directory import ServerDirectory
+from proxy.net.jobs import rounds
+from raftstate.raft.membership import Member
+from raftstate.replica.replica import Replica
+from raftstate.transport.link import server_address
+
+QUERY_TIMEOUT_S = 2.0
+INTERVAL_S = 1.0
+SILENT_AFTER_S = 1.0
+
+
+class Survey(NamedTuple):
+    """The other servers' statuses, and why the rest did not respond; both by server."""
+
+    responses: dict[str, BootstrapStatus]
+    failures: dict[str, str]
+
+
+class Discovery:
+    """Keeps one server's directory current."""
+
+    def __init__(
+        self,
+        directory: ServerDirectory,
+        replica: Replica,
+        context: ssl.SSLContext,
+        datacenter: str,
+        *,
+        own_status: Callable[[], BootstrapStatus],
+        blocked: Callable[[str], bool],
+    ) -> None:
+        self.context = context
+        """It sends no cluster ID, so that the halves of a split cluster learn of each other."""
+        self._directory = directory
+        self._replica = replica
+        self._datacenter = datacenter
+        self._own_status = own_status
+        self._blocked = blocked
+
+    async def run(self) -> None:
+        """Save the members when they change, and greet the servers that are missing. Runs forever."""
+        for _ in rounds():
+            await asyncio.sleep(INTERVAL_S * random.uniform(0.5, 1.0))
+            await self.save_members()
+            await self._greet_all(self._addresses_to_greet())
+
+    async def save_members(self) -> None:
+        """Save the committed membership, if it has changed."""
+        if (committed := self._replica.committed_members()) is not None:
+            await self._directory.remembered.save(committed)
+
+    def _addresses_to_greet(self) -> list[str]:
+        leader = self._replica.leader
+        if leader is None or not self._directory.addresses_of(leader):
+            return self._directory.all_addresses()
+        last_contact_s = self._replica.status().last_contact_s
+        silent = [server for server, seconds in last_contact_s.items() if seconds > SILENT_AFTER_S]
+        addresses = [address for server in silent for address in self._directory.addresses_of(server)]
+        if self._replica.is_leader:
+            addresses += [stray.address for stray in self._directory.strays()]
+        return list(dict.fromkeys(addresses))
+
+    async def survey(self) -> Survey:
+        """Greet every known address once."""
+        results = await self._greet_all(self._directory.all_addresses())
+        responses = {
+            result.server.id: result
+            for result in results.values()
+            if isinstance(result, BootstrapStatus) and result.server is not None
+        }
+        responses.pop(self._directory.own.id, None)
+        failures = {}
+        for server in self._directory.others():
+            if server.id not in responses:
+                result = results.get(server.address)
+                failures[server.id] = str(result) if isinstance(result, NodeError) else f"not at {server.address}"
+        return Survey(responses, failures)
+
+    async def advertised_addresses(self) -> dict[str, str]:
+        """Return the address of this server, and of each other server of its cluster that responds now."""
+        responses = (await self.survey()).responses
+        running = [server for server in self._directory.neighbors() if server.id in responses]
+        return {server.id: server.address for server in [*running, self._directory.own]}
+
+    async def is_at(self, server: str, address: str) -> bool:
+        """Whether a server is running at an address, and advertises it."""
+        result = await self._greet(address)
+        if isinstance(result, NodeError) or self._directory.is_foreign(result):
+            return False
+        return result.server == Member(server, address)
+
+    async def _greet_all(self, addresses: Sequence[str]) -> dict[str, BootstrapStatus | NodeError]:
+        results = await asyncio.gather(*map(self._greet, addresses))
+        return dict(zip(addresses, results, strict=True))
+
+    async def _greet(self, address: str) -> BootstrapStatus | NodeError:
+        try:
+            connection = await dial(
+                server_address(address),
+                self.context,
+                self._datacenter,
+                timeout_s=DIAL_TIMEOUT_S,
+                blocked=self._blocked,
+            )
+            with closing(connection):
+                status = await self._exchange(connection)
+        except NodeError as error:
+            return error
+        if status.server is None:
+            status = msgspec.structs.replace(status, server=Member(connection.peer.node, address))
+        self._directory.record(status)
+        return status
+
+    async def _exchange(self, connection: ClientConnection) -> BootstrapStatus:
+        try:
+            status = await call_server(connection, GetBootstrapStatus(self._own_status()), QUERY_TIMEOUT_S)
+        except Unsupported:
+            # Version 0.1.0 does not know this RPC. Such a server always has cluster state.
+            rows = (await call_server(connection, GetRaftStatus(), QUERY_TIMEOUT_S))["members"]
+            return BootstrapStatus(
+                MEMBER, members=tuple(Member(row["id"], row["address"], row["voter"]) for row in rows)
+            )
+        return msgspec.convert(status, BootstrapStatus)

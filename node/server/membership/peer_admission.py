@@ -1,0 +1,69 @@
+"""The leader adds a server, or records its new address."""
+
+from __future__ import annotations
+
+import logging
+
+from node.backend.protocol.operator_rpcs import AddPeer, WasRemovedAsDead
+from node.errors import Refused
+from node.server.backend.dead_servers import DeadServers
+from node.server.backend.feature_level import FeatureLevel
+from node.server.backend.operator_handlers import RESPONSE_S
+from node.server.membership.discovery import Discovery
+from raftstate.model.reason_codes import DUPLICATE_SERVER
+from raftstate.raft.membership import Members
+from raftstate.replica.replica import Replica
+
+log = logging.getLogger("lictor.server")
+
+
+class PeerAdmission:
+    """Handles `AddPeer` and `WasRemovedAsDead`."""
+
+    def __init__(self, replica: Replica, discovery: Discovery, level: FeatureLevel, dead: DeadServers) -> None:
+        self._replica = replica
+        self._discovery = discovery
+        self._level = level
+        self._dead = dead
+
+    async def add(self, request: AddPeer) -> None:
+        """Add or move a server, and wait until it is a voter. Raises Refused, RaftError."""
+        await self._level.admit(request.id, request.address)
+        await self._reject_duplicate(request)
+        await self._free_address(request)
+        await self._replica.membership.add(request.id, request.address, request.spec.timeout_s - RESPONSE_S)
+        await self._dead.discard(request.id)
+
+    async def was_removed_as_dead(self, request: WasRemovedAsDead) -> bool:
+        """Raises RaftError."""
+        await self._replica.reads.barrier("default")
+        return request.id in self._dead
+
+    async def _reject_duplicate(self, request: AddPeer) -> None:
+        """A clone, or a host that returns after it was replaced, must not take the place of a running server."""
+        member = Members(self._replica.members()).get(request.id)
+        if member is None or member.address == request.address:
+            return
+        if await self._discovery.is_at(member.id, member.address) and await self._is_running(request):
+            raise Refused(
+                f"{member.id} is running at {member.address}, so the server at {request.address} is a copy of it or "
+                "was replaced by it: stop one of them. To keep both, empty the data directory of the one at "
+                f"{request.address}, and join it under another name",
+                reason=DUPLICATE_SERVER,
+                http_status=409,
+            )
+
+    async def _free_address(self, request: AddPeer) -> None:
+        """If the server has taken over another member's address, move that member or remove it, as Consul does."""
+        owners = [member.id for member in self._replica.members() if member.address == request.address]
+        if not owners or owners[0] == request.id or not await self._is_running(request):
+            return
+        addresses = await self._discovery.advertised_addresses()
+        if owners[0] in addresses:
+            await self._replica.membership.move(addresses)
+            return
+        log.warning("leader: removing server %s, because %s now has its address", owners[0], request.id)
+        await self._replica.membership.remove(owners[0])
+
+    async def _is_running(self, request: AddPeer) -> bool:
+        return await self._discovery.is_at(request.id, request.address)

@@ -1,0 +1,51 @@
+"""The members that a server last saw.
+
+They are stored beside its certificate, and not with its Raft data. So a host that has lost the data, but can still
+act as that server, knows that it must not start a cluster of its own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from pathlib import Path
+
+import msgspec
+
+from node.config.settings import ClusterConfig, NodeConfig
+from node.config.state_ownership import certified_name
+from node.host.files import read_json_file, write_private
+from node.security.tls.contexts import TlsFiles
+from raftstate.raft.membership import CommittedMembers, Member
+
+log = logging.getLogger("lictor.server")
+
+
+class RememberedMembers:
+    """The file of one server. The constructor blocks on disk I/O, and raises Unreadable."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self.value = read_json_file(path, CommittedMembers)
+
+    @property
+    def members(self) -> tuple[Member, ...]:
+        """The members; empty if this host has never been part of a cluster."""
+        return self.value.members.all if self.value is not None else ()
+
+    async def save(self, current: CommittedMembers) -> None:
+        """Remember a membership. A read-only directory only causes a warning."""
+        if self.value is not None and self.value == msgspec.structs.replace(current, index=self.value.index):
+            return
+        self.value = current
+        try:
+            await asyncio.to_thread(write_private, self._path, msgspec.json.encode(current) + b"\n")
+        except OSError as error:
+            log.warning("server: cannot save the cluster's members, so list them all in cluster.toml: %s", error)
+
+
+def last_known_servers(config: ClusterConfig, node: NodeConfig) -> list[Member]:
+    """Return the servers that a stopped server remembers, followed by those in its file. Raises NodeError."""
+    path = TlsFiles(config.tls_dir).members(certified_name(node.data_dir) or node.name)
+    configured = [Member(server.name, server.rpc_endpoint) for server in config.servers()]
+    return list(dict.fromkeys([*RememberedMembers(path).members, *configured]))

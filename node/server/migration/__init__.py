@@ -1,0 +1,1 @@
+"""A server's part in a live migration from Consul."""

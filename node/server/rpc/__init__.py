@@ -1,0 +1,1 @@
+"""Serves the RPCs and queries of other nodes."""

@@ -1,0 +1,457 @@
+"""RPC methods of a server: each method of `node.backend.protocol.wire`, run by its backend."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import AsyncGenerator, Callable, Coroutine
+from contextlib import aclosing
+from typing import Any, TypeVar, cast
+
+import msgspec
+
+from node.backend.acl.agent_calls import RpcAuthorizer
+from node.backend.acl.queries import query_spec
+from node.backend.fairness.large_writes import SMALL_BYTES_MAX, LargeWrites
+from node.backend.fairness.scheduler import scheduler
+from node.backend.fairness.usage import Party
+from node.backend.overload.limits import WRITE_RATE, ConfiguredLimits
+from node.backend.protocol import wire
+from node.backend.protocol.access_settings import AccessDefaults
+from node.backend.protocol.callers import API, Caller
+from node.backend.protocol.declarations import Callers, spec_of
+from node.backend.protocol.wire import (
+    SERVERS_ONLY,
+    AgentsReport,
+    ApplyReply,
+    ApplyRequest,
+    HeartbeatReply,
+    OperatorRequest,
+    QueryRequest,
+    RestoreRequest,
+    SaveRequest,
+    SignRequest,
+    SubscribeRequest,
+    command_name,
+    decode,
+    encode,
+)
+from node.backend.rpc.server import Call, Feed, Methods, Reply
+from node.config.settings import SERVER
+from node.errors import BadRequest, NodeError, Refused
+from node.jobs import ServerJob
+from node.observability.audit_log.events import Events
+from node.security.tls.contexts import Peer
+from node.security.tls.node_warnings import HostClock
+from node.server.acl.batch_writes import writes_node_ca
+from node.server.backend.backend import ServerBackend
+from node.server.backend.leader_route import translate
+from node.server.backend.operator_handlers import OperatorHandlers
+from node.server.duties.leader_duties import LeaderDuties
+from node.server.duties.liveness import heartbeat_interval_s
+from node.server.hosts.agent_reports import AgentReports, parse_heartbeat
+from node.server.membership.consensus_monitor import Stall
+from node.server.rpc.queries import QueryRpc, check_caller
+from node.tasks import Tasks
+from proxy.net.jobs import rounds
+from raftstate.errors import RaftError
+from raftstate.model.reason_codes import NOT_ADMITTED
+from raftstate.replica.types import RaftStatus
+from raftstate.state import older_agents
+from raftstate.state.cluster_keys import key_state
+from raftstate.state.cluster_settings import stored_settings
+from raftstate.state.envelope import any_command
+
+BATCH_INTERVAL_S = 0.1
+"""How long heartbeats are batched before they are forwarded to the leader."""
+FAILED_FORWARDS_MAX = 2
+"""A server that hears the leader, but fails to reach it this often in a row, tells its agents that it has none."""
+DISK_STALL_S = 5.0
+"""So does a follower that cannot store an entry for this long: the leader's later entries do not reach its agents."""
+REPLY_CACHE_TTL_S = 0.02
+"""How long one encoded heartbeat response is reused; there may be thousands of heartbeats per second."""
+
+T = TypeVar("T")
+_commands = msgspec.msgpack.Decoder(any_command())
+
+
+def is_essential(body: bytes) -> bool:
+    """Whether a subscription may use a connection's reserve."""
+    try:
+        return not query_spec(decode(body, SubscribeRequest).name).per_upstream
+    except BadRequest:
+        return False
+
+
+class ServerRpc:
+    """The RPC method handlers. `start` also starts forwarding heartbeats."""
+
+    def __init__(
+        self,
+        backend: ServerBackend,
+        handlers: OperatorHandlers,
+        duties: LeaderDuties,
+        reports: AgentReports,
+        access: RpcAuthorizer | None,
+        events: Events,
+        *,
+        clock: HostClock,
+        defaults: Callable[[], AccessDefaults],
+        checks_version: Callable[[str], str],
+        is_overloaded: Callable[[], bool],
+        is_banned: Callable[[Peer], bool],
+        auto_encrypt: bool = False,
+        limits: ConfiguredLimits | None = None,
+    ) -> None:
+        """``access``: authorizes the calls of client agents; None if ACLs are disabled.
+
+        ``checks_version`` returns the version of the external node checks assigned to an agent. ``is_overloaded``:
+        whether more agents are connecting than this server can handle.
+        """
+        self._backend, self._handlers, self._duties, self._reports = backend, handlers, duties, reports
+        self._access, self._clock, self._defaults = access, clock, defaults
+        self._events = events
+        self._queries = QueryRpc(backend, access, limits)
+        self._checks_version, self._is_overloaded = checks_version, is_overloaded
+        self._is_banned, self._auto_encrypt = is_banned, auto_encrypt
+        self._pending_heartbeats: set[str] = set()
+        self._limits = limits
+        self._large_writes = LargeWrites()
+        self._has_heartbeats = asyncio.Event()
+        self._failed_forwards: Counter[str | None] = Counter()
+        """By leader: how often forwarding heartbeats has failed since it last succeeded."""
+        self._disk = Stall()
+        self._reply, self._packed_reply, self._reply_until = HeartbeatReply(False, 2**31 - 1, ()), b"", 0.0
+        self._tasks = Tasks("server rpc")
+        self.methods = Methods()
+        for name, unary in (
+            (wire.APPLY, self.apply),
+            (wire.QUERY, self.query),
+            (wire.SIGN, self.sign),
+            (wire.OPERATOR, self.operator),
+            (wire.SNAPSHOT_RESTORE, self.snapshot_restore),
+        ):
+            self.methods.add(name, unary)
+        self.methods.add_immediate(wire.HEARTBEAT, self.heartbeat)
+        self.methods.add_immediate(wire.HEARTBEATS, self.heartbeats)
+        self.methods.add_immediate(wire.SERVER_OVERLOADED, self.server_overloaded)
+        self.methods.add_immediate(wire.AGENTS, self.agents_report)
+        self.methods.add_direct(wire.APPLY, self.apply_directly)
+        self.methods.add_stream(wire.QUERY_PAGES, self._queries.pages)
+        self.methods.add_stream(wire.SUBSCRIBE, self.subscribe)
+        self.methods.add_feed(wire.SUBSCRIBE, self.feed, is_essential)
+        self.methods.add_stream(wire.SNAPSHOT_SAVE, self.snapshot_save)
+
+    def start(self) -> None:
+        """Start forwarding heartbeats to the leader."""
+        self._tasks.start_job(ServerJob.HEARTBEAT_FORWARDING, self._forward_heartbeats)
+
+    async def stop(self) -> None:
+        """Stop forwarding heartbeats."""
+        await self._tasks.close()
+
+    async def apply(self, call: Call) -> bytes:
+        """Handle a write."""
+        request, name = self._write_request(call)
+        result_filter = None
+        with self._events.authorizing(request.caller, name, lambda: _command(request.command)):
+            self._check_write(call, request.command)
+            if (access := self._authorizer_for(call)) is not None:
+                result_filter = await access.write(call.peer.node, request.token, _command(request.command))
+        self._admit_write(call, request, name)
+        # A misdirected write fails at once. Otherwise two servers could wait for each other after an election.
+        size = 0 if request.forwarded and not self._backend.replica.is_leader else len(call.body)
+        async with self._large_writes.turn(self._party(call, request, name), size):
+            encoded = await self._backend.writes.apply_raw(request, call.remaining_s())
+        if result_filter is None or (reply := decode(encoded, ApplyReply)).refusal is not None:
+            return encoded
+        return encode(ApplyReply(reply.index, result_filter(reply.value)))
+
+    def apply_directly(self, call: Call, reply: Reply) -> bool:
+        """Handle a write without a task if this server is the leader. The write then waits only to be committed."""
+        if not self._backend.replica.is_leader or (self._limits is not None and self._limits.is_limiting):
+            return False
+        if len(call.body) > SMALL_BYTES_MAX:
+            return False
+        request, name = self._write_request(call)
+        try:
+            self._check_write(call, request.command)
+            if (access := self._authorizer_for(call)) is not None:
+                if not access.can_check_now(request.token):
+                    return False
+                if _run_synchronously(access.write(call.peer.node, request.token, _command(request.command))):
+                    return False  # `apply` filters the result
+        except Refused:
+            return False  # `apply` records the refusal
+        is_submitted = self._backend.writes.submit_raw(request, call.remaining_s(), reply.send)
+        if is_submitted:
+            self._admit_write(call, request, name)
+        return is_submitted
+
+    def _admit_write(self, call: Call, request: ApplyRequest | OperatorRequest, name: str) -> None:
+        """Record an agent's write, and limit it unless the agent makes it for itself. Raises Throttled."""
+        if call.peer.role == SERVER:
+            if len(call.body) > SMALL_BYTES_MAX:  # `LargeWrites` charges it to the forwarding server
+                scheduler().ledger.of(self._party(call, request, name)).requests += 1
+            return
+        party = self._party(call, request, name)
+        scheduler().ledger.of(party).requests += 1
+        if self._limits is not None and request.caller is not None and request.caller.origin == API:
+            self._limits.admit(party, WRITE_RATE)
+
+    def _party(self, call: Call, request: ApplyRequest | OperatorRequest, name: str) -> Party:
+        accessor = self._access.accessor_of(request.token) if self._access is not None and request.token else ""
+        return Party(call.peer.node, accessor, name)
+
+    def _write_request(self, call: Call) -> tuple[ApplyRequest, str]:
+        """Return a write with its verified caller, and the name of its command."""
+        request = decode(call.body, ApplyRequest)
+        name = command_name(request.command)
+        return msgspec.structs.replace(request, caller=self._caller(call, request, name)), name
+
+    def _caller(
+        self, call: Call, request: ApplyRequest | OperatorRequest | SaveRequest | RestoreRequest, command: str = ""
+    ) -> Caller:
+        return self._events.actors.of_call(call.peer, request.caller, request.token or "", command)
+
+    def _check_write(self, call: Call, command: msgspec.Raw) -> None:
+        _check_command(call, command)
+        # An expelled agent restores its registrations at once, possibly before its connection is closed.
+        if self._is_banned(call.peer):
+            raise Refused(f"{call.peer.node} was expelled", reason=NOT_ADMITTED, http_status=403)
+
+    async def query(self, call: Call) -> bytes:
+        """Handle a read; only the leader serves a forwarded read."""
+        request = decode(call.body, QueryRequest)
+        return await self._queries.query(call, request)
+
+    def _authorizer_for(self, call: Call) -> RpcAuthorizer | None:
+        """Return the authorizer for a call; None if ACLs are off, or if a server has already checked it."""
+        return None if call.peer.role == SERVER else self._access
+
+    def _subscription(self, call: Call) -> SubscribeRequest:
+        request = decode(call.body, SubscribeRequest)
+        check_caller(call, request.name, query_spec(request.name).callers)
+        return request
+
+    def _authorize_subscription(self, call: Call, request: SubscribeRequest) -> None:
+        if (access := self._authorizer_for(call)) is not None:
+            access.subscribe(request.token, request.name)
+
+    def feed(self, call: Call, feed: Feed) -> bool:
+        """Subscribe to a query without a task; changes are pushed to the stream."""
+        request = self._subscription(call)
+        if not self._backend.replica.reads.caught_up:
+            return False
+        self._authorize_subscription(call, request)
+        return self._backend.reads.hub.feed(_query_for(request), request.params, request.from_index, feed)
+
+    async def subscribe(self, call: Call) -> AsyncGenerator[bytes, None]:
+        """Subscribe to a query on this server. Like a stale read, this needs the state to have been loaded."""
+        request = self._subscription(call)
+        try:
+            await self._backend.replica.reads.barrier("stale")
+        except RaftError as error:
+            raise translate(error) from None
+        self._authorize_subscription(call, request)
+        events = self._backend.reads.subscribe(_query_for(request), request.params, from_index=request.from_index)
+        async with aclosing(cast(Any, events)):
+            async for event in events:
+                yield event.packed
+
+    async def sign(self, call: Call) -> bytes:
+        """Sign a leaf for the node named in the caller's certificate. A server may forward its agents' requests."""
+        request = decode(call.body, SignRequest)
+        if call.peer.role == SERVER:
+            return await self._backend.sign_raw(request, forwarded=True)
+        if request.api_names:
+            if not self._auto_encrypt:
+                raise Refused("the servers do not set auto_encrypt.allow_tls", http_status=403)
+        elif self._access is not None:
+            await self._access.sign(call.peer.node, request.token, request.service, request.instance)
+        request = msgspec.structs.replace(request, node=call.peer.node, host_id=call.peer.host_id)
+        return await self._backend.sign_raw(request, forwarded=False)
+
+    async def operator(self, call: Call) -> bytes:
+        """Run an operator RPC."""
+        request = decode(call.body, OperatorRequest)
+        spec, is_server = spec_of(request.rpc_name, request.params), call.peer.role == SERVER
+        if spec.callers is Callers.NOBODY:
+            raise BadRequest(f"{spec.name} must be run through each node's own API, not over RPC")
+        request = msgspec.structs.replace(request, caller=self._caller(call, request))
+        with self._events.authorizing(request.caller, spec.name):
+            check_caller(call, spec.name, spec.callers)
+            if spec.permission is not None and not is_server:
+                if self._access is not None and self._access.is_checked(request.token):
+                    await self._access.operate(call.peer.node, request.token, spec.permission)
+                elif spec.permission.without_acls:
+                    raise Refused(spec.permission.without_acls, http_status=403)
+        if spec.caller_field and not (is_server and spec.on_leader):  # a server forwards its agents' calls
+            request = msgspec.structs.replace(request, params={**request.params, spec.caller_field: call.peer.node})
+        if spec.carries_command:
+            self._admit_write(call, request, spec.name)
+        return await self._handlers.run(request)
+
+    async def snapshot_save(self, call: Call) -> AsyncGenerator[bytes, None]:
+        """Stream a snapshot."""
+        request = _body(call, SaveRequest)
+        caller = await self._authorize_snapshot(call, request, wire.SNAPSHOT_SAVE)
+        forwarded = call.peer.role == SERVER
+        async for chunk in self._handlers.snapshot_save(caller, forwarded=forwarded, stale=request.stale):
+            yield chunk
+
+    async def snapshot_restore(self, call: Call) -> bytes:
+        """Restore an uploaded snapshot."""
+        request = _body(call, RestoreRequest)
+        caller = await self._authorize_snapshot(call, request, wire.SNAPSHOT_RESTORE)
+        forwarded = call.peer.role == SERVER
+        await self._handlers.snapshot_restore(call.upload(), caller, forwarded=forwarded, foreign=request.foreign)
+        return encode(True)
+
+    async def _authorize_snapshot(self, call: Call, request: SaveRequest | RestoreRequest, method: str) -> Caller:
+        caller = self._caller(call, request)
+        if (access := self._authorizer_for(call)) is not None:
+            with self._events.authorizing(caller, method):
+                await access.snapshot(call.peer.node, request.token)
+        return caller
+
+    # -- heartbeats ------------------------------------------------------------------------------------------------
+
+    def _follows_leader(self, status: RaftStatus, now: float) -> bool:
+        """Whether this server can forward its agents' requests to a leader, and keep their state current."""
+        has_stored_all = status.durable_index >= status.last_index  # the entries that it awaited may be truncated
+        self._disk.sample(self._disk.target if has_stored_all else status.durable_index, status.last_index, now)
+        if status.leader != status.id and now - self._disk.since > DISK_STALL_S:
+            return False
+        return status.leader is not None and self._failed_forwards[status.leader] < FAILED_FORWARDS_MAX
+
+    def heartbeat(self, call: Call) -> bytes:
+        """Record an agent's heartbeat; respond with the server list and this server's contact with the leader."""
+        heartbeat = parse_heartbeat(call.body)
+        self.record_heartbeat(call.peer.node, heartbeat.node_id)
+        self._reports.record_heartbeat(call.peer.node, heartbeat)
+        now = asyncio.get_running_loop().time()
+        if now >= self._reply_until:
+            self._reply_until = now + REPLY_CACHE_TTL_S
+            if not (self._backend.replica.started and self._backend.replica.current_members()):
+                return encode(HeartbeatReply(False, 2**31 - 1, ()))
+            status = self._backend.replica.status()
+            servers = tuple((member.id, member.address) for member in status.members)
+            nodes = len(self._backend.replica.machine.store.nodes.rows)
+            interval_s = heartbeat_interval_s(nodes, len(servers), self._duties.node_ttl_s)
+            self._reply = HeartbeatReply(
+                self._follows_leader(status, now),
+                status.last_contact_ms,
+                servers,
+                interval_s,
+                status.cluster_id,
+                time.time(),
+                self._reports.trust(),
+                acl_default_policy=self._defaults().acl_policy,
+                default_intention_policy=self._defaults().intention_policy,
+                settings=stored_settings(self._backend.replica.machine.store).version,
+                secured=bool(key_state(self._backend.replica.machine.store).secure_step),
+            )
+            self._packed_reply = encode(self._reply)
+        if external := self._checks_version(call.peer.node):
+            return encode(msgspec.structs.replace(self._reply, external=external))
+        return self._packed_reply
+
+    def heartbeats(self, call: Call) -> bytes:
+        """Record heartbeats forwarded by another server."""
+        if call.peer.role != SERVER:
+            raise BadRequest("only a server may forward heartbeats")
+        self._duties.record_heartbeats(decode(call.body, list[str]))
+        return encode(time.time())
+
+    def server_overloaded(self, call: Call) -> bytes:
+        """Record that another server is overloaded."""
+        if call.peer.role != SERVER:
+            raise BadRequest("only a server may report that it is overloaded")
+        self._duties.record_overload()
+        return encode(True)
+
+    def agents_report(self, call: Call) -> bytes:
+        """Record another server's report on its nodes."""
+        if call.peer.role != SERVER:
+            raise BadRequest("only a server may report on nodes")
+        self._reports.merge(call.peer.node, decode(call.body, AgentsReport), asyncio.get_running_loop().time())
+        return encode(True)
+
+    def record_heartbeat(self, node: str, node_id: str) -> None:
+        """Record the heartbeat of one node.
+
+        If the catalog has another host's node ID under this name, only that host's heartbeats count. Once that host
+        fails and becomes critical, the new host can take over the name.
+        """
+        row = self._backend.replica.machine.store.nodes.rows.get(node)
+        if row is not None and row.id and node_id and row.id != node_id:
+            return
+        self._pending_heartbeats.add(node)
+        self._has_heartbeats.set()
+
+    async def _forward_heartbeats(self) -> None:
+        for _ in rounds():
+            await self._has_heartbeats.wait()
+            await asyncio.sleep(BATCH_INTERVAL_S)
+            self._has_heartbeats.clear()
+            nodes, self._pending_heartbeats = sorted(self._pending_heartbeats), set()
+            overloaded = self._is_overloaded()
+            report = self._reports.next_report(asyncio.get_running_loop().time())
+            if self._backend.replica.is_leader:
+                self._clock.reset()
+                self._duties.record_heartbeats(nodes)
+                if overloaded:
+                    self._duties.record_overload()
+                if report is not None:
+                    self._reports.merge(self._backend.replica.id, report, asyncio.get_running_loop().time())
+                continue
+            leader = self._backend.replica.leader
+            try:
+                connection = await self._backend.route.connection(1.0)
+                sent_s = time.time()
+                leader_s = msgspec.msgpack.decode(await connection.call(wire.HEARTBEATS, encode(nodes), 1.0))
+                self._failed_forwards.clear()
+                if isinstance(leader_s, float):  # a leader of an older release responds with `true`
+                    self._clock.compare(leader_s, sent_s, time.time())
+                if overloaded:
+                    await connection.call(wire.SERVER_OVERLOADED, encode(True), 1.0)
+                if report is not None:
+                    await connection.call(wire.AGENTS, encode(report), 1.0)
+            except (NodeError, RaftError):
+                # More heartbeats follow soon, and a new leader resets all deadlines.
+                self._failed_forwards[leader] += 1
+
+
+def _query_for(request: SubscribeRequest) -> str:
+    return request.name if request.level else older_agents.substitute(request.name, request.params)
+
+
+def _command(data: msgspec.Raw) -> Any:
+    try:
+        return _commands.decode(data)
+    except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError) as error:
+        raise BadRequest(f"malformed command: {error}") from None
+
+
+def _body(call: Call, kind: type[T]) -> T:
+    """Return a call's body. Nodes of older releases send just `true`, which means the defaults."""
+    return kind() if call.body == encode(True) else decode(call.body, kind)
+
+
+def _run_synchronously(check: Coroutine[Any, Any, T]) -> T:
+    """Run an ACL check that never awaits, without a task. Its exceptions propagate."""
+    try:
+        check.send(None)
+    except StopIteration as finished:
+        return cast("T", finished.value)
+    check.close()
+    raise RuntimeError("the ACL check unexpectedly awaited")
+
+
+def _check_command(call: Call, command: msgspec.Raw) -> None:
+    if (name := command_name(command)) in SERVERS_ONLY:
+        check_caller(call, name, Callers.SERVERS)
+    elif writes_node_ca(command):
+        check_caller(call, "writing the node CA", Callers.SERVERS)

@@ -1,0 +1,148 @@
+"""Serves the queries of other nodes, each as a `Work` of its node and token.
+
+The reply to a query omits the rows of a large result. An agent then fetches the pages that it lacks, and a follower
+reads them from its own replica.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from dataclasses import replace
+
+import msgspec
+
+from node.backend.acl.agent_calls import RpcAuthorizer
+from node.backend.acl.queries import QUERIES, query_spec
+from node.backend.acl.readable import visible_keys
+from node.backend.fairness.pages import PagedRows, select
+from node.backend.fairness.scheduler import WAIT_S_MAX, Work, rejection
+from node.backend.fairness.usage import Party
+from node.backend.interface import OMITTED, QueryResult
+from node.backend.overload.limits import READ_RATE, ConfiguredLimits
+from node.backend.protocol import wire
+from node.backend.protocol.declarations import Callers
+from node.backend.protocol.wire import PagesRequest, QueryRequest, decode, encode
+from node.backend.rpc.server import Call
+from node.backend.state_reads.large_results import Version
+from node.backend.state_reads.page_transfer import encode_pages
+from node.backend.state_reads.replies import as_reply
+from node.backend.state_reads.views import canonical
+from node.config.settings import SERVER
+from node.errors import Busy, Refused
+from node.server.backend.backend import ServerBackend
+from raftstate.acl import Authorizer
+
+ACCESSOR_CHARS = 36
+
+
+def check_caller(call: Call, name: str, callers: Callers) -> None:
+    """Raise Refused if a client agent makes a server-only request."""
+    if callers <= Callers.SERVERS and call.peer.role != SERVER:
+        raise Refused(
+            f"{name} is for servers only: {call.peer.node} has a {call.peer.role} certificate", http_status=403
+        )
+
+
+class QueryRpc:
+    """The handlers of `wire.QUERY` and `wire.QUERY_PAGES`. ``access`` is None if ACLs are disabled."""
+
+    def __init__(self, backend: ServerBackend, access: RpcAuthorizer | None, limits: ConfiguredLimits | None) -> None:
+        self._limits = limits
+        self._backend = backend
+        self._access = access
+
+    async def query(self, call: Call, request: QueryRequest) -> bytes:
+        """Return an encoded `QueryReply`."""
+        work = self._work(call, request)
+        if self._limits is not None and request.is_limited and call.peer.role != SERVER:
+            self._limits.admit(work.party, READ_RATE)
+        reply = await work.run(self._reply(call, request, work))
+        work.usage.sent_bytes += len(reply)
+        return reply
+
+    async def pages(self, call: Call) -> AsyncGenerator[bytes, None]:
+        """Stream a large result from this server's replica, as fast as the agent consumes it."""
+        request = decode(call.body, PagesRequest)
+        query = request.query
+        work = self._work(call, query)
+        await self._backend.catch_up(query.seen_index)
+        restriction = await self._authorize(call, query)
+        if _scope(restriction) != request.scope:
+            raise Busy("the token's permissions changed during the read: try again")
+        version = await work.run(self._visible_rows(query, query.seen_index, restriction))
+        async with aclosing(encode_pages(version, set(request.known))) as items:
+            async for item in work.stream(items):
+                yield item
+
+    def _work(self, call: Call, request: QueryRequest) -> Work:
+        spec = query_spec(request.name)
+        check_caller(call, request.name, spec.callers)
+        node, accessor = request.charged_to
+        if call.peer.role != SERVER or not node:
+            node = call.peer.node
+        if not accessor and request.token and self._access is not None:
+            accessor = self._access.cached_accessor_of(request.token)
+        party = Party(node, accessor[:ACCESSOR_CHARS], request.name if request.name in QUERIES else "unknown")
+        return Work(party, is_urgent=spec.is_urgent)
+
+    async def _authorize(self, call: Call, request: QueryRequest) -> Authorizer | None:
+        """See `RpcAuthorizer.read`. Another server has already checked the token."""
+        if self._access is None or call.peer.role == SERVER:
+            return None
+        return await self._access.read(call.peer.node, request.token, request.name, request.params)
+
+    async def _reply(self, call: Call, request: QueryRequest, work: Work) -> bytes:
+        restriction = await self._authorize(call, request)
+        mode = wire.read_mode(request.mode)
+        is_forwarded = request.forwarded and call.peer.role == SERVER
+        if mode == "stale":
+            await self._backend.catch_up(request.seen_index)
+        if is_forwarded:
+            result = await self._backend.read_on_leader(request.name, request.params, mode, forwarded=True)
+        else:
+            result = await self._backend.start_query(
+                request.name, request.params, mode, request.min_index, request.wait_s
+            )
+        if request.min_index > 0:  # the token may have lost permissions during the wait
+            restriction = await self._authorize(call, request)
+        if result.raw is OMITTED and request.accepts_pages:
+            return encode(msgspec.structs.replace(await as_reply(result), scope=_scope(restriction)))
+        if result.raw is OMITTED:
+            result = await self._whole_result(call, request, result, work)
+        elif restriction is not None:
+            rows = await select(result.raw, visible_keys(restriction, request.params))
+            result = replace(result, raw=rows, filtered=len(rows) < len(result.raw))
+        return encode(await as_reply(result))
+
+    async def _whole_result(self, call: Call, request: QueryRequest, result: QueryResult, work: Work) -> QueryResult:
+        """Add the rows for a node of 0.6.0 or older, which needs them in one response."""
+        try:
+            async with asyncio.timeout(WAIT_S_MAX):
+                await call.reserve_buffer()
+        except TimeoutError:
+            raise rejection(work.usage) from None
+        await self._backend.catch_up(result.applied_index)
+        restriction = await self._authorize(call, request)
+        return (await self._visible_rows(request, result.applied_index, restriction)).fill(result)
+
+    async def _visible_rows(self, query: QueryRequest, applied_index: int, restriction: Authorizer | None) -> Version:
+        """Return the rows that a token may read. Tokens with the same rules share them."""
+        reads = self._backend.reads
+        whole = await reads.large_result(query.name, query.params, applied_index)
+        if restriction is None:
+            return whole
+
+        async def load(previous: PagedRows | None) -> Version:
+            rows = await select(whole.rows, visible_keys(restriction, query.params))
+            return msgspec.structs.replace(whole, rows=rows, filtered=len(rows) < len(whole.rows))
+
+        key = (canonical(query.name, query.params), _scope(restriction))
+        visible = await reads.large.get(key, whole.rows.identity, 0, load)
+        return msgspec.structs.replace(whole, rows=visible.rows, filtered=visible.filtered)
+
+
+def _scope(restriction: Authorizer | None) -> bytes:
+    return b"" if restriction is None else hashlib.sha256(restriction.rules_text("key").encode()).digest()

@@ -1,0 +1,380 @@
+"""The server side of live traffic data: it keeps its agents' latest reports in memory, and collects the reports
+of all servers on request.
+
+The response to an agent's report is held until the next report is due. When a client starts watching, all held
+responses are sent immediately.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, TypeVar
+
+import msgspec
+
+from node.backend.protocol.declarations import OperatorRpc, encode_rpc
+from node.backend.protocol.reports import (
+    MESSAGE_CHARS_MAX,
+    AgentProbeReply,
+    AgentProbeRequest,
+    AgentTraffic,
+    GetBreakdown,
+    GetHistory,
+    GetObservedCalls,
+    GetRouteTraffic,
+    GetTokenUsers,
+    GetTraffic,
+    Probe,
+    ReadTap,
+    Report,
+    ReportCalls,
+    ReportInstructions,
+    RouteTraffic,
+    TapReply,
+    TapRequest,
+    read,
+    read_report,
+)
+from node.backend.protocol.wire import OperatorRequest, encode
+from node.errors import BadRequest, NodeError
+from node.observability.traffic.breakdown import (
+    PodIdentities,
+    ServiceBreakdown,
+    SubsetReports,
+    breakdown_of,
+    kubernetes_services,
+    node_counts,
+)
+from node.observability.traffic.history import History, HistoryPart, ServiceHistory, service_history
+from node.observability.traffic.merge import seen_of, service_latencies, traffic_of
+from node.observability.traffic.route_traffic import routes_by_gateway
+from node.observability.traffic.uncounted import UncountedCaller, uncounted_callers
+from node.server.traffic.mesh_probes import PROBE_TIMEOUT_S, Probes
+from node.server.traffic.mesh_taps import Taps
+from node.server.traffic.watched_services import WatchedServices
+from node.tasks import Tasks
+from raftstate.model.proxy.traffic import TappedCall
+from raftstate.model.values.latency import NO_LATENCY
+from raftstate.model.wire import to_msgpack
+
+log = logging.getLogger("lictor.server")
+
+WATCHED_INTERVAL_S, IDLE_INTERVAL_S = 2.0, 15.0
+"""An agent's report interval while a client is watching, and otherwise."""
+REPORTS_PER_S_MAX = 500
+"""The maximum total rate of reports. With more agents, each reports less often."""
+WATCHER_TTL_S = 15.0
+"""How long a client counts as watching after its last request."""
+STALE_AFTER_S = 3 * IDLE_INTERVAL_S
+"""An agent that has not reported for this long counts as silent, and its sidecars are no longer shown."""
+RETENTION_S = 24 * 3600.0
+"""How long the service pairs of a departed agent are remembered."""
+PENDING_INTERVALS = 2
+"""The report intervals that pass before every proxy has reported on a newly watched service."""
+AGENTS_MAX = 20_000
+PEER_TIMEOUT_S = 2.0
+CACHE_TTL_S = 0.8
+"""How long a collected result is reused for all clients."""
+COLLECT_TIME_SHARE = 0.05
+"""The fraction of its time that a server may spend collecting; a large mesh is collected less often."""
+
+T = TypeVar("T")
+
+
+class _LastReport(msgspec.Struct):
+    """An agent's last report, with its event loop time."""
+
+    at: float
+    report: AgentTraffic
+
+
+class _Row(msgspec.Struct, frozen=True, array_like=True):
+    """A report in the form that servers exchange."""
+
+    node: str
+    age_s: float
+    report: AgentTraffic
+
+
+class MeshTraffic:
+    """The reports of one server's agents, and the traffic of the whole mesh."""
+
+    def __init__(
+        self,
+        node: str,
+        call_server: Callable[[str, str, bytes, float], Awaitable[bytes]],
+        servers: Callable[[], Iterable[tuple[str, str]]],
+        agents: Callable[[], Iterable[str]],
+        pod_identities: PodIdentities = lambda name: None,
+    ) -> None:
+        """``call_server`` runs an RPC on another server, given its name, its address, the request and a timeout.
+
+        ``servers``: names and addresses of the other servers; ``agents``: the nodes that run an agent.
+        """
+        self._node, self._call_server, self._servers, self._agents = node, call_server, servers, agents
+        self._reports: dict[str, _LastReport] = {}
+        self._gathered: dict[str, _LastReport] = {}
+        """The recent reports of all servers' agents. They bridge the time in which a stopped server's agents move."""
+        self._history = History(time.time())
+        self._watched_until = 0.0
+        self._pod_identities = pod_identities
+        self._requested = WatchedServices(WATCHER_TTL_S)
+        """By this server's own clients. Only these are passed on, or two servers would renew each other's forever."""
+        self._watched = WatchedServices(WATCHER_TTL_S)
+        """By the clients of any server."""
+        self._reported_at: dict[str, float] = {}
+        """When each of the reports in ``_latest`` reached its server."""
+        self._cached_by_service: dict[str, Any] = {}
+        self._waiting: dict[str, asyncio.Event] = {}
+        """An event for each node. Setting it releases the held response to that node's report."""
+        self.taps = Taps(self._release_all)
+        self.probes = Probes(self._release_one)
+        self._gather_task: asyncio.Task[None] | None = None
+        self._cached_traffic: dict[str, Any] = {}
+        self._latest: tuple[list[tuple[str, AgentTraffic]], set[str]] = [], set()
+        """The reports that ``_cached_traffic`` was built from, and the silent nodes."""
+        self._cached_until = 0.0
+        self._tasks = Tasks("mesh traffic")
+
+    async def close(self) -> None:
+        """Cancel any collection in progress."""
+        self.taps.close()
+        await self._tasks.close()
+
+    async def report(self, rpc: Report) -> ReportInstructions:
+        """Record an agent's report, and hold the response until the next report is due."""
+        node = rpc.node or self._node
+        if node not in self._reports and len(self._reports) >= AGENTS_MAX:
+            raise BadRequest(f"this server already holds the reports of {AGENTS_MAX} agents")
+        report, previous = read_report(rpc.report), self._reports.get(node)
+        # After a longer gap, the agent has probably been reporting to another server, which recorded those calls.
+        if previous is not None and self._now() - previous.at < STALE_AFTER_S:
+            self._history.record(previous.report, report, time.time())
+        self._reports[node] = _LastReport(self._now(), report)
+        release = self._waiting[node] = asyncio.Event()
+        try:
+            if not self.probes.has_pending(node):
+                async with asyncio.timeout(self._report_interval_s()):
+                    await release.wait()
+        except TimeoutError:
+            pass
+        finally:
+            if self._waiting.get(node) is release:
+                del self._waiting[node]
+        watched = self._watched.names(self._now())
+        return ReportInstructions(
+            self._report_interval_s(), self.taps.active(), self.probes.pop_pending(node), watched
+        )
+
+    def _report_interval_s(self) -> float:
+        if self._now() >= self._watched_until:
+            return IDLE_INTERVAL_S
+        return max(WATCHED_INTERVAL_S, len(self._reports) / REPORTS_PER_S_MAX)
+
+    def _release_all(self) -> None:
+        """Release all held responses."""
+        for event in self._waiting.values():
+            event.set()
+
+    def _release_one(self, node: str) -> None:
+        """Release the held response of one agent."""
+        if (release := self._waiting.get(node)) is not None:
+            release.set()
+
+    async def traffic(self, rpc: GetTraffic) -> Any:
+        """Return the traffic of the mesh. If ``own`` is set, return only the reports of this server's agents."""
+        first_watcher = self._now() >= self._watched_until
+        self._watched_until = self._now() + WATCHER_TTL_S
+        if self._watched.add(rpc.breakdowns, self._now()) or first_watcher:
+            self._release_all()
+        if rpc.own:
+            return self._local_rows()
+        if self._now() >= self._cached_until:
+            if self._gather_task is None or self._gather_task.done():
+                self._gather_task = self._tasks.spawn(self._gather())
+            await asyncio.shield(self._gather_task)
+        return self._cached_traffic | self._cached_by_service if rpc.by_service else self._cached_traffic
+
+    async def breakdown(self, rpc: GetBreakdown) -> ServiceBreakdown:
+        """Return the recent calls to a service by subset, instance and route."""
+        service = rpc.service[:MESSAGE_CHARS_MAX]
+        self._requested.add([service], self._now())
+        await self.traffic(GetTraffic(breakdowns=(service,)))
+        reports, silent = self._latest
+        return msgspec.structs.replace(
+            await breakdown_of((report for _, report in reports), service),
+            uncounted=self._uncounted(service),
+            silent=tuple(sorted(silent)),
+            pending=self._requested.watched_s(service, self._now()) < PENDING_INTERVALS * self._report_interval_s(),
+        )
+
+    async def subset_reports(self, service: str) -> SubsetReports:
+        """Return each node's total calls to a service's subsets. Agents then report as often as for any watcher."""
+        await self.traffic(GetTraffic())
+        reports, silent = self._latest
+        now = self._now()
+        nodes = {node: node_counts(report, service, now - self._reported_at[node]) for node, report in reports}
+        return SubsetReports(nodes, tuple(sorted(silent)), self._uncounted(service))
+
+    def _uncounted(self, service: str) -> tuple[UncountedCaller, ...]:
+        reports = [report for _, report in self._latest[0]]
+        return uncounted_callers(reports, service, self._pod_identities(service) or (), time.time())
+
+    async def observed_calls(self, rpc: GetObservedCalls) -> dict[str, Any]:
+        """Return all service-to-service calls that the agents have observed."""
+        await self.traffic(GetTraffic())
+        return seen_of(*self._latest)
+
+    async def token_users(self, rpc: GetTokenUsers) -> dict[str, Any]:
+        """Return what depends on which ACL token, and the nodes for which that is not known."""
+        await self.traffic(GetTraffic())
+        reports, silent = self._latest
+        users = [
+            {"Node": node, "Kind": user.kind, "Name": user.name, "AccessorID": user.accessor_id}
+            for node, report in sorted(reports, key=lambda item: item[0])
+            for user in report.token_users or ()
+        ]
+        older = {node for node, report in reports if report.token_users is None}.intersection(self._agents())
+        return {"Users": users, "Unknown": sorted(silent | older)}
+
+    async def routes(self, rpc: GetRouteTraffic) -> dict[str, list[RouteTraffic]]:
+        """Return the traffic of the routes of one ``gateway``, or of all."""
+        await self.traffic(GetTraffic())
+        return routes_by_gateway((report for _, report in self._latest[0]), rpc.gateway)
+
+    async def history(self, rpc: GetHistory) -> ServiceHistory | HistoryPart:
+        """Return a ``service``'s traffic in the last hour. If ``own`` is set, return only this server's part."""
+        own = self._history.part(rpc.service)
+        if rpc.own:
+            return own
+        request = GetHistory(rpc.service, own=True)
+        others = (self._query_server(*server, request, HistoryPart) for server in self._other_servers())
+        parts = await asyncio.gather(*others)
+        return service_history([own, *filter(None, parts)], time.time(), parts.count(None))
+
+    def _local_rows(self) -> list[_Row]:
+        now = self._now()
+        for node in [node for node, stored in self._reports.items() if stored.at < now - RETENTION_S]:
+            del self._reports[node]
+        return [_Row(node, now - stored.at, stored.report) for node, stored in self._reports.items()]
+
+    async def _gather(self) -> None:
+        request = GetTraffic(own=True, breakdowns=self._requested.names(self._now()))
+        requests = [self._query_server(*server, request, list[_Row]) for server in self._other_servers()]
+        responses = await asyncio.gather(*requests)
+        started_at = self._now()
+        latest: dict[str, _Row] = {}
+        for row in self._local_rows() + [row for rows in responses for row in rows or ()]:
+            # An agent that has changed servers has a report on both; use the newer one.
+            if row.node not in latest or row.age_s < latest[row.node].age_s:
+                latest[row.node] = row
+        for node, kept in self._gathered.items():
+            if node not in latest or latest[node].age_s >= STALE_AFTER_S > started_at - kept.at:
+                latest[node] = _Row(node, started_at - kept.at, kept.report)
+        recent = {node for node, row in latest.items() if row.age_s < STALE_AFTER_S}
+        self._gathered = {node: _LastReport(started_at - latest[node].age_s, latest[node].report) for node in recent}
+        reports = [
+            (node, row.report if node in recent else _without_live_data(row.report)) for node, row in latest.items()
+        ]
+        self._latest = reports, set(self._agents()) - recent
+        self._reported_at = {node: started_at - row.age_s for node, row in latest.items()}
+        self._cached_traffic = traffic_of(*self._latest)
+        self._cached_by_service = {
+            "Latencies": service_latencies([report for _, report in reports]),
+            "KubernetesServices": await kubernetes_services((report for _, report in reports), self._pod_identities),
+        }
+        now = self._now()
+        self._cached_until = now + max(CACHE_TTL_S, (now - started_at) / COLLECT_TIME_SHARE)
+
+    async def record_calls(self, rpc: ReportCalls) -> None:
+        """Record tapped calls from an agent."""
+        self.taps.record(read(rpc.calls, tuple[TappedCall, ...]))
+
+    async def tap(self, rpc: ReadTap) -> TapReply:
+        """Return the calls that a tap matches, from the agents of all servers."""
+        request = read(rpc.request, TapRequest)
+        calls, last = self.taps.read(request.tap, request.after.get(self._node, 0))
+        after = {self._node: last}
+        if not request.local_only:
+            body = to_msgpack(msgspec.structs.replace(request, local_only=True))
+            requests = [self._query_server(*server, ReadTap(body), TapReply) for server in self._other_servers()]
+            for reply in await asyncio.gather(*requests):
+                calls += reply.calls if reply is not None else ()
+                after |= reply.after if reply is not None else {}
+        # If a server is briefly unreachable, its position in the tap is kept.
+        return TapReply(
+            tuple(sorted(calls, key=lambda call: call.time)), after if request.local_only else request.after | after
+        )
+
+    async def probe(self, rpc: Probe) -> AgentProbeReply:
+        """Ask the agent of any node to send probes. The reply is empty if no server can reach it."""
+        request = read(rpc.request, AgentProbeRequest)
+        existing = self._reports.get(request.node)
+        requests: list[asyncio.Task[AgentProbeReply | None]] = []
+        if existing is not None and self._now() - existing.at < STALE_AFTER_S:
+            requests.append(self._tasks.spawn(self.probes.run(request)))
+        if not request.local_only:
+            # Ask the other servers even if this one has a recent report, because the agent may have moved since.
+            body = to_msgpack(msgspec.structs.replace(request, local_only=True))
+            requests += [
+                self._tasks.spawn(
+                    self._query_server(*server, Probe(body), AgentProbeReply, PROBE_TIMEOUT_S + PEER_TIMEOUT_S)
+                )
+                for server in self._other_servers()
+            ]
+        try:
+            for completed in asyncio.as_completed(requests):
+                if (reply := await completed) is not None and reply.results:
+                    return reply
+            return AgentProbeReply()
+        finally:
+            for task in requests:
+                task.cancel()
+
+    def _other_servers(self) -> list[tuple[str, str]]:
+        return [server for server in self._servers() if server[0] != self._node]
+
+    async def _query_server(
+        self,
+        node: str,
+        address: str,
+        rpc: OperatorRpc[Any],
+        kind: type[T],
+        wait_s: float = PEER_TIMEOUT_S,
+    ) -> T | None:
+        """Return another server's response, or None if it is unreachable; its agents then move to other servers."""
+        try:
+            body = encode(OperatorRequest(rpc.spec.name, encode_rpc(rpc), forwarded=True))
+            return msgspec.msgpack.decode(await self._call_server(node, address, body, wait_s), type=kind)
+        except (NodeError, msgspec.MsgspecError) as error:
+            log.debug("server: %s did not respond to %s: %s", node, rpc.spec.name, error)
+            return None
+
+    @staticmethod
+    def _now() -> float:
+        return asyncio.get_running_loop().time()
+
+
+def _without_live_data(report: AgentTraffic) -> AgentTraffic:
+    """Return what is kept from a silent agent's report: the service pairs that it saw, and its totals."""
+    pairs = (
+        msgspec.structs.replace(
+            pair,
+            active=0,
+            calls_per_s=0.0,
+            errors_per_s=0.0,
+            refusals_per_s=0.0,
+            latency=(),
+            fine_latency=NO_LATENCY,
+            recent_calls=0,
+            recent_errors=0,
+        )
+        for pair in report.pairs
+    )
+    egress = (
+        msgspec.structs.replace(row, counts=msgspec.structs.replace(row.counts, active=0)) for row in report.egress
+    )
+    return AgentTraffic(tuple(pairs), since=report.since, egress=tuple(egress), subset_totals=report.subset_totals)

@@ -1,0 +1,73 @@
+"""Finds the services whose plans (discovery chains) a change affects, and checks that they still compile. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from raftstate.entries.compiler import compile_plan
+from raftstate.entries.kinds import KINDS
+from raftstate.entries.kinds.proxy_defaults import PROXY_DEFAULTS
+from raftstate.entries.kinds.service_defaults import SERVICE_DEFAULTS
+from raftstate.entries.kinds.service_resolver import SERVICE_RESOLVER
+from raftstate.entries.kinds.service_router import SERVICE_ROUTER
+from raftstate.entries.kinds.service_splitter import SERVICE_SPLITTER
+from raftstate.entries.schema import BadEntry
+from raftstate.model.values.keyed_changes import with_items
+
+Entries = Mapping[tuple[str, str], Mapping[str, Any]]
+Changes = Mapping[tuple[str, str], Mapping[str, Any] | None]
+_CHAIN_KINDS = (SERVICE_ROUTER.name, SERVICE_SPLITTER.name, SERVICE_RESOLVER.name)
+"""The kinds of entries that define the routing of the service that they are named after."""
+
+
+def apply_changes(changes: Changes, entries: Entries) -> dict[tuple[str, str], Mapping[str, Any]]:
+    """Return the entries as they are after the changes."""
+    return with_items(dict(entries), changes)
+
+
+def affected_by(changes: Changes, entries: Entries) -> list[str]:
+    """Return the sorted services whose plans the changes may affect. A value of None deletes the entry."""
+    new_entries = apply_changes(changes, entries)
+    if any(kind == PROXY_DEFAULTS.name for kind, _ in changes):
+        return sorted({entry_name for entry_kind, entry_name in new_entries if entry_kind in _CHAIN_KINDS})
+    affected = {name for kind, name in changes if kind in (*_CHAIN_KINDS, SERVICE_DEFAULTS.name)}
+    if not affected:
+        return []
+    referrers: dict[str, set[str]] = {}
+    for (entry_kind, entry_name), item in new_entries.items():
+        if entry_kind in _CHAIN_KINDS:
+            for service in KINDS[entry_kind].references(item):
+                referrers.setdefault(service, set()).add(entry_name)
+    pending = list(affected)
+    while pending:
+        for service in referrers.get(pending.pop(), ()):
+            if service not in affected:
+                affected.add(service)
+                pending.append(service)
+    return sorted(affected)
+
+
+def combined_problem(changes: Changes, entries: Entries, datacenter: str, *, local_only: bool = False) -> str:
+    """Return why the changes, applied together, would break a plan that compiles now; empty if they would not.
+
+    In ``changes``, None deletes an entry. A plan that is already broken may stay broken, so that it can be fixed in
+    several steps. ``local_only``: see `compile_plan`.
+    """
+    after = apply_changes(changes, entries)
+    for service in affected_by(changes, entries):
+        problem = _problem(service, after, datacenter, local_only)
+        if problem and not _problem(service, entries, datacenter, local_only):
+            return f"{problem} (this would break the routing of {service!r})"
+    return ""
+
+
+def _problem(service: str, entries: Entries, datacenter: str, local_only: bool) -> str:
+    def lookup(kind: str, name: str) -> Mapping[str, Any] | None:
+        return entries.get((kind, name))
+
+    try:
+        compile_plan(service, lookup, datacenter, local_only=local_only)
+    except BadEntry as error:
+        return str(error)
+    return ""

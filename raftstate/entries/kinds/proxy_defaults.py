@@ -1,0 +1,157 @@
+"""``proxy-defaults``: defaults for all services, which each service can override."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import msgspec
+
+from raftstate.entries.exposed import exposed_problems
+from raftstate.entries.extensions import extension_problems, extensions_level
+from raftstate.entries.kinds.definition import EditorHelp, Kind
+from raftstate.entries.permissive import tls_mode_level, tls_mode_problems
+from raftstate.entries.schema import Entry, Problems, Schema
+from raftstate.entries.transparent import transparent_problems
+from raftstate.entries.unsupported import CONNECTION_BALANCE, MESH_GATEWAY, NO_LOCALITY, is_non_default
+from raftstate.model.levels import RequiredLevel
+from raftstate.model.proxy.caller_address import CALLER_ADDRESS_KEY, caller_address_problem
+from raftstate.model.proxy.plan import PROTOCOLS
+from raftstate.model.proxy.sidecar import settings_of
+from raftstate.model.proxy.transparent import DNS_PORT_KEY
+from raftstate.model.values.input_warnings import warn
+from raftstate.model.values.suggestions import most_similar
+
+_NUMBERS = (
+    "max_inbound_connections", "handshake_timeout_ms", "local_connect_timeout_ms", "local_request_timeout_ms",
+    "peer_timeout_ms", DNS_PORT_KEY,
+)  # fmt: skip
+_JSON = (
+    "envoy_extra_static_clusters_json", "envoy_extra_static_listeners_json", "envoy_extra_stats_sinks_json",
+    "envoy_listener_tracing_json", "envoy_local_cluster_json", "envoy_public_listener_json",
+    "envoy_stats_config_json", "envoy_tracing_json",
+)  # fmt: skip
+"""Fragments of Envoy configuration, as JSON text. The ``envoy_`` settings apply only to Envoy."""
+_ENVOY = (
+    "envoy_dogstatsd_url", "envoy_prometheus_bind_addr", "envoy_stats_bind_addr", "envoy_stats_flush_interval",
+    "envoy_stats_tags", "envoy_statsd_url", *_JSON,
+)  # fmt: skip
+_CONFIG = (
+    "protocol",
+    "bind_address",
+    "bind_port",
+    "balance_inbound_connections",
+    CALLER_ADDRESS_KEY,
+    *_NUMBERS,
+    *_ENVOY,
+)
+"""The ``Config`` keys that sidecars read."""
+_GATEWAY_PREFIXES = ("envoy_gateway_", "envoy_mesh_gateway_", "envoy_dns_discovery_type")
+"""Prefixes of settings that apply only to gateways. Consul's sidecars ignore them too."""
+
+
+class AccessLogs(Schema, frozen=True):
+    """``AccessLogs`` of proxy-defaults, for Envoy."""
+
+    enabled: bool = False
+    disable_listener_logs: bool = False
+    type: str = ""
+    path: str = ""
+    json_format: str = msgspec.field(default="", name="JSONFormat")
+    text_format: str = ""
+
+    def input_problems(self) -> Problems:
+        kind, json_format = self.type or "stdout", self.json_format
+        if kind not in ("stdout", "stderr", "file"):
+            yield "Type", f"{kind[:80]!r} is not one of stdout, stderr, file"
+        elif (kind == "file") != bool(self.path):
+            yield "Path", "must be set if Type is file, and only then"
+        if json_format and self.text_format:
+            yield "TextFormat", "cannot be combined with JSONFormat"
+        elif json_format and not (_is_json(json_format) and json_format.lstrip().startswith("{")):
+            yield "JSONFormat", "is not a JSON object"
+
+
+class GlobalEntry(Entry, frozen=True):
+    """``proxy-defaults``"""
+
+    config: dict[str, Any] | None = None
+    mode: str = ""
+    access_logs: AccessLogs | None = None
+    mesh_gateway: dict[str, Any] | None = None
+    transparent_proxy: dict[str, Any] | None = None
+    expose: dict[str, Any] | None = None
+    mutual_tls_mode: str = ""
+    failover_policy: dict[str, Any] | None = None
+    prioritize_by_locality: dict[str, Any] | None = None
+    envoy_extensions: list[Any] | None = None
+
+    unsupported_fields = {
+        "MeshGateway": MESH_GATEWAY,
+        "FailoverPolicy": ("failover always follows the order of a service-resolver's targets", ("sequential",)),
+        "PrioritizeByLocality": (NO_LOCALITY, ("none",)),
+    }
+
+    def needed_level(self) -> RequiredLevel:
+        """Return the feature level that ``MutualTLSMode`` and ``EnvoyExtensions`` require."""
+        return max(tls_mode_level(self.mutual_tls_mode), extensions_level(self.envoy_extensions))
+
+    def problems(self) -> Problems:
+        yield from extension_problems(self.envoy_extensions)
+        protocol = settings_of(self.config).get("protocol", "")
+        if protocol not in ("", *PROTOCOLS):
+            yield "Config.protocol", f"{protocol!r} is not one of {', '.join(PROTOCOLS)}"
+
+    def input_problems(self) -> Problems:
+        yield from exposed_problems({"Expose": self.expose})
+        yield from tls_mode_problems(self.mutual_tls_mode)
+        yield from transparent_problems(self.mode, self.transparent_proxy)
+        for name, value in (self.config or {}).items():
+            at, key = f"Config[{str(name)[:80]!r}]", str(name).lower()
+            if key not in _CONFIG and not key.startswith(_GATEWAY_PREFIXES) and is_non_default(value, ()):
+                similar = most_similar(key[:80], _CONFIG)
+                hint = f" (did you mean {similar!r}?)" if similar else ""
+                warn(f"proxy-defaults: {at} is stored, but has no effect on Lictor's proxies or Envoy{hint}")
+            if key in _JSON and value and not _is_json(value):
+                yield at, "is not valid JSON"
+            if key == "balance_inbound_connections" and is_non_default(value, CONNECTION_BALANCE[1]):
+                yield at, CONNECTION_BALANCE[0]
+            if key == CALLER_ADDRESS_KEY and (problem := caller_address_problem(value)):
+                yield at, problem
+            if key in _NUMBERS and not _is_number(value):
+                yield at, f"{value!r} is not a non-negative number"
+
+
+def _is_number(value: Any) -> bool:
+    """Whether a value is a non-negative number, possibly quoted."""
+    if isinstance(value, str):
+        return value.isascii() and value.isdigit()
+    return isinstance(value, int | float) and not isinstance(value, bool) and value >= 0
+
+
+def _is_json(text: Any) -> bool:
+    """Whether a string is a JSON object, or several separated by commas, as Consul allows."""
+    try:
+        json.loads(f"[{text}]")
+    except ValueError:
+        return False
+    return isinstance(text, str)
+
+
+PROXY_DEFAULTS = Kind(
+    "proxy-defaults",
+    GlobalEntry,
+    read="anyone",
+    write="mesh",
+    only_name="global",
+    accepts_mode=True,
+    always_included=("TransparentProxy", "MeshGateway", "Expose"),
+    editor=EditorHelp(
+        label="Proxy defaults",
+        description=(
+            "Defaults for all services, which each service can override. There is only one entry, named global."
+        ),
+        fields={"Config.protocol": "tcp, http, http2 or grpc"},
+        template={"Config": {"protocol": "http"}},
+    ),
+)

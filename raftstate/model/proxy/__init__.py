@@ -1,0 +1,1 @@
+"""What an agent and a proxy exchange: the configuration stream, and reports."""

@@ -1,0 +1,1 @@
+"""The rows that the servers store, and the rules for their fields."""

@@ -1,0 +1,103 @@
+"""Defaults that a release changes only for new clusters, because existing ones may depend on the former behavior.
+
+A cluster records the new defaults of the release that creates it. ``NewDefaults`` in the ``mesh`` entry turns each
+one on or off in any cluster, and an entry that omits one changes nothing.
+The query ``config.new_defaults`` returns the names of those in effect.
+
+To change a default, add it to `NEW_DEFAULTS`, and have its code test that query's result. ``lictor check`` and
+``lictor upgrade -dry-run`` then report it wherever nobody has decided on it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Any, NamedTuple
+
+from raftstate.model.rows.kv import INTERNAL_PREFIX
+
+KEY = INTERNAL_PREFIX + "new-defaults"
+"""The KV key with the names of those in effect, separated by spaces."""
+
+
+class NewDefault(NamedTuple):
+    """One changed default."""
+
+    name: str
+    former_behavior: str
+    """What happens without it, and why that matters."""
+    page: str
+    """Where the manual describes it."""
+
+    @property
+    def remedy(self) -> str:
+        """How to decide on it."""
+        return (
+            f'read {self.page}, then set NewDefaults = {{ "{self.name}" = true }} in the mesh entry, or false to '
+            "keep this behavior"
+        )
+
+
+REMOTE_CALLER_ADDRESS = NewDefault(
+    "remote-caller-address",
+    "transparent sidecars connect to their apps from 127.0.0.1, so an app that trusts localhost, such as PostgreSQL, "
+    "trusts every allowed caller",
+    "docs/reference/caller-address.md",
+)
+PROXY_FROM_ENVIRONMENT = NewDefault(
+    "proxy-from-environment",
+    "requests to identity providers, ACME servers and Vault ignore HTTPS_PROXY, so they fail where only a proxy has "
+    "access",
+    "docs/tasks/http-proxy.md",
+)
+GATEWAY_LIMITS = NewDefault(
+    "gateway-limits",
+    "gateways ignore the limits and passive health checks in routes and in ingress-gateway entries",
+    "docs/reference/gateways.md",
+)
+AGENT_LIMITS = NewDefault(
+    "agent-limits",
+    "nodes ignore request_limits, rpc_rate and raft_multiplier in their configuration",
+    "docs/tasks/overload.md",
+)
+DRAIN_ON_LEAVE = NewDefault(
+    "drain-on-leave",
+    "calls in flight are closed when their instance deregisters or leaves a subset, so a deploy fails them",
+    "docs/tasks/deploy.md",
+)
+CLUSTER_SETTINGS = NewDefault(
+    "cluster-settings",
+    "hosts keep the default policies, DNS domain and heartbeat timings that they copied when they joined, even after "
+    "the servers' configuration changes",
+    "docs/tasks/settings.md",
+)
+KUBERNETES_SERVICE_ROUTING = NewDefault(
+    "kubernetes-service-routing",
+    "calls to a ClusterIP ignore the router, splitter and resolver of its Kubernetes Service, and subsets cannot "
+    "select pods by label",
+    "docs/reference/kubernetes-routing.md",
+)
+NEW_DEFAULTS = {
+    item.name: item
+    for item in (
+        REMOTE_CALLER_ADDRESS,
+        PROXY_FROM_ENVIRONMENT,
+        GATEWAY_LIMITS,
+        AGENT_LIMITS,
+        DRAIN_ON_LEAVE,
+        CLUSTER_SETTINGS,
+        KUBERNETES_SERVICE_ROUTING,
+    )
+}
+
+
+def choices(mesh: Mapping[str, Any] | None) -> Mapping[str, bool]:
+    """Return the ``NewDefaults`` of a stored ``mesh`` entry."""
+    return (mesh or {}).get("NewDefaults") or {}
+
+
+def undecided(in_effect: Collection[str], mesh: Mapping[str, Any] | None) -> list[NewDefault]:
+    """Return the new defaults that a cluster has neither adopted nor declined."""
+    decided = {*in_effect, *choices(mesh)}
+    if "DrainTimeout" in (mesh or {}):
+        decided.add(DRAIN_ON_LEAVE.name)
+    return [item for name, item in NEW_DEFAULTS.items() if name not in decided]

@@ -1,0 +1,1 @@
+"""Small values and their syntax: durations, addresses, names, PEM and filters."""

@@ -1,0 +1,95 @@
+"""Commands delete and overwrite only what Lictor created."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from cli.commands.local.chaos import _save_artifacts
+from cli.local.cluster.layout import Layout, Plan, write_plan
+from cli.local.cluster.supervisor import Supervisor
+from cli.local.cluster.user_config import adopt
+from cli.main import main
+from tests.support.ports import cluster_offset
+
+OWN = {"data/shop.db", "tls/site.key", "logs/app.log", "run/nginx.pid"}
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def create(*names):
+    for path in map(Path, names):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text("mine")
+
+
+def start(layout):
+    Supervisor(layout, program=["true"]).start(["server-1"])
+
+
+def left_after_removal(directory="."):
+    assert main(["cluster", "down", "-remove", "-dir", directory]) == 0
+    return {str(path) for path in Path().rglob("*") if path.is_file()}
+
+
+@pytest.mark.parametrize("was_started", [False, True])
+def test_a_handwritten_cluster_keeps_its_files(was_started):
+    own = OWN | {"logs/server-1.log", "data/server-1/notes"}
+    create(*own)
+    Path("cluster.toml").write_text(Plan(1, 0, cluster_offset(1, 0)).toml().partition("\n")[2])
+    if was_started:
+        start(Layout(Path()))
+    assert left_after_removal() == own | {"cluster.toml"}
+
+
+def test_files_that_are_added_to_a_clusters_folders_stay():
+    write_plan(Layout(Path()), Plan(1, 0, cluster_offset(1, 0)))
+    start(Layout(Path()))
+    create(*OWN, "data/server-1/journal")
+    assert left_after_removal() == OWN
+
+
+def test_a_generated_cluster_of_0_6_is_removed():
+    Path("cluster.toml").write_text(Plan(1, 0).toml())
+    create(*OWN, "data/server-1/journal", "tls/ca.pem", "logs/server-1.log")
+    assert left_after_removal() == OWN
+
+
+def test_a_cluster_that_0_6_started_from_a_file_is_removed(tmp_path):
+    Path("mesh.toml").write_text(Plan(1, 0).toml())
+    record = {"config": str(tmp_path / "mesh.toml"), "created": [str(tmp_path / "data/server-1")]}
+    Path("cluster.json").write_text(json.dumps(record))
+    create(*OWN, "data/server-1/journal", "tls/ca.pem", "logs/server-1.log")
+    assert left_after_removal() == OWN | {"mesh.toml", "tls/ca.pem"}
+
+
+def test_removing_a_copy_of_a_project_keeps_the_original():
+    create("a/cluster.toml")
+    Path("a/cluster.toml").write_text(Plan(1, 0).toml())
+    adopt(Layout(Path("a/lictor-data")), Path("a/cluster.toml"))
+    create("a/data/server-1/journal")
+    shutil.copytree("a", "b")
+    assert "a/data/server-1/journal" in left_after_removal("b/lictor-data")
+
+
+@pytest.mark.parametrize(
+    ("file", "command"), [("federation.key", "cluster up -datacenters 2 -dir ."), ("report.txt", "chaos run -out .")]
+)
+def test_a_users_file_is_not_overwritten(file, command, capsys):
+    create(file)
+    assert main(command.split()) == 1
+    assert f"{file} exists" in capsys.readouterr().err
+    assert Path(file).read_text() == "mine"
+
+
+def test_the_logs_of_a_failed_chaos_run_replace_nothing():
+    create("cluster/main.tf", "scratch/server-1.log")
+    _save_artifacts(Path("scratch"), Path("cluster"))
+    assert Path("cluster/main.tf").exists()
+    assert Path("cluster-2/server-1.log").exists()

@@ -1,0 +1,30 @@
+"""Which servers a client agent dials, and what it remembers of them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from node.agent.servers.known_servers import KnownServers
+
+CONFIGURED = {"a": "192.0.2.1:8300", "b": "192.0.2.2:8300"}
+
+
+def test_learned_servers_survive_a_restart_and_are_tried_before_those_of_the_configuration(tmp_path: Path) -> None:
+    path = tmp_path / "servers.json"
+    known = KnownServers(CONFIGURED, path)
+    assert known.candidates() == list(CONFIGURED.items())
+    learned = {"b": "192.0.2.2:8300", "c": "192.0.2.3:8300"}
+    assert known.learn(learned)
+    assert not known.learn(dict(learned))
+    assert not known.learn({})
+    known.save()
+
+    again = KnownServers(CONFIGURED, path)
+    assert again.current() == learned
+    assert again.candidates() == [*learned.items(), ("a", "192.0.2.1:8300")]
+
+
+def test_a_damaged_file_falls_back_to_the_configured_servers(tmp_path: Path) -> None:
+    path = tmp_path / "servers.json"
+    path.write_text("{torn")
+    assert KnownServers(CONFIGURED, path).current() == CONFIGURED

@@ -1,0 +1,39 @@
+"""Which changes make an Envoy close its calls to an instance that has left."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from node.api.envoy.upstream_generations import UpstreamGenerations
+from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
+from raftstate.model.rows.certificates import Revocation
+from raftstate.model.rows.hosts import expulsion_reason, host_pattern
+from tests.support.xds import make_snapshot
+
+INSTANCE = Endpoint("host-1", "10.0.0.1", 20000, "db", "db-1")
+SERVING = SidecarUpstream("db", "db", "127.0.0.1", 7000, endpoints=(INSTANCE,))
+LEFT = replace(SERVING, endpoints=(), deregistered=(INSTANCE,))
+
+
+def expulsion(node: str) -> tuple[Revocation]:
+    return (Revocation(kind="serial", value=host_pattern("0123456789abcdef"), reason=expulsion_reason(node)),)
+
+
+@pytest.mark.parametrize(
+    ("steps", "closes"),
+    [
+        pytest.param([(SERVING, ()), (LEFT, ())], False, id="deregistered"),
+        pytest.param([(SERVING, ()), (LEFT, ()), (LEFT, expulsion("host-1"))], True, id="expelled during the drain"),
+        pytest.param([(SERVING, ()), (SERVING, expulsion("host-1"))], True, id="the revocation arrives first"),
+        pytest.param([(LEFT, ()), (LEFT, expulsion("host-2"))], False, id="another host"),
+        pytest.param([(SERVING, expulsion("host-1")), (LEFT, expulsion("host-1"))], False, id="its predecessor"),
+    ],
+)
+def test_an_expulsion_ends_a_drain(steps: list[tuple[SidecarUpstream, tuple[Revocation, ...]]], closes: bool) -> None:
+    snapshot = make_snapshot()
+    snapshot = replace(snapshot, self=replace(snapshot.self, drain_s=300.0))
+    generations = UpstreamGenerations()
+    for upstream, revocations in steps:
+        generations.update(replace(snapshot, upstreams=(upstream,), revocations=revocations), lambda _: True)
+    assert bool(generations.generations) is closes

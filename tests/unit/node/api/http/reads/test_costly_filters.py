@@ -1,0 +1,58 @@
+"""A filter is compiled and applied in slices, on a CPU clock that only its comparisons advance."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from node.api.http.reads import selectors
+from node.backend.fairness import scheduler
+from raftstate.model.rows.catalog import Node, ServiceInstance
+from raftstate.model.values import filter as filters
+from raftstate.state.commands import CatalogRegister
+from tests.support.acl import ROOT, ask, guarded
+
+
+@pytest.mark.parametrize(
+    ("path", "field"),
+    [
+        ("health/service/web", "Service.ID"),
+        ("health/service/wide", "Service.ID"),
+        ("catalog/node/web", "ID"),
+        ("catalog/services", "ServiceID"),
+        ("discovery/prometheus", "ServiceID"),
+    ],
+)
+async def test_no_iteration_runs_many_comparisons(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str, field: str
+) -> None:
+    filters.load_parser()
+    used_ms = 0
+
+    def spend(text: str) -> SimpleNamespace:
+        nonlocal used_ms
+        used_ms += 1
+        return SimpleNamespace(search=spend)
+
+    monkeypatch.setattr(filters, "compile_regex", spend)
+    monkeypatch.setattr(selectors, "perf_counter", lambda: used_ms / 1000)
+    monkeypatch.setattr(
+        scheduler, "time", SimpleNamespace(thread_time=lambda: used_ms / 1000, monotonic=time.monotonic)
+    )
+    async with guarded(tmp_path) as node:
+        for number, name in enumerate(["web", *["wide"] * 130]):
+            await node.backend.apply(
+                CatalogRegister(Node(name, "10.0.0.1"), ServiceInstance(name, f"i{number}", name))
+            )
+        expression = " and ".join([f'{field} matches "{path}"'] * 30)
+        read = asyncio.create_task(ask(node, "GET", f"/v1/{path}?filter={expression}", ROOT))
+        while not read.done():
+            before_ms = used_ms
+            await asyncio.sleep(0)
+            assert used_ms - before_ms < 15
+        assert read.result()[0] == 200
+        assert used_ms >= 60

@@ -1,0 +1,82 @@
+"""The API behind the web UI's gateway pages and labels."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from pathlib import Path
+from typing import Any
+
+from node.backend.protocol.reports import AgentTraffic, GetTraffic, PairTraffic, RecentBreakdown, Report, SidecarState
+from raftstate.model.proxy.breakdown import BY_INSTANCE, BreakdownRow
+from raftstate.model.values.outcomes import Outcomes
+from raftstate.model.wire import to_msgpack
+from tests.support.acl import ROOT, ask, guarded, token_with
+
+DESTINATION = {"Addresses": ["pay.example"], "Port": 443}
+RULE = {
+    "Matches": [
+        {
+            "Method": "GET",
+            "Path": {"Match": "prefix", "Value": "/a"},
+            "Headers": [{"Name": "x-key", "Match": "exact", "Value": "s3cret"}],
+        }
+    ],
+    "Services": [{"Name": "blue", "Weight": 3}, {"Name": "green", "Weight": 1}],
+}
+ENTRIES = (
+    {"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "web", "Port": 80}]},
+    {"Kind": "http-route", "Name": "shop", "Parents": [{"Name": "edge"}], "Rules": [RULE]},
+    {"Kind": "http-route", "Name": "typo", "Parents": [{"Name": "edge", "SectionName": "wbe"}], "Rules": [RULE]},
+    {"Kind": "ingress-gateway", "Name": "legacy", "Listeners": [{"Port": 5432, "Services": [{"Name": "pg"}]}]},
+    {"Kind": "service-defaults", "Name": "vendor", "Destination": DESTINATION},
+    {"Kind": "terminating-gateway", "Name": "egress", "Services": [{"Name": "vendor"}]},
+)
+
+
+async def test_a_token_sees_the_gateways_routes_and_services_that_it_may_read(tmp_path: Path) -> None:
+    async with guarded(tmp_path) as node:
+        for entry in ENTRIES:
+            assert (await ask(node, "PUT", "/v1/config", ROOT, json=entry))[0] == 200
+
+        async def get(path: str, token: str = ROOT) -> Any:
+            status, text, _ = await ask(node, "GET", path, token)
+            return json.loads(text) if status == 200 else status
+
+        edge, egress, legacy = await get("/v1/mesh/gateways")
+        assert (edge["Health"]["State"], edge["Traffic"]) == ("failing", None)
+        (rule,) = edge["Listeners"][0]["Routes"][0]["Rules"]
+        assert rule["Matches"] == ["GET /a* [x-key]"]
+        assert [(service["Name"], service["Weight"]) for service in rule["Services"]] == [("blue", 75), ("green", 25)]
+        assert [route["Name"] for route in edge["UnattachedRoutes"]] == ["typo"]
+        assert [service["Name"] for service in egress["ExternalServices"]] == ["vendor"]
+        assert [route["Name"] for route in legacy["Listeners"][0]["Routes"]] == ["pg"]
+        assert (await get("/v1/internal/ui/service-kinds"))["vendor"] == "external"
+        assert await get("/v1/mesh/gateways/nobody") == 404
+
+        narrow = await token_with(node.backend, 'service_prefix "e" { policy = "read" }')
+        edge, egress = visible = await get("/v1/mesh/gateways", narrow)
+        assert (edge["Health"]["State"], edge["Listeners"][0]["Port"]) == ("unknown", 80)
+        assert "access control" in edge["Unverified"]
+        assert not [name for name in ("shop", "typo", "blue", "vendor", "legacy") if name in json.dumps(visible)]
+        assert set(await get("/v1/internal/ui/service-kinds", narrow)) == {"edge", "egress"}
+        assert await get("/v1/mesh/gateways/legacy", narrow) == await get("/v1/mesh/history/blue", narrow) == 403
+
+
+async def test_figures_name_only_the_services_and_nodes_that_a_token_may_read(tmp_path: Path) -> None:
+    rows = tuple(BreakdownRow("api", BY_INSTANCE, f"api on {node}", Outcomes(1)) for node in ("a1", "secret"))
+    caller = SidecarState("app", "app", True, breakdowns=(RecentBreakdown("api", 1.0, rows),))
+    pairs = tuple(PairTraffic("secret", name, calls_per_s=1.0, latency=(1,)) for name in ("api", "secret"))
+    async with guarded(tmp_path) as node:
+        report = Report(to_msgpack(AgentTraffic(pairs, (caller,))), "a1")
+        held = asyncio.create_task(node.backend.mesh.report(report))
+        narrow = await token_with(
+            node.backend, 'service_prefix "a" { policy = "read" } node "a1" { policy = "read" }'
+        )
+        for path in ("/v1/mesh/breakdown/api", "/v1/mesh/traffic"):
+            assert (await ask(node, "GET", path, ROOT))[1].count("secret") >= 2
+            visible = (await ask(node, "GET", path, narrow))[1]
+            assert '"api' in visible
+            assert "secret" not in visible
+        await held
+        assert "Latencies" not in await node.backend.mesh.traffic(GetTraffic()), "0.6.0 agents would not filter them"

@@ -1,0 +1,144 @@
+"""The fair scheduler, on a CPU clock that only the requests advance."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from node.api.http.server.front.intake import REQUESTS_PER_ITERATION, Intake
+from node.api.http.server.middleware import node_error
+from node.backend.fairness import scheduler as scheduling
+from node.backend.fairness.scheduler import SLICE_S, UNQUEUED_S, Work, pause, scheduler
+from node.backend.fairness.subtasks import gather, subtask
+from node.backend.fairness.usage import Party
+from node.errors import Throttled
+
+GREEDY = Party("n1", "t1", "kv.list")
+STEP_S = SLICE_S / 2
+
+
+class Cpu:
+    def __init__(self) -> None:
+        self.used_s = 0.0
+
+    async def burn(self, steps: int) -> None:
+        for _ in range(steps):
+            self.used_s += STEP_S
+            await pause()
+
+    async def request(self, party: Party, steps: int, *, is_urgent: bool = False) -> None:
+        await Work(party, is_urgent=is_urgent).run(self.burn(steps))
+
+
+@pytest.fixture
+def cpu(monkeypatch: pytest.MonkeyPatch) -> Cpu:
+    cpu = Cpu()
+    monkeypatch.setattr(
+        scheduling, "time", SimpleNamespace(thread_time=lambda: cpu.used_s, monotonic=lambda: cpu.used_s)
+    )
+    return cpu
+
+
+async def test_a_burst_gets_a_bounded_part_of_each_iteration(cpu: Cpu) -> None:
+    burst = asyncio.gather(*(cpu.request(GREEDY._replace(accessor=str(n % 7)), 20) for n in range(100)))
+    while not burst.done():
+        before_s = cpu.used_s
+        await asyncio.sleep(0)
+        assert cpu.used_s - before_s <= UNQUEUED_S + 3 * SLICE_S
+    assert sum(usage.cpu_s for usage in scheduler().ledger.recent().values()) == pytest.approx(2000 * STEP_S)
+
+
+async def test_a_flood_of_urgent_requests_queues_too(cpu: Cpu) -> None:
+    flood = asyncio.gather(*(cpu.request(GREEDY, 1, is_urgent=True) for _ in range(100)))
+    await asyncio.sleep(0)
+    assert cpu.used_s <= UNQUEUED_S + scheduling.URGENT_S + SLICE_S
+    await flood
+
+
+async def test_many_tokens_get_no_more_than_another_node(cpu: Cpu) -> None:
+    greedy = asyncio.gather(*(cpu.request(GREEDY._replace(accessor=str(n)), 50) for n in range(50)))
+    await cpu.request(Party("n2", "t1", "kv.list"), 100)
+    assert 180 * STEP_S < cpu.used_s < 220 * STEP_S
+    await greedy
+
+
+@pytest.mark.parametrize("party", [GREEDY, GREEDY._replace(accessor="t2")])
+async def test_a_short_request_overtakes_long_ones(cpu: Cpu, party: Party) -> None:
+    greedy = [asyncio.create_task(cpu.request(GREEDY, 100)) for _ in range(20)]
+    await greedy[0]
+    before_s = cpu.used_s
+    await cpu.request(party, 1)
+    assert cpu.used_s - before_s < 5 * SLICE_S
+    await asyncio.gather(*greedy)
+
+
+async def test_an_urgent_request_does_not_wait_and_a_cancelled_one_does_not_run(cpu: Cpu) -> None:
+    greedy = [asyncio.create_task(cpu.request(GREEDY, 100)) for _ in range(20)]
+    await asyncio.sleep(0)
+    before_s = cpu.used_s
+    await cpu.request(GREEDY, 0, is_urgent=True)
+    for task in greedy:
+        task.cancel()
+    await asyncio.wait(greedy)
+    assert cpu.used_s == before_s
+
+
+@pytest.mark.parametrize(("limit", "value"), [("LONG_QUEUED_MAX", 3), ("WAIT_S_MAX", 10 * SLICE_S)])
+async def test_a_full_queue_rejects_only_its_caller(
+    cpu: Cpu, monkeypatch: pytest.MonkeyPatch, limit: str, value: float
+) -> None:
+    monkeypatch.setattr(scheduling, limit, value)
+    parties = [*[GREEDY] * 20, GREEDY._replace(accessor="t2")]
+    *greedy, other = await asyncio.gather(*(cpu.request(party, 50) for party in parties), return_exceptions=True)
+    rejected = [error for error in greedy if isinstance(error, Throttled)]
+    assert other is None
+    assert 0 < len(rejected) == scheduler().ledger.of(GREEDY).rejected < 20
+    response = node_error(rejected[0])
+    assert (response.status, response.headers["Retry-After"]) == (429, "1")
+
+
+async def test_a_listener_starts_a_burst_over_several_iterations() -> None:
+    intake = Intake()
+    started: list[int] = []
+
+    def start(number: int) -> None:
+        if intake.admits(lambda: start(number), "local", b""):
+            started.append(number)
+
+    for number in range(3 * REQUESTS_PER_ITERATION):
+        start(number)
+    for iterations in (1, 2, 3):
+        assert started == list(range(iterations * REQUESTS_PER_ITERATION))
+        await asyncio.sleep(0)
+
+
+async def test_steps_that_cannot_pause_are_several_iterations_apart(cpu: Cpu) -> None:
+    async def overrun() -> None:
+        cpu.used_s += 1
+
+    burst = asyncio.gather(*(Work(GREEDY, is_urgent=n % 2 == 0).run(overrun()) for n in range(10)))
+    used_s = [0.0] * 4
+    while not burst.done():
+        await asyncio.sleep(0)
+        assert cpu.used_s - used_s[-4] <= 1
+        used_s.append(cpu.used_s)
+
+
+async def test_the_subtasks_of_a_request_take_turns_and_are_charged_to_it(cpu: Cpu) -> None:
+    async def fan_out() -> None:
+        subtask(cpu.burn(1)).cancel()
+        await gather(*(cpu.burn(1) for _ in range(100)))
+
+    async def serve() -> None:
+        await Work(GREEDY).run(fan_out())
+
+    request = asyncio.create_task(serve())
+    while not request.done():
+        before_s = cpu.used_s
+        await asyncio.sleep(0)
+        assert cpu.used_s - before_s <= UNQUEUED_S + 3 * SLICE_S
+    usage = scheduler().ledger.recent()[GREEDY]
+    assert usage.requests == 1
+    assert usage.cpu_s == pytest.approx(100 * STEP_S)

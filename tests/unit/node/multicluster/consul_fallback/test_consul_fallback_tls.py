@@ -1,0 +1,45 @@
+"""The TLS settings of ``consul_fallback``, against a server that verifies clients."""
+
+from __future__ import annotations
+
+import ssl
+from pathlib import Path
+
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
+from msgspec.structs import replace
+
+from node.config.settings import ConsulFallbackSettings
+from node.multicluster.consul_fallback.client import ConsulFallback
+from node.security.tls.certificates import create_node_ca, issue_node_cert, node_names
+
+
+async def error_with(settings: ConsulFallbackSettings) -> str:
+    fallback = ConsulFallback(settings, "dc1", acl_enabled=False)
+    try:
+        return (await fallback.errors()).get("", "")
+    finally:
+        await fallback.close()
+
+
+async def test_each_error_names_the_setting_that_fixes_it(tmp_path: Path) -> None:
+    async def datacenters(request: web.BaseRequest) -> web.Response:
+        return web.json_response(["dc1"])
+
+    create_node_ca(tmp_path)
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=tmp_path / "ca.pem")
+    context.load_cert_chain(*issue_node_cert(tmp_path, "old", "server", "dc1"))
+    context.verify_mode = ssl.CERT_REQUIRED
+    server = RawTestServer(datacenters)
+    await server.start_server(ssl=context)
+    try:
+        settings = ConsulFallbackSettings(f"https://127.0.0.1:{server.port}")
+        assert "ca_file" in await error_with(settings)
+        settings = replace(settings, ca_file=str(tmp_path / "ca.pem"))
+        assert "server_name" in await error_with(settings)
+        settings = replace(settings, server_name=node_names("old", "server", "dc1")[0])
+        assert "cert_file" in await error_with(settings)
+        cert_file, key_file = map(str, issue_node_cert(tmp_path, "new", "client", "dc1"))
+        assert await error_with(replace(settings, cert_file=cert_file, key_file=key_file)) == ""
+    finally:
+        await server.close()

@@ -1,0 +1,129 @@
+"""Intentions learned from traffic allow all observed calls and nothing else."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from node.observability.traffic.learn import learned_intentions
+from node.observability.traffic.merge import time_text
+from proxy.authz import Request, compile_policy
+from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
+from raftstate.model.rows.jwt import JwtRequirement, ProviderRef
+from raftstate.model.values.identity import Identity
+from raftstate.state.intentions import PERMISSIONS_MAX
+
+NOW = 1_800_000_000.0
+HOUR_AGO = NOW - 3600
+
+
+def pair(source: str, destination: str, *requests: tuple[str, str], at: float = NOW, **more: Any) -> dict[str, Any]:
+    rows = [{"Method": method, "Path": path, "LastSeen": time_text(at)} for method, path in requests]
+    whole = {"Protocol": "tcp", "Calls": 3, "Refusals": 0, "Audited": 0, "Active": 0, "LastCall": time_text(at)}
+    names = {"Source": source, "Destination": destination, "LastRefusal": "", "LastAudited": "", "Requests": rows}
+    return whole | names | more
+
+
+def seen(*pairs: dict[str, Any]) -> dict[str, Any]:
+    return {"Pairs": pairs, "Since": {}, "Silent": []}
+
+
+def short(found: list[Intention]) -> list[tuple[str, str, Any]]:
+    return [
+        (
+            one.source_name,
+            one.destination_name,
+            one.action or [(p.http.path_exact, p.http.methods) for p in one.permissions],
+        )
+        for one in found
+    ]
+
+
+def test_each_pair_seen_in_the_time_window_is_allowed() -> None:
+    found = learned_intentions(
+        seen(
+            pair("web", "api"),
+            pair("web", "db", at=HOUR_AGO - 1),
+            pair("api", "db", at=HOUR_AGO - 1, Active=1),
+            pair("evil", "api", Calls=0, Refusals=9, LastCall=""),
+        ),
+        (),
+        HOUR_AGO,
+    )
+    assert short(found) == [("web", "api", "allow"), ("api", "db", "allow")], "an open connection is a call"
+
+
+def test_requests_are_allowed_by_method_and_path_only_where_all_are_known() -> None:
+    known = (("GET", "/a"), ("POST", "/a"), ("GET", "/b%20c"))
+    found = learned_intentions(
+        seen(
+            pair("web", "api", *known),
+            pair("cart", "api", *known, ("", "")),
+            pair("cli", "api", ("PURGE", "/a")),
+            pair("probe", "api", ("OPTIONS", "*")),
+            pair("many", "api", *(("GET", f"/{number}") for number in range(PERMISSIONS_MAX + 1))),
+        ),
+        (),
+        HOUR_AGO,
+    )
+    allowed = {source: action for source, _, action in short(found)}
+    assert allowed.pop("web") == [("/a", ("GET", "POST")), ("/b%20c", ("GET",))]
+    assert set(allowed.values()) == {"allow"}
+    policy = compile_policy(found, default_allow=False)
+    for method, target, expected in (("GET", "/b%20c?x", True), ("POST", "/b%20c", False), ("GET", "/a/", False)):
+        decision = policy.decide_request(Identity("web"), "api", "", Request(method, target))
+        assert decision.allowed is expected, (method, target)
+
+
+def test_deny_intentions_and_sufficient_permissions_are_kept() -> None:
+    narrow = Intention("web", "api", id="1", permissions=(Permission("allow", HTTPMatch(path_prefix="/v1")),))
+    denied = Intention("cart", "api", id="2", action="deny")
+    wide = Intention("*", "*", id="3", action="allow")
+    whole = seen(pair("web", "api"), pair("cart", "api"), pair("web", "db"))
+    found = learned_intentions(whole, (narrow, denied, wide), HOUR_AGO)
+    assert found == [denied, narrow, Intention("web", "db", action="allow")]
+    audited = seen(pair("web", "api", ("GET", "/v2"), LastAudited=time_text(NOW)))
+    (learned,) = learned_intentions(audited, (narrow,), HOUR_AGO)
+    assert short([learned]) == [("web", "api", [("/v2", ("GET",))])], "the audit has shown that they are too narrow"
+
+
+def test_intentions_for_services_that_do_not_count_calls_stay() -> None:
+    held = [
+        Intention("web", "api", action="allow"),
+        Intention("web", "db", action="allow"),
+        Intention("cli", "*", action="allow"),
+    ]
+    rows = seen(pair("web", "db"), pair("cart", "api"))
+    assert short(learned_intentions(rows, held, HOUR_AGO)) == [("cart", "api", "allow"), ("web", "db", "allow")]
+    found = learned_intentions({**rows, "Uncounted": ["api"]}, held, HOUR_AGO)
+    assert short(found) == [
+        ("cli", "*", "allow"),
+        ("cart", "api", "allow"),
+        ("web", "api", "allow"),
+        ("web", "db", "allow"),
+    ]
+
+
+JWT = JwtRequirement((ProviderRef("login"),))
+
+
+@pytest.mark.parametrize("source", ["web", "*"])
+@pytest.mark.parametrize("requests", [[("GET", "/admin"), ("GET", "/new")], [("", "")]], ids=["known", "unknown"])
+@pytest.mark.parametrize(
+    "guard", [Permission("deny", HTTPMatch(path_prefix="/admin")), Permission("allow", HTTPMatch("/admin"), JWT)]
+)
+def test_denials_and_jwt_requirements_are_preserved(
+    source: str, requests: list[tuple[str, str]], guard: Permission
+) -> None:
+    held = Intention(source, "api", permissions=(guard,), jwt=JWT)
+    (learned,) = learned_intentions(seen(pair("web", "api", *requests, LastAudited=time_text(NOW))), [held], HOUR_AGO)
+    assert (learned.permissions[0], learned.jwt) == (guard, JWT)
+    assert len(learned.permissions) == (3 if len(requests) == 2 else 1)
+
+
+def test_a_new_source_needs_the_jwt_that_all_others_need() -> None:
+    (learned,) = learned_intentions(
+        seen(pair("web", "api")), [Intention("app", "api", action="allow", jwt=JWT)], HOUR_AGO
+    )
+    assert learned.jwt == JWT

@@ -1,0 +1,87 @@
+"""Which nodes can connect to each other during a rotation of the node CA."""
+
+from __future__ import annotations
+
+import ssl
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from node.security.tls.certificates import create_csr, create_node_ca, install
+from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context, server_context
+from node.security.tls.expiry import adopted_trust_version
+from node.security.tls.node_ca import NodeCa
+from raftstate.clock import utc_now
+
+
+@pytest.fixture
+def first(tmp_path: Path) -> NodeCa:
+    return NodeCa.from_files(create_node_ca(tmp_path / "ca"))
+
+
+def node_of(ca: NodeCa, directory: Path) -> TlsFiles:
+    files = TlsFiles(directory)
+    key, csr = create_csr("node")
+    install(files, "node", key, ca.issue(csr, "node", "server", "dc1", utc_now()), ca.bundle)
+    return files
+
+
+def connects(caller: TlsFiles, callee: TlsFiles) -> bool:
+    requests, responses = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = client_context(caller, "node", ALPN_RPC).wrap_bio(responses, requests)
+    server = server_context(callee, "node").wrap_bio(requests, responses, server_side=True)
+    try:
+        for side in (client, server, client):
+            with suppress(ssl.SSLWantReadError):
+                side.do_handshake()
+        server.do_handshake()
+    except ssl.SSLCertVerificationError:
+        return False
+    return True
+
+
+def test_a_node_that_missed_a_routine_rotation_connects_until_the_old_ca_is_dropped(
+    first: NodeCa, tmp_path: Path
+) -> None:
+    absent = node_of(first, tmp_path / "absent")
+    signing = first.start_rotation(utc_now()).advance_rotation(utc_now())
+    renewed = node_of(signing, tmp_path / "renewed")
+    finished = node_of(signing.advance_rotation(utc_now()), tmp_path / "finished")
+    assert connects(absent, renewed)
+    assert connects(renewed, absent)
+    assert connects(renewed, finished)
+    assert connects(finished, renewed)
+    assert not connects(absent, finished)
+    assert not connects(finished, absent)
+
+
+def test_a_leaked_ca_does_not_vouch_for_its_successor(first: NodeCa, tmp_path: Path) -> None:
+    signing = first.after_leak(utc_now()).advance_rotation(utc_now())
+    assert not connects(node_of(first, tmp_path / "absent"), node_of(signing, tmp_path / "renewed"))
+    finished = signing.advance_rotation(utc_now())
+    assert (finished.rotating, finished.leaked) == (False, ())
+
+
+@pytest.mark.parametrize("steps_taken", [0, 1])
+def test_a_leak_during_a_rotation_replaces_both_cas(first: NodeCa, steps_taken: int) -> None:
+    ca = first.start_rotation(utc_now())
+    if steps_taken:
+        ca = ca.advance_rotation(utc_now())
+    exposed = set(ca.trusted)
+    ca = ca.after_leak(utc_now())
+    while ca.rotating:
+        assert ca.leaked
+        assert not ca.cross_signed
+        ca = ca.advance_rotation(utc_now())
+    assert exposed.isdisjoint(ca.trusted)
+
+
+def test_a_certificate_from_the_old_ca_is_outdated_although_the_new_one_has_its_name(
+    first: NodeCa, tmp_path: Path
+) -> None:
+    signing = first.start_rotation(utc_now()).advance_rotation(utc_now())
+    assert adopted_trust_version(node_of(signing, tmp_path / "renewed"), "node") == signing.version
+    files = node_of(first, tmp_path / "node")
+    files.ca.write_text(signing.bundle)
+    assert adopted_trust_version(files, "node") == ""

@@ -1,0 +1,89 @@
+"""No ACL write may leave the cluster without a permanent management token."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest.mock import AsyncMock
+
+import pytest
+
+from node.backend.acl.tokens import hash_secret, using_token
+from node.errors import BadRequest
+from node.server.acl.lockout import apply_unless_lockout, locks_out
+from raftstate.model.rows.acl import MANAGEMENT_ID, Policy, Role, Token
+from raftstate.state import commands as c
+from tests.support.state_log import Log
+
+MANAGEMENT: dict[str, Any] = {"policies": (MANAGEMENT_ID,)}
+BY_POLICY: dict[str, Any] = {"policies": ("admin",)}
+BY_ROLE: dict[str, Any] = {"roles": ("admins",)}
+LOGIN = MANAGEMENT | {"auth_method": "sso"}
+
+
+def token(name: str, **fields: Any) -> Token:
+    return Token(name, hash_secret(name), **fields)
+
+
+def is_rejected(command: c.Command, own: dict[str, Any], other: dict[str, Any]) -> bool:
+    log = Log()
+    log.do(c.UpsertPolicy(Policy("admin", "admin", rules='acl = "write"')))
+    log.do(c.UpsertPolicy(Policy("deny", "deny", rules='acl = "deny"')))
+    log.do(c.UpsertRole(Role("admins", "admins", **MANAGEMENT)))
+    log.do(c.UpsertToken(token("own", **own)))
+    log.do(c.UpsertToken(token("other", **other)))
+    return locks_out(log.machine.store, "dc1", hash_secret("own"), command)
+
+
+@pytest.mark.parametrize(
+    ("command", "own"),
+    [
+        (c.DeleteToken("own"), MANAGEMENT),
+        (c.UpsertToken(token("own")), MANAGEMENT),
+        (c.UpsertToken(token("own", policies=(MANAGEMENT_ID, "deny"))), MANAGEMENT),
+        (c.DeleteRole("admins"), BY_ROLE),
+        (c.UpsertRole(Role("admins", "admins")), BY_ROLE),
+        (c.DeletePolicy("admin"), BY_POLICY),
+        (c.UpsertPolicy(Policy("admin", "admin", rules='acl = "read"')), BY_POLICY),
+        (c.UpsertPolicy(Policy("admin", "admin", datacenters=("dc2",), rules='acl = "write"')), BY_POLICY),
+        (c.Batch((c.BatchChange(c.KVSet("k")), c.BatchChange(c.DeleteRole("admins")))), BY_ROLE),
+    ],
+)
+def test_the_last_token_cannot_give_up_its_access(command: c.Command, own: dict[str, Any]) -> None:
+    assert is_rejected(command, own, {})
+    assert not is_rejected(command, own, MANAGEMENT)
+
+
+@pytest.mark.parametrize("other", [LOGIN, MANAGEMENT | {"expiration_time": "2999-01-01T00:00:00Z"}, BY_POLICY])
+def test_a_temporary_or_lesser_token_is_no_replacement(other: dict[str, Any]) -> None:
+    assert is_rejected(c.DeleteToken("own"), MANAGEMENT, other)
+
+
+def test_a_role_that_all_management_tokens_share_is_needed() -> None:
+    assert is_rejected(c.DeleteRole("admins"), BY_ROLE, BY_ROLE)
+
+
+def test_writes_that_lock_nobody_out_are_accepted() -> None:
+    assert not is_rejected(c.DeleteToken("own"), LOGIN, {})
+    assert not is_rejected(c.DeleteToken("other"), LOGIN, MANAGEMENT)
+    assert not is_rejected(c.UpsertToken(token("own", **BY_POLICY)), MANAGEMENT, {})
+    assert not is_rejected(c.DeleteToken("own"), MANAGEMENT, MANAGEMENT | {"local": True})
+
+
+@pytest.mark.parametrize(
+    ("known", "missed"),
+    [
+        (("own", "other"), [c.DeleteToken("other")]),
+        (("other",), [c.UpsertToken(token("own", **MANAGEMENT)), c.DeleteToken("other")]),
+    ],
+)
+async def test_a_server_that_lags_decides_on_the_current_tokens(
+    known: tuple[str, ...], missed: list[c.Command]
+) -> None:
+    log, backend = Log(), AsyncMock()
+    for name in known:
+        log.do(c.UpsertToken(token(name, **MANAGEMENT)))
+    backend.replica.machine = log.machine
+    backend.catch_up.side_effect = lambda index: [log.do(command) for command in missed]
+    with using_token("own"), pytest.raises(BadRequest, match="no other management token"):
+        await apply_unless_lockout(backend, "dc1", c.DeleteToken("own"))
+    backend.apply.assert_not_called()

@@ -1,0 +1,40 @@
+"""A server's reads of its own state after writes that it has not applied yet."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any, cast
+
+from node.backend.interface import Applied
+from node.backend.state_reads.store_reads import StoreReads
+from node.server.backend.backend import ServerBackend
+from raftstate.replica.types import ReadStamp
+from raftstate.replica.watch import Watches
+from raftstate.state import commands as c
+from raftstate.state.machine import StateMachine
+from tests.support.server_parts import server_writes
+
+
+class FarAhead:
+    """The way to a leader that has applied more than this server."""
+
+    async def run(self, *_: Any, **__: Any) -> Applied:
+        return Applied(9)
+
+
+async def test_only_writes_that_may_change_permissions_delay_a_token_check() -> None:
+    reads = SimpleNamespace(stale_stamp=lambda: ReadStamp(replica.applied_index, True, 0))
+    replica = SimpleNamespace(machine=StateMachine(), watches=Watches(), applied_index=5, reads=reads)
+    route, unused = cast(Any, FarAhead()), cast(Any, None)
+    store_reads = StoreReads(replica.machine, replica.watches, lambda: replica.applied_index)
+    writes = server_writes(replica, route)
+    backend = ServerBackend(
+        cast(Any, replica), route, store_reads, writes, unused, unused, remote=unused, node="s1", datacenter="dc1"
+    )
+    await backend.apply(c.KVSet("a", b""))
+    assert backend.query_now("kv.get", {"key": "a"}) is None, "older than the key that was written here"
+    assert backend.query_now("acl.resolve", {}) is not None
+    await backend.apply(c.DeleteToken("t"))
+    assert backend.query_now("acl.resolve", {}) is None, "the token may be the deleted one"
+    replica.applied_index = 9
+    assert backend.query_now("acl.resolve", {}) is not None

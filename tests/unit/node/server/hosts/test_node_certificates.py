@@ -1,0 +1,123 @@
+"""Node certificates issued by the servers."""
+
+from __future__ import annotations
+
+import datetime
+import math
+import time
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import msgspec
+import pytest
+
+from node.backend.interface import Applied
+from node.backend.protocol.operator_rpcs import CreateJoinToken, GetRotationStatus, RotateNodeCa
+from node.backend.protocol.wire import JoinReply, JoinRequest, decode, encode
+from node.backend.rpc.server import Call
+from node.config.file import load_config
+from node.errors import Refused
+from node.security.ca.key_ring import KeyRing
+from node.security.tls.certificates import create_csr, create_node_ca
+from node.security.tls.contexts import Peer
+from node.security.tls.join_tokens import create_token
+from node.server.hosts.agent_reports import LaggingNodes
+from node.server.hosts.join_tokens import JoinTokens
+from node.server.hosts.node_certificates import NodeCertificates
+from raftstate.model.rows.kv import KVEntry
+from raftstate.state.commands import KVCas
+from raftstate.state.machine import StateMachine
+
+CLUSTER_KEY = bytes(32)
+
+
+class Log:
+    """A replicated state that holds what was written to it."""
+
+    def __init__(self) -> None:
+        self.rows: dict[str, KVEntry] = {}
+
+    def store(self) -> Any:
+        return SimpleNamespace(
+            kv=SimpleNamespace(rows=self.rows), of=StateMachine().store.of, kv_changed_at=lambda key: 0
+        )
+
+    async def apply(self, command: KVCas) -> Applied:
+        self.rows[command.key] = KVEntry(0, command.key, 0, command.value, create_index=1, modify_index=1)
+        return Applied(1, True)
+
+
+def certificates(tls_dir: Path) -> NodeCertificates:
+    log = Log()
+    file = tls_dir / "cluster.toml"
+    file.write_text('[nodes.s]\nrole = "server"\n')
+    config = msgspec.structs.replace(load_config(file), tls_dir=tls_dir)
+    stored = JoinTokens(
+        config, cast(Any, SimpleNamespace(store=log.store())), cast(Any, None), log.apply, cast(Any, None)
+    )
+    return NodeCertificates(
+        config, KeyRing(CLUSTER_KEY), store=log.store, apply=log.apply, alive=lambda node: False, stored=stored
+    )
+
+
+async def test_a_join_token_can_be_created_as_soon_as_the_first_server_starts(tmp_path: Path) -> None:
+    create_node_ca(tmp_path)
+    token = await certificates(tmp_path).create_join_token(CreateJoinToken("server"))
+    assert token["Role"] == "server"
+    assert token["Token"]
+
+
+async def test_a_host_joins_as_soon_as_the_first_server_has_started(tmp_path: Path) -> None:
+    create_node_ca(tmp_path)
+    token = create_token(CLUSTER_KEY, "client", int(time.time()) + 60)
+    _, csr = create_csr("c")
+    request = JoinRequest(token.public_part, "c", csr, token.host_proof(b"", "c", csr))
+    reply = await certificates(tmp_path).join(Call(Peer("c", "", ""), encode(request), math.inf))
+    assert "BEGIN CERTIFICATE" in decode(reply, JoinReply).certificate
+
+
+async def test_without_the_key_of_the_node_ca_the_refusal_says_where_to_copy_it(tmp_path: Path) -> None:
+    with pytest.raises(Refused, match=r"copy ca-key\.pem into a server's tls_dir"):
+        await certificates(tmp_path).create_join_token(CreateJoinToken())
+
+
+async def test_the_status_of_a_rotation_names_the_nodes_that_it_waits_for(tmp_path: Path) -> None:
+    create_node_ca(tmp_path)
+    servers = certificates(tmp_path)
+    await servers.share_key()
+    assert await servers.status(GetRotationStatus()) == {"Step": "", "WaitsFor": [], "OldTrustedUntil": ""}
+    await servers.rotate(RotateNodeCa())
+    servers.ca()
+    behind = LaggingNodes(quiet_s=5.0)
+    behind.report("s", ["web"], now=100.0)
+    await servers.advance_rotation(behind, ["s"], now=101.0)
+    assert await servers.status(GetRotationStatus()) == {"Step": "trust", "WaitsFor": ["web"], "OldTrustedUntil": ""}
+    await servers.advance_rotation(behind, ["s", "dead"], now=101.0)
+    assert (await servers.status(GetRotationStatus()))["WaitsFor"] == ["web", "dead"]
+    behind.report("s", [], now=102.0)
+    behind.report("s", [], now=106.0)
+    await servers.advance_rotation(behind, ["s"], now=108.0)
+    status = await servers.status(GetRotationStatus())
+    assert (status["Step"], status["WaitsFor"]) == ("retire", [])
+    kept = datetime.datetime.fromisoformat(status["OldTrustedUntil"]) - datetime.datetime.now(datetime.UTC)
+    assert datetime.timedelta(hours=71) < kept < datetime.timedelta(hours=73)
+
+
+async def test_a_rotation_waits_a_week_for_another_datacenter(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    create_node_ca(tmp_path)
+    servers = certificates(tmp_path)
+    await servers.share_key()
+    servers.ca()
+    await servers.rotate(RotateNodeCa())
+    nodes, started_at = LaggingNodes(quiet_s=5.0), datetime.datetime.now(datetime.UTC)
+    nodes.report("s", [], now=100.0)
+    for days, step, waits_for in ((0, "trust", 1), (6.9, "trust", 1), (7.1, "retire", 0)):
+        timestamp = started_at + datetime.timedelta(days=days)
+        monkeypatch.setattr("node.server.hosts.node_certificates.utc_now", lambda timestamp=timestamp: timestamp)
+        nodes.report("s", [], 104.0)
+        await servers.advance_rotation(nodes, ["s"], 106.0, ["datacenter dc2"])
+        status = await servers.status(GetRotationStatus())
+        assert (status["Step"], status["WaitsFor"]) == (step, ["datacenter dc2"] * waits_for)

@@ -1,0 +1,48 @@
+"""What a cluster accepts as the trust of a linked cluster, and how long it keeps it."""
+
+from __future__ import annotations
+
+from cryptography import x509
+from msgspec.structs import replace
+
+from node.host.x509 import key_id_of
+from node.security.ca.signing import create_root, new_key
+from node.server.mesh_ca.linked_trust import roots_problem
+from raftstate.clock import utc_now
+from raftstate.model.rows.link import Link
+from raftstate.model.rows.linked_trust import LinkedTrust
+from raftstate.model.rows.peering import ACTIVE, PeerDescription, Peering
+from raftstate.state import commands as c
+from tests.support.certs import TestCA
+from tests.support.state_log import Log
+
+PEERING_ID = "11111111-2222-3333-4444-555555555555"
+
+
+def test_roots_must_be_plain_and_must_not_shadow_another_clusters() -> None:
+    ours, theirs = TestCA("Our CA"), TestCA("Their CA")
+    assert roots_problem((theirs.root_pem,), [ours.root_pem]) == ""
+    assert roots_problem((TestCA("Our CA").root_pem,), [ours.root_pem]) == "", "its key identifier differs"
+    key_id = key_id_of(x509.load_pem_x509_certificate(ours.root_pem.encode()))
+    name = x509.Name.from_rfc4514_string("CN=our  ca")
+    twin = create_root("twin.consul", new_key(), utc_now(), name=name, key_id=key_id)
+    assert "name of another cluster's root" in roots_problem((twin.root_cert,), [ours.root_pem])
+    for pem in ("text", theirs.root_pem * 2, theirs.cross_sign(ours), theirs.root_pem + "text"):
+        assert "not a single self-signed certificate" in roots_problem((pem,), [])
+    assert "0 roots" in roots_problem((), [])
+
+
+def test_trust_belongs_to_one_link_and_a_peer_needs_its_own_trust_domain() -> None:
+    log, row = Log(), LinkedTrust("dc2", "shared.consul", "dc2", ("PEM",), link_id="first")
+    assert "not linked" in log.refused(c.SetLinkedTrust(row))[1]
+    log.do(c.SetLink(Link("dc2", "first")))
+    log.do(c.SetLinkedTrust(row))
+    assert len(log.ask("connect.linked_trust").value) == 1
+
+    log.do(c.SetPeering(Peering("eu", PEERING_ID, ACTIVE, remote=PeerDescription("dc1", "shared.consul", "PEM"))))
+    of_peer = replace(row, cluster="peer:eu", datacenter="dc1", link_id=PEERING_ID)
+    assert "same trust domain as datacenter dc2" in log.refused(c.SetLinkedTrust(of_peer))[1]
+    assert "not with the trust domain" in log.refused(c.SetLinkedTrust(replace(of_peer, trust_domain="other")))[1]
+
+    log.do(c.SetLink(Link("dc2", "rebuilt")))
+    assert log.ask("connect.linked_trust").value == []
