@@ -10,9 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from cli.errors import CliError, UserFacingError
 from cli.local.chaos import audit, report
 from cli.local.chaos.runner import Options, run
 from cli.local.chaos.topology import Topology
+from cli.local.cluster.supervisor import Supervisor
 from tests.chaos.support_chaos import server_processes
 from tests.support.ports import cluster_offset
 
@@ -66,3 +68,14 @@ def test_a_server_that_does_not_recover_fails_the_run_by_name(
     (line,) = [line for line in report.lines(result) if line.startswith("DOWN")]
     assert "server-1 (dead): GET /v1/catalog/services?consistent: Cannot connect" in line
     assert "became leader" in line
+
+
+def test_a_fault_that_cannot_be_injected_ends_the_run_with_its_reason(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*arguments: object, **options: object) -> None:
+        raise CliError("server-1 did not confirm the partition")
+
+    monkeypatch.setattr(Supervisor, "partition", refuse)
+    with server_processes(tmp_path, servers=1) as cluster, pytest.raises(UserFacingError, match="did not confirm"):
+        asyncio.run(run(Topology(cluster.layout), Options(1, 60, faults=("partition",)), print))

@@ -255,6 +255,8 @@ async def run(topology: Topology, options: Options, log: Callable[[str], None]) 
                 )
             await asyncio.gather(*(group.create_task(client.run(options.duration_s)) for client in clients))
             stopped_s = recorder.now_s()
+    except ExceptionGroup as failures:
+        raise failures.exceptions[0] from None
     finally:
         for watcher in watchers:
             watcher.cancel()
