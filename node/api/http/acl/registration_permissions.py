@@ -19,7 +19,7 @@ from node.backend.acl.commands import registration_permissions as row_permission
 from node.backend.acl.permissions import ALL, Permission, node_write, service_write
 from node.config.definitions.services_and_checks import CheckDefinition, ServiceDefinition, sidecar_of
 from raftstate.acl import READ
-from raftstate.model.rows.catalog import KIND_MESH_GATEWAY
+from raftstate.model.rows.catalog import KIND_CONNECT_PROXY, KIND_MESH_GATEWAY
 
 
 def registration_permissions(agent: LocalAgent, definition: ServiceDefinition) -> list[Permission]:
@@ -42,6 +42,20 @@ def registration_permissions(agent: LocalAgent, definition: ServiceDefinition) -
         ]
     sidecar = sidecar_of(definition, 0, "")
     return permissions if sidecar is None else permissions + registration_permissions(agent, sidecar)
+
+
+def stream_permissions(agent: LocalAgent, definition: ServiceDefinition, *, is_replaced: bool) -> list[Permission]:
+    """Return the permissions needed to open a sidecar's stream, which carries the key of its destination service.
+
+    The stream registers a proxy, whatever kind the definition names. A replaced process gets the configuration of the
+    registered sidecar instead.
+    """
+    permissions = registration_permissions(agent, replace(definition, kind=KIND_CONNECT_PROXY))
+    registered = agent.local.services.get(definition.service_id())
+    if is_replaced and registered is not None and (proxy := registered.definition.proxy) is not None:
+        by_id = service_write(definition.service_id())
+        permissions.append(service_write(proxy.destination_service_name).reported_as(by_id))
+    return permissions
 
 
 def check_permissions(agent: LocalAgent, definition: CheckDefinition) -> list[Permission]:

@@ -12,7 +12,7 @@ from aiohttp import web
 from node.agent.proxy_config.feed import SidecarFeed
 from node.agent.streams.registration import with_registered_clusters
 from node.api.http.acl.middleware import request_token
-from node.api.http.acl.registration_permissions import SERVICE_WRITE, registration_permissions
+from node.api.http.acl.registration_permissions import SERVICE_WRITE, stream_permissions
 from node.api.http.endpoints.certificate_authority import roots
 from node.api.http.endpoints.sidecar_startup import is_local_client
 from node.api.http.requests.context import BODY, OPEN, Context, Routes, requires_write
@@ -141,13 +141,13 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
     if definition.id and definition.id != sidecar_id:
         raise BadRequest(f"the ID in the body ({definition.id!r}) does not match the ID in the path ({sidecar_id!r})")
     definition = msgspec.structs.replace(definition, id=sidecar_id)
-    _authorize_stream(ctx, request, definition)
+    is_replaced = request.headers.get(REPLACED_HEADER, "") == "1"
+    _authorize_stream(ctx, request, definition, is_replaced=is_replaced)
     capabilities = Capabilities.from_headers(request.headers)
     if not capabilities.clusters and (registered := ctx.local.services.get(sidecar_id)) is not None:
         definition = with_registered_clusters(definition, registered.row.proxy)
     replaces = request.headers.get(REPLACES_HEADER, "")[:20]
     streams = ctx.agent.streams
-    is_replaced = request.headers.get(REPLACED_HEADER, "") == "1"
     if is_replaced:
         feed_context = streams.open_draining(sidecar_id, capabilities)
     else:
@@ -179,10 +179,12 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
     return response
 
 
-def _authorize_stream(ctx: Context, request: web.Request, definition: ServiceDefinition) -> None:
+def _authorize_stream(
+    ctx: Context, request: web.Request, definition: ServiceDefinition, *, is_replaced: bool
+) -> None:
     """Raise Refused unless the token may run the sidecar. For a running sidecar, its checks report that too."""
     try:
-        require_permissions(request, *registration_permissions(ctx.agent, definition))
+        require_permissions(request, *stream_permissions(ctx.agent, definition, is_replaced=is_replaced))
     except Refused:
         if STARTING_HEADER not in request.headers:
             ctx.agent.streams.report_denied(definition.id, _pid(request), *_denial(request))
