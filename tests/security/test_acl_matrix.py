@@ -20,16 +20,18 @@ from raftstate.model.rows.cluster_settings import ClusterSettings
 from raftstate.state.families import handlers, write_permission
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.http_api import Node
+from tests.support.permissions import Grant, all_but, grants_in
 
 KEY = base64.b64encode(b"v").decode()
 AGENT_R, AGENT_W = 'agent "n1" { policy = "read" }', 'agent "n1" { policy = "write" }'
 NODE_W, WEB_R = 'node "n1" { policy = "write" }', 'service "web" { policy = "read" }'
 WEB_W = 'service "web" { policy = "write" }'
 ALL_R = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }'
+SERVICES_R = 'service_prefix "" { policy = "read" }'
 CALL = {"Target": "web", "ClientCertURI": "spiffe://x/ns/default/dc/dc1/svc/a"}
 OP_R, OP_W, ACL_R, ACL_W = 'operator = "read"', 'operator = "write"', 'acl = "read"', 'acl = "write"'
-INTENT_W = 'service "web" { policy = "read" intentions = "write" }'
-PROXY_W = 'service "web-sidecar-proxy" { policy = "write" }'
+INTENT_R, INTENT_W = 'service "web" { intentions = "read" }', 'service "web" { intentions = "write" }'
+PROXY_R = 'service "web-sidecar-proxy" { policy = "read" }'
 UUID = "00000000-0000-4000-8000-000000000001"
 INTENTION = {"SourceName": "app", "DestinationName": "web", "Action": "allow"}
 SOURCES = [{"Name": "a", "Action": "allow"}]
@@ -38,6 +40,7 @@ BATCH = [{"KV": {"Key": "k/1", "Value": KEY}}]
 ROLES = [{"Role": {"Name": "r"}}, {"Policy": {"Name": "p"}}]
 TXN = [{"KV": {"Verb": "set", "Key": "k/1", "Value": KEY}}]
 QUERY = {"Name": "q", "Service": {"Service": "web"}}
+SIDECAR = {"Name": "proxy", "Port": 83, "Proxy": {"DestinationServiceName": "web", "DestinationServiceID": "web-1"}}
 NEW_NODE = {"Node": "ext", "Address": "10.0.0.9", "Service": {"Service": "db"}}
 SYNC_W = 'node "k8s-sync-prod" { policy = "write" } service "k8s-sync-prod" { policy = "write" }'
 EXT_W = 'node "ext" { policy = "write" } service "db" { policy = "write" }'
@@ -84,20 +87,20 @@ REFUSED: list[tuple[str, str, Any, str]] = [
     ("GET /v1/agent/connect/applied/{id}", "/v1/agent/connect/applied/web-1", None, WEB_W),
     ("PUT /v1/agent/connect/upstreams/{id}", "/v1/agent/connect/upstreams/web-1", [], WEB_W),
     ("GET /v1/internal/kubernetes/clusters", "", None, WEB_R),
-    ("GET /v1/internal/kubernetes/pods/{cluster}", "/v1/internal/kubernetes/pods/prod", None, ALL_R),
-    ("GET /v1/internal/kubernetes/services", "", None, ALL_R),
+    ("GET /v1/internal/kubernetes/pods/{cluster}", "/v1/internal/kubernetes/pods/prod", None, SERVICES_R),
+    ("GET /v1/internal/kubernetes/services", "", None, SERVICES_R),
     ("PUT /v1/internal/kubernetes/services", "", {"Cluster": "prod"}, SYNC_W),
     ("PUT /v1/internal/service-cluster-ips", "", {"Service": "web", "Cluster": "prod"}, 'mesh = "write"'),
     ("PUT /v1/internal/service-virtual-ip", "", {"Service": "web"}, 'mesh = "write"'),
     ("PUT /v1/catalog/register", "", NEW_NODE, EXT_W),
     ("PUT /v1/catalog/deregister", "", {"Node": "n1", "ServiceID": "web-1"}, WEB_W),
     ("POST /v1/connect/intentions", "", INTENTION, INTENT_W),
-    ("GET /v1/connect/intentions/exact", "?source=a&destination=web", None, WEB_R),
+    ("GET /v1/connect/intentions/exact", "?source=a&destination=web", None, INTENT_R),
     ("PUT /v1/connect/intentions/exact", "?source=b&destination=web", {"Action": "deny"}, INTENT_W),
     ("DELETE /v1/connect/intentions/exact", "?source=a&destination=web", None, INTENT_W),
-    ("GET /v1/connect/intentions/match", "?by=destination&name=web", None, WEB_R),
+    ("GET /v1/connect/intentions/match", "?by=destination&name=web", None, INTENT_R),
     ("GET /v1/connect/intentions/check", "?source=a&destination=web", None, WEB_R),
-    ("GET /v1/connect/intentions/{id}", "/v1/connect/intentions/{intention}", None, WEB_R),
+    ("GET /v1/connect/intentions/{id}", "/v1/connect/intentions/{intention}", None, INTENT_R),
     ("PUT /v1/connect/intentions/{id}", "/v1/connect/intentions/{intention}", {"Action": "deny"}, INTENT_W),
     ("DELETE /v1/connect/intentions/{id}", "/v1/connect/intentions/{intention}", None, INTENT_W),
     ("GET /v1/connect/ca/configuration", "", None, OP_R),
@@ -236,7 +239,7 @@ EMPTIED: list[tuple[str, str, str]] = [
     # (method and pattern, path, rules under which all there is is shown)
     ("GET /v1/agent/members", "", NODE_R),
     ("GET /v1/agent/services", "", WEB_R),
-    ("GET /v1/agent/connect/sidecars", "", ALL_R),
+    ("GET /v1/agent/connect/sidecars", "", SERVICES_R),
     ("GET /v1/agent/open-calls", "", ALL_R),
     ("GET /v1/agent/checks", "", NODE_R + WEB_R),
     ("GET /v1/catalog/nodes", "", NODE_R + RENTED_R),
@@ -250,7 +253,7 @@ EMPTIED: list[tuple[str, str, str]] = [
     ("GET /v1/health/node/{node}", "/v1/health/node/n1", NODE_R + WEB_R),
     ("GET /v1/health/checks/{service}", "/v1/health/checks/web", NODE_R + WEB_R),
     ("GET /v1/health/state/{state}", "/v1/health/state/any", NODE_R + WEB_R),
-    ("GET /v1/connect/intentions", "", WEB_R),
+    ("GET /v1/connect/intentions", "", INTENT_R),
     ("GET /v1/kv/{key}", "/v1/kv/k/?recurse", 'key_prefix "k/" { policy = "read" }'),
     ("GET /v1/kv/{key}", "/v1/kv/k/?keys", 'key_prefix "k/" { policy = "read" }'),
     ("GET /v1/session/info/{id}", "/v1/session/info/{session}", 'session "n1" { policy = "read" }'),
@@ -259,18 +262,21 @@ EMPTIED: list[tuple[str, str, str]] = [
     ("GET /v1/event/list", "", 'event "seen" { policy = "read" }'),
     ("GET /v1/config/{kind}", "/v1/config/service-defaults", WEB_R),
     ("GET /v1/canaries", "", WEB_R),
-    ("GET /v1/coordinate/nodes", "", NODE_R + RENTED_R),
+    ("GET /v1/coordinate/nodes", "", NODE_R),
     ("GET /v1/internal/service-virtual-ips", "", WEB_R + 'service "nat" { policy = "read" }'),
     ("GET /v1/internal/ui/locks", "", 'key "k/2" { policy = "read" }'),
-    ("GET /v1/internal/ui/services", "", NODE_R + WEB_R + PROXY_W + 'service "nat" { policy = "read" }'),
+    ("GET /v1/internal/ui/services", "", NODE_R + WEB_R + PROXY_R + 'service "nat" { policy = "read" }'),
     ("GET /v1/discovery/prometheus", "", NODE_R + WEB_R),
     ("GET /v1/mesh/external", "", RENTED_R),
     ("GET /v1/query", "", 'query "q" { policy = "read" }'),
 ]  # fmt: skip
 """Endpoints that show to each what it may see."""
 
-HELD = {"GET /v1/agent/monitor", "POST /v1/agent/connect/proxy/{id}/stream"}
-"""Answers without an end: tried in test_acl_api."""
+HELD = [
+    ("GET /v1/agent/monitor", "", None, AGENT_R),
+    ("POST /v1/agent/connect/proxy/{id}/stream", "/v1/agent/connect/proxy/new/stream", SIDECAR, WEB_W),
+]
+"""Like `REFUSED`, for responses without an end. Only their refusals are tried here."""
 ELSEWHERE = {
     "GET /v1/health/ingress/{service}", "PUT /v1/txn", "GET /v1/query/{id}/execute", "GET /v1/mesh/traffic",
     "GET /v1/mesh/status", "PUT /v1/mesh/simulate", "GET /v1/mesh/gateways", "GET /v1/internal/ui/service-kinds",
@@ -327,7 +333,7 @@ def test_every_endpoint_declares_its_required_permissions() -> None:
 
 
 def test_every_protected_endpoint_is_covered() -> None:
-    tried = {row[0] for row in REFUSED} | {row[0] for row in EMPTIED} | HELD | ELSEWHERE
+    tried = {row[0] for row in (*REFUSED, *EMPTIED, *HELD)} | ELSEWHERE
     assert {name for name, kind in KINDS.items() if kind != OPEN.kind} - tried == set()
 
 
@@ -367,26 +373,45 @@ def _path(row_path: str, pattern: str, ids: dict[str, str]) -> str:
     return path
 
 
-OTHER = 'key_prefix "" { policy = "write" } event_prefix "" { policy = "write" } query_prefix "" { policy = "write" }'
+ALTERNATIVES = {
+    "GET /v1/internal/kubernetes/clusters": "service:read *",
+    "PUT /v1/internal/service-cluster-ips": "node:write k8s-sync-prod",
+    "PUT /v1/catalog/deregister": "node:write n1",
+    **{f"GET /v1/connect/intentions{rest}": "intention:read a" for rest in ("", "/exact", "/{id}")},
+    **{f"GET /v1/query{rest}": "acl:write" for rest in ("", "/{id}", "/{id}/explain")},
+}
+"""The endpoints that accept another permission as well."""
+HIDDEN = {
+    "GET /v1/agent/service/{id}", "GET /v1/agent/health/service/id/{id}", "GET /v1/connect/intentions/exact",
+    "GET /v1/connect/intentions/{id}", "GET /v1/query/{id}", "GET /v1/query/{id}/explain",
+}  # fmt: skip
+"""To a token that may read others of its kind, these respond as if the object did not exist."""
 
 
-@pytest.mark.parametrize(("name", "path", "body", "rules"), REFUSED, ids=lambda value: str(value)[:60])
+def near_misses(name: str, rules: str) -> dict[Grant, str]:
+    """Return rules with every permission, except that one of those in ``rules`` is a level too low."""
+    others = [Grant.of(ALTERNATIVES[name])] if name in ALTERNATIVES else []
+    return {grant: all_but(grant, *others) for grant in grants_in(rules)}
+
+
+@pytest.mark.parametrize(("name", "path", "body", "rules"), REFUSED + HELD, ids=lambda value: str(value)[:60])
 async def test_denied_without_the_required_rule(node: Node, name: str, path: str, body: Any, rules: str) -> None:
     ids = await furnish(node)
     method, target = name.partition(" ")[0], _path(path, name, ids)
-    weak = await token_with(node.backend, "" if any(kind in rules for kind in ("key", "event", "query")) else OTHER)
-    for token in ("", weak):
+    tokens = {grant: await token_with(node.backend, weaker) for grant, weaker in near_misses(name, rules).items()}
+    rows_before = node.backend.machine.digest()
+    for lacking, token in {"a token": "", **tokens}.items():
         status, text, _ = await ask(node, method, target, token, json=body)
-        assert status == 403, (status, text)
-        assert text.startswith("Permission denied"), text
-    if "write" in rules:
-        weaker = await token_with(node.backend, rules.replace("write", "read"))
-        rows_before = node.backend.machine.digest()
-        status, text, _ = await ask(node, method, target, weaker, json=body)
-        assert (status, text[:17]) == (403, "Permission denied"), text
-        assert node.backend.machine.digest() == rows_before, "a refused write changes nothing"
+        if token and name in HIDDEN:
+            assert status == 404, (lacking, text)
+        else:
+            assert (status, text[:17]) == (403, "Permission denied"), (lacking, text)
+    assert node.backend.machine.digest() == rows_before, "a refused write changes nothing"
+    if (name, path, body, rules) in HELD:
+        return
     status, text, _ = await ask(node, method, target, await token_with(node.backend, rules), json=body)
     assert status != 403 or "Permission denied" not in text, text
+    assert status != 404 or name not in HIDDEN, text
     unfit = ("needs a cluster", "No node found", "AggregatedStatus")  # of these tests' single process; and a verdict
     assert status < 500 or any(words in text for words in unfit), (status, text)
 
@@ -406,6 +431,9 @@ async def test_results_are_empty_without_the_required_rule(node: Node, name: str
             assert json.loads(text) in ([], {}, None, {"Node": None, "Services": None}), text
         assert headers.get("X-Consul-Results-Filtered-By-ACLs") == ("true" if token else None)
         assert headers.get("X-Lictor-Results-Restricted") == (None if token else "all")
+    for lacking, weaker in near_misses(name, rules).items():
+        text = (await ask(node, "GET", target, await token_with(node.backend, weaker)))[1]
+        assert json.loads(text or "null") != whole, lacking
     status, text, headers = await ask(node, "GET", target, await token_with(node.backend, rules))
     assert status == 200, text
     shown = json.loads(text)
