@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator, Coroutine
 from types import SimpleNamespace
 
 import pytest
@@ -142,3 +143,109 @@ async def test_the_subtasks_of_a_request_take_turns_and_are_charged_to_it(cpu: C
     usage = scheduler().ledger.recent()[GREEDY]
     assert usage.requests == 1
     assert usage.cpu_s == pytest.approx(100 * STEP_S)
+
+
+def runs_at_once(request: Coroutine[object, None, None]) -> bool:
+    try:
+        request.send(None)
+    except StopIteration:
+        return True
+    return False
+
+
+async def test_a_node_that_joins_late_gets_only_its_share(cpu: Cpu) -> None:
+    early = asyncio.create_task(cpu.request(GREEDY, 400))
+    while cpu.used_s < 200 * STEP_S:  # noqa: ASYNC110 - only iterations advance it
+        await asyncio.sleep(0)
+    before_s = cpu.used_s
+    await cpu.request(Party("n2", "t1", "kv.list"), 100)
+    assert 180 * STEP_S < cpu.used_s - before_s < 220 * STEP_S
+    await early
+
+
+@pytest.mark.parametrize("step_s", [STEP_S, 1.0], ids=["a burst", "an overrun"])
+async def test_a_caller_that_returns_after_a_quiet_time_neither_waits_nor_owes(cpu: Cpu, step_s: float) -> None:
+    async def burst() -> None:
+        await cpu.burn(50)
+        cpu.used_s += step_s
+
+    await asyncio.gather(*(Work(GREEDY).run(burst()) for _ in range(4)))
+    for _ in range(2 * scheduling.REST_ITERATIONS):
+        await asyncio.sleep(0)
+    assert runs_at_once(cpu.request(GREEDY, 1))
+
+    other = asyncio.create_task(cpu.request(Party("n2", "t1", "kv.list"), 200))
+    before_s = cpu.used_s
+    await cpu.request(GREEDY, 50)
+    assert cpu.used_s - before_s < 120 * STEP_S
+    await other
+
+
+async def test_small_requests_skip_the_queue_for_as_long_as_they_are_few(cpu: Cpu) -> None:
+    for _ in range(100):
+        assert runs_at_once(cpu.request(GREEDY, 1))
+        await asyncio.sleep(0)
+
+
+async def test_a_request_is_urgent_only_within_the_block(cpu: Cpu) -> None:
+    async def look_up_token(work: Work) -> tuple[bool, bool]:
+        with scheduling.urgently():
+            inside = work.is_urgent
+        return inside, work.is_urgent
+
+    for is_urgent in (False, True):
+        work = Work(GREEDY, is_urgent=is_urgent)
+        assert await work.run(look_up_token(work)) == (True, is_urgent)
+
+
+async def test_calls_are_charged_to_a_request_only_while_it_runs(cpu: Cpu) -> None:
+    async def call() -> tuple[str, str]:
+        await asyncio.sleep(0)
+        return scheduling.charged_to()
+
+    assert await asyncio.gather(Work(GREEDY).run(call()), call()) == [("n1", "t1"), ("", "")]
+
+
+async def test_a_request_that_has_begun_is_not_rejected_for_waiting(
+    cpu: Cpu, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(scheduling, "WAIT_S_MAX", -1)
+    await cpu.request(GREEDY, 20)
+    assert scheduler().ledger.of(GREEDY).rejected == 0
+
+
+async def test_a_stream_is_charged_for_its_bytes(cpu: Cpu) -> None:
+    chunk = bytes(round(SLICE_S / scheduling.SEND_S_PER_BYTE))
+
+    async def chunks() -> AsyncIterator[bytes]:
+        for _ in range(20):
+            yield chunk
+
+    async def send() -> None:
+        async for _ in Work(GREEDY).stream(chunks()):
+            pass
+
+    sending = asyncio.create_task(send())
+    await asyncio.sleep(0)
+    assert not sending.done()
+    await sending
+    assert scheduler().ledger.recent()[GREEDY].sent_bytes == 20 * len(chunk)
+
+
+@pytest.mark.parametrize(("address", "head"), [("10.0.0.2", b""), ("10.0.0.1", b"GET /\nX-Consul-Token: other\n")])
+async def test_a_listener_does_not_keep_a_caller_behind_anothers_burst(address: str, head: bytes) -> None:
+    intake = Intake()
+    started: list[str] = []
+
+    def connect(name: str, address: str, head: bytes) -> None:
+        def start() -> None:
+            if intake.admits(start, address, head):
+                started.append(name)
+
+        start()
+
+    for _ in range(5 * REQUESTS_PER_ITERATION):
+        connect("greedy", "10.0.0.1", b"")
+    connect("other", address, head)
+    await asyncio.sleep(0)
+    assert "other" in started

@@ -63,3 +63,13 @@ def test_consuls_keys() -> None:
 )
 def test_a_value_that_cannot_apply_gets_a_warning(config: dict[str, Any], warning: str) -> None:
     assert warning in translated(**config)[1]
+
+
+def test_a_greedy_caller_that_returns_after_idling_is_modest_again() -> None:
+    rate = SharedRate(10, 10)
+    for _ in range(1000):
+        rate.admits("returning", 0)
+    now = 10 * WINDOW_S
+    for _ in range(1000):
+        rate.admits("greedy", now)
+    assert (rate.admits("returning", now), rate.admits("greedy", now)) == (True, False)
