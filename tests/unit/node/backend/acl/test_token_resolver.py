@@ -4,10 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from node.backend.acl.tokens import TokenResolver
+from node.backend.acl.tokens import TokenResolver, hash_secret
 from node.backend.interface import Contact, QueryResult
 from node.errors import NoLeader, Refused
+from raftstate.acl import READ
 from raftstate.model.rows.acl import Grants
+from raftstate.state import commands as c
+from tests.support.acl import token_with
+from tests.support.virtual_time import VirtualClock
+from tests.unit.node.api.dns.test_without_servers import LostServers
 
 CREATED_AT = 10
 
@@ -44,3 +49,49 @@ async def test_a_deletion_takes_effect_without_a_leader():
     backend.stale_index, backend.has_leader = CREATED_AT + 1, False
     with pytest.raises(Refused, match="ACL not found"):
         await tokens.resolve("secret")
+
+
+async def test_an_outage_keeps_the_last_permissions_of_a_token_and_does_not_revive_a_deleted_one():
+    servers = LostServers()
+    tokens = TokenResolver(servers)
+    narrowed, deleted = [await token_with(servers, f'key "{key}" {{ policy = "read" }}') for key in "ab"]
+    first, second = await tokens.resolve(narrowed), await tokens.resolve(deleted)
+    assert first.authorizer.allows("key", "a", READ)
+    policy_id = servers.machine.store.tokens.rows[first.accessor_id].policies[0]
+    for command in (c.DeletePolicy(policy_id), c.DeleteToken(second.accessor_id)):
+        (await servers.apply(command)).unwrap()
+    for error in ("ACL not found", "cannot be checked now", "cannot be checked now"):
+        assert not (await tokens.resolve(narrowed)).authorizer.allows("key", "a", READ)
+        with pytest.raises(Refused, match=error):
+            await tokens.resolve(deleted)
+        servers.stop()
+
+
+async def test_a_cached_token_expires_also_during_an_outage():
+    servers, clock = LostServers(), VirtualClock()
+    tokens = TokenResolver(servers, clock=clock.time)
+    secret = await token_with(servers, "", expiration_time="2999-01-01T00:00:00Z")
+    clock.now = (await tokens.resolve(secret)).expires_at
+    assert tokens.resolve_nowait(hash_secret(secret)) is None
+    servers.stop()
+    with pytest.raises(Refused, match="ACL not found"):
+        await tokens.resolve(secret)
+
+
+async def test_a_cached_token_follows_the_default_policy_both_ways():
+    tokens = TokenResolver(LaggingBackend())
+    for allow in (False, True, False):
+        tokens.set_default(allow=allow)
+        assert (await tokens.resolve("secret")).authorizer.allows("key", "a", READ) is allow
+
+
+async def test_a_token_that_was_denied_while_offline_works_again():
+    backend = LaggingBackend()
+    tokens = TokenResolver(backend)
+    tokens.deny_offline_after_s = 10
+    await tokens.resolve("secret")
+    backend.contact = lambda: Contact(False, 10_001)
+    with pytest.raises(Refused, match="cannot be checked now"):
+        await tokens.resolve("secret")
+    backend.contact = lambda: Contact(True, 9_999)
+    await tokens.resolve("secret")

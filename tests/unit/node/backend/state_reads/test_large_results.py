@@ -16,6 +16,7 @@ from raftstate.state import catalog_queries, ordered_rows
 from raftstate.state import commands as c
 from raftstate.state.result import Scan, scan_of
 from tests.support.local_backend import LocalBackend
+from tests.support.virtual_time import in_virtual_time
 
 
 async def test_a_change_replaces_few_pages_and_every_server_cuts_alike() -> None:
@@ -116,3 +117,35 @@ async def test_the_least_recently_used_results_are_dropped(monkeypatch: pytest.M
     for key in "abac":
         await source.read(key)
     assert [key for key in "abc" if source.results.peek(key, source, 1)] == ["a", "c"]
+
+
+@in_virtual_time
+async def test_a_result_is_dropped_only_after_idling_and_loaded_again_on_return() -> None:
+    source = Source()
+    for _ in range(3):
+        await source.read()
+        await asyncio.sleep(large_results.IDLE_S - 1)
+    assert source.loads == 1
+    await asyncio.sleep(2)
+    assert source.results.peek("", source, 1) is None
+    await source.read()
+    assert source.loads == 2
+
+
+@in_virtual_time
+async def test_replaced_and_dropped_results_free_their_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(large_results, "BYTES_MAX", 250_000)
+    source = Source()
+    await source.read("dropped")
+    await asyncio.sleep(large_results.IDLE_S + 1)
+    for source.index in (1, 2, 3):
+        await source.read("a")
+    await source.read("b")
+    assert [key for key in "ab" if source.results.peek(key, source, 3)] == ["a", "b"]
+
+
+async def test_rows_that_were_deleted_leave_the_next_version() -> None:
+    rows = [f"key-{number}" for number in range(1000)]
+    previous = await paginate(rows)
+    for remaining in (rows[:-1], rows[: len(previous.pages[0].rows)], rows[1:], []):
+        assert await paginate(remaining, previous) == remaining
