@@ -1,0 +1,232 @@
+"""What the leader concludes from silence, and what it forgets when a node or its leadership returns."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import AsyncMock
+
+import msgspec
+import pytest
+
+from node.backend.protocol.wire import ApplyReply, ApplyRequest, encode
+from node.config.settings import Liveness
+from node.errors import NoLeader
+from node.server.duties import leader_duties, liveness
+from node.server.duties.leader_duties import SLOW_TICK_S, LeaderDuties
+from raftstate.model.rows.acl import Token
+from raftstate.model.rows.kv import Session
+from raftstate.state import commands as c
+from raftstate.state.envelope import any_command
+from tests.support.state_log import Log
+from tests.support.virtual_time import in_virtual_time, loop_clock
+
+NODE_TTL_S = 5.0
+DEREGISTER_AFTER_S = 60.0
+SESSION_ENDS_S = 20.0
+"""Twice its TTL."""
+_commands = msgspec.msgpack.Decoder(any_command())
+
+
+class Server:
+    """A replica and its backend, with the node ``n1``."""
+
+    id = node = host_id = "server-1"
+    members = tuple
+
+    def __init__(self) -> None:
+        self.log = Log()
+        self.log.node("n1")
+        self.machine = self.log.machine
+        self.store = self.machine.store
+        self.reads = AsyncMock()
+        self.writes = self
+        self.is_leader = False
+        self.has_quorum = True
+        self.is_secondary = False
+        self.require_agreed_clock = AsyncMock()
+        self.duties = LeaderDuties(
+            self,
+            self,
+            AsyncMock(),
+            Liveness(node_ttl_s=NODE_TTL_S, deregister_after_s=DEREGISTER_AFTER_S),
+            require_agreed_clock=self.require_agreed_clock,
+            is_secondary=lambda: self.is_secondary,
+        )
+
+    def on_leader(self, listener: Callable[[str], None]) -> None:
+        self._on_leader = listener
+
+    def status(self) -> Any:
+        return SimpleNamespace(members=(), leader=self.id, last_contact_s={})
+
+    async def apply_raw(self, request: ApplyRequest, timeout_s: float) -> bytes:
+        if not self.has_quorum:
+            raise NoLeader
+        applied = self.log.apply(_commands.decode(request.command))
+        return encode(ApplyReply(self.log.index, applied.value))
+
+    async def lead(self, *, is_leader: bool = True) -> None:
+        self.is_leader = is_leader
+        self._on_leader("")
+        await asyncio.sleep(0.01)
+
+    async def heartbeats(self, seconds: int) -> None:
+        for _ in range(seconds):
+            self.duties.record_heartbeats(["n1"])
+            await asyncio.sleep(1)
+
+    @property
+    def health(self) -> str:
+        check = self.store.checks.rows.get(("n1", "serfHealth"))
+        return "deregistered" if check is None else check.status
+
+    async def create_session(self, id: str = "s1", ttl: str = "10s") -> None:
+        self.log.do(c.SessionCreate(Session(id, "n1", ttl=ttl, node_checks=())))
+        await asyncio.sleep(0)
+
+    async def session_ends_after(self, seconds: float) -> bool:
+        await asyncio.sleep(seconds - 1)
+        was_there = "s1" in self.store.sessions.rows
+        await asyncio.sleep(2)
+        return was_there and "s1" not in self.store.sessions.rows
+
+
+@pytest.fixture(autouse=True)
+def instant_catalog_reads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The pause between them depends on how long they take."""
+    monkeypatch.setattr(liveness, "PAUSE_S_MAX", 0)
+    monkeypatch.setattr(leader_duties, "removable", lambda *status, **limits: None)
+
+
+@asynccontextmanager
+async def leader() -> AsyncIterator[Server]:
+    server = Server()
+    server.duties.start()
+    await server.lead()
+    yield server
+    await server.duties.stop()
+
+
+@in_virtual_time
+async def test_a_node_fails_and_recovers_repeatedly() -> None:
+    async with leader() as server:
+        for _ in range(2):
+            await server.heartbeats(10)
+            await asyncio.sleep(NODE_TTL_S - 2)
+            assert server.health == "passing"
+            await asyncio.sleep(2)
+            assert server.health == "critical"
+
+
+@in_virtual_time
+async def test_only_an_uninterrupted_failure_deregisters_a_node() -> None:
+    async with leader() as server:
+        await asyncio.sleep(DEREGISTER_AFTER_S)
+        await server.heartbeats(2)
+        await asyncio.sleep(DEREGISTER_AFTER_S)
+        assert server.health == "critical"
+        await asyncio.sleep(NODE_TTL_S + 1)
+        assert server.health == "deregistered"
+
+
+@in_virtual_time
+async def test_a_reelected_leader_counts_a_nodes_failure_from_its_election() -> None:
+    async with leader() as server:
+        await asyncio.sleep(DEREGISTER_AFTER_S - 5)
+        await server.lead(is_leader=False)
+        await server.lead()
+        await asyncio.sleep(DEREGISTER_AFTER_S - 5)
+        assert server.health == "critical"
+
+
+@in_virtual_time
+async def test_a_reelected_leader_gives_each_node_a_full_deadline() -> None:
+    async with leader() as server:
+        await asyncio.sleep(NODE_TTL_S - 1)
+        await server.lead(is_leader=False)
+        await server.lead()
+        await asyncio.sleep(NODE_TTL_S - 1)
+        assert server.health == "passing"
+
+
+@in_virtual_time
+async def test_a_reelected_leader_gives_each_session_a_full_deadline() -> None:
+    async with leader() as server:
+        await server.create_session()
+        await asyncio.sleep(SESSION_ENDS_S - 2)
+        await server.lead(is_leader=False)  # the session is renewed at the other leader
+        assert not server.duties.is_session_live("s1")
+        await asyncio.sleep(5)
+        await server.lead()
+        assert await server.session_ends_after(SESSION_ENDS_S)
+
+
+@in_virtual_time
+async def test_a_renewal_restarts_a_sessions_deadline_and_one_without_a_ttl_has_none() -> None:
+    async with leader() as server:
+        await server.create_session()
+        await server.create_session("forever", ttl="")
+        await asyncio.sleep(SESSION_ENDS_S - 2)
+        assert server.duties.is_session_live("s1")
+        for id in ("s1", "forever"):
+            server.duties.session_renewed(id)
+        assert await server.session_ends_after(SESSION_ENDS_S)
+        assert not server.duties.is_session_live("s1")
+        assert "forever" in server.store.sessions.rows
+
+
+@in_virtual_time
+async def test_a_stalled_leader_blames_neither_nodes_nor_sessions() -> None:
+    async with leader() as server:
+        await server.create_session()
+        await asyncio.sleep(1.1)
+        loop_clock().sleep(10 * SESSION_ENDS_S)
+        await asyncio.sleep(2)
+        assert (server.health, list(server.store.sessions.rows)) == ("passing", ["s1"])
+
+
+@in_virtual_time
+async def test_a_follower_decides_nothing() -> None:
+    async with leader() as server:
+        await server.create_session()
+        await asyncio.sleep(NODE_TTL_S + 1)
+        await server.lead(is_leader=False)
+        index = server.log.index
+        await server.heartbeats(1)
+        await asyncio.sleep(2 * DEREGISTER_AFTER_S)
+        assert server.log.index == index
+
+
+@in_virtual_time
+async def test_decisions_that_could_not_be_written_are_made_again() -> None:
+    async with leader() as server:
+        await server.create_session()
+        server.has_quorum = False
+        await asyncio.sleep(SESSION_ENDS_S + 2)
+        server.has_quorum = True
+        await asyncio.sleep(SESSION_ENDS_S + 2)
+        assert (server.health, server.store.sessions.rows) == ("critical", {})
+
+
+@in_virtual_time
+async def test_expired_tokens_are_deleted_only_by_their_owner_and_with_an_agreed_clock() -> None:
+    async with leader() as server:
+        for number, (year, is_local) in enumerate(((2001, False), (2001, True), (2999, True))):
+            id = f"00000000-0000-4000-8000-10000000000{number}"
+            token = Token(id, str(number), local=is_local, expiration_time=f"{year}-01-01T00:00:00Z")
+            server.store.tokens.put(id, token)
+
+        async def remaining() -> list[str]:
+            await asyncio.sleep(SLOW_TICK_S)
+            return [row.secret_hash for row in server.store.tokens.rows.values() if row.expiration_time]
+
+        server.is_secondary = True
+        server.require_agreed_clock.side_effect = [NoLeader(), None, None]
+        assert await remaining() == ["0", "1", "2"]
+        assert await remaining() == ["0", "2"]
+        server.is_secondary = False
+        assert await remaining() == ["2"]
