@@ -10,7 +10,7 @@ from cli.api.client import Api
 from cli.errors import CliError, UserFacingError
 from cli.terminal.flags import Args, Flag
 from cli.terminal.output import called_as_consul, echo, print_json
-from node.api.client.client import Params
+from node.api.client.subject import Read
 
 JSON_FLAG = Flag("json", 'print {"Changed": BOOLEAN}, and all other output to standard error', switch=True)
 
@@ -55,13 +55,13 @@ def reporting_changes(args: Args, state: Callable[[], object]) -> Iterator[None]
         report.is_changed = state() != before
 
 
-def stored(api: Api, path: str, params: Params = ()) -> object:
-    """Return the API's response for a path, as a state for `reporting_changes`.
+def stored(api: Api, read_of: Callable[[Api], Read[object]]) -> object:
+    """Return the response to a read, as a state for `reporting_changes`.
 
     A read that fails, or that ACLs filter, equals nothing else. The command then goes on, and reports a change.
     """
     try:
-        response = api.copy_with(wait_s=0.0).get(path, params, allow_404=True)
+        response = read_of(api.copy_with(wait_s=0.0)).send(accepted=(404,))
     except UserFacingError:
         return object()
     if response.is_filtered:

@@ -11,16 +11,8 @@ from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Flag, duration
 from cli.terminal.output import note
 from node.api.client.address import DEFAULT_ADDRESS, AgentAddress
-from node.api.client.client import (
-    DEFAULT_WAIT_S,
-    FILTERED_HEADER,
-    RESTRICTED_HEADER,
-    UNREACHABLE_ADVICE,
-    ApiClient,
-    ClientOptions,
-    Params,
-    Response,
-)
+from node.api.client.client import DEFAULT_WAIT_S, UNREACHABLE_ADVICE, ApiClient, ClientOptions
+from node.api.client.response import FILTERED_HEADER, RESTRICTED_HEADER, Response
 from node.api.client.tls_settings import TlsSettings
 
 API_FLAGS = (
@@ -86,14 +78,7 @@ class Api(ApiClient):
             prints_json=args.boolean("json"),
         )
 
-    def rows(self, path: str, params: Params = (), *, allow_404: bool = False) -> Any:
-        """Read and decode a list; see :meth:`report_filtered`. With ``allow_404``, a 404 is an empty list."""
-        response = self.get(path, params, allow_404=allow_404)
-        rows = response.json() if response.status == 200 else []
-        self.report_filtered(response, is_empty=not rows)
-        return rows
-
-    def report_filtered(self, response: Response, *, is_empty: bool) -> None:
+    def report_filtered(self, response: Response[Any], *, is_empty: bool) -> None:
         """Print a note if ACLs filtered the response.
 
         Raises UserFacingError if nothing is left, because an empty table would suggest that nothing exists.

@@ -33,7 +33,6 @@ def warning_of(api: Api, change: dict[str, Any]) -> Iterator[None]:
 def _fetch(api: Api, changes: list[dict[str, Any]]) -> list[str] | None:
     """Return None on any error: warnings never change a command's outcome, and older agents lack the endpoint."""
     try:
-        warnings = api.copy_with(wait_s=min(api.wait_s, WAIT_S)).put("/v1/batch/warnings", changes).json()
+        return api.copy_with(wait_s=min(api.wait_s, WAIT_S)).config.batch_warnings(changes)
     except UserFacingError:
         return None
-    return list(map(str, warnings)) if isinstance(warnings, list) else []

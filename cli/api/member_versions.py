@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 from cli.terminal.output import name_list
+
+if TYPE_CHECKING:
+    from node.api.client.results import MemberRow
+
 
 UNKNOWN = "unknown"
 EARLY_RELEASES = "0.1.0-0.3.0"
@@ -18,12 +22,12 @@ def display_version(reported: str | None) -> str:
     return EARLY_RELEASES if reported == "0.1.0" else reported or UNKNOWN
 
 
-def version_of(member: Mapping[str, Any]) -> str:
+def version_of(member: MemberRow) -> str:
     """Return a member's version as it is shown to users."""
     return display_version((member.get("Tags") or {}).get("lictor"))
 
 
-def by_version(members: Iterable[Mapping[str, Any]]) -> dict[str, list[str]]:
+def by_version(members: Iterable[MemberRow]) -> dict[str, list[str]]:
     """Return the names of the live members, grouped by version."""
     groups: dict[str, list[str]] = {}
     for member in members:
@@ -32,7 +36,7 @@ def by_version(members: Iterable[Mapping[str, Any]]) -> dict[str, list[str]]:
     return groups
 
 
-def mixed_versions(members: Iterable[Mapping[str, Any]]) -> str:
+def mixed_versions(members: Iterable[MemberRow]) -> str:
     """Return a warning that lists the members by version; empty if all live members report the same one."""
     groups = by_version(members)
     if len(groups) < 2:

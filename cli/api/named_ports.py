@@ -12,7 +12,7 @@ from cli.api.client import Api
 from cli.errors import UserFacingError
 from cli.terminal.flags import Flag, port
 from cli.terminal.output import note
-from node.api.client.client import ApiClient, quote
+from node.api.client.client import ApiClient
 from raftstate.model.rows.ports import port_name_problem, ports_from_pairs, ports_problem
 
 WAIT_S = 3.0
@@ -42,9 +42,7 @@ def warn_about_upstream_ports(api: ApiClient, registration: Any) -> None:
 
         with suppress(UserFacingError):
             quick = Api.like(api, wait_s=min(api.wait_s, WAIT_S))
-            rows = [
-                row for view in ("service", "connect") for row in quick.rows(f"/v1/catalog/{view}/{quote(service)}")
-            ]
+            rows = [*quick.catalog.service(service).rows(), *quick.catalog.proxies(service).rows()]
             lists = (
                 (row.get("ServiceProxy") or {}).get("LocalServicePorts") or row.get("ServicePorts") for row in rows
             )

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
 from difflib import SequenceMatcher
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -16,17 +16,17 @@ from cli.errors import CliError, Rejected
 from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
 from cli.terminal.output import Styled, echo, note, one_line, print_table
 from cli.terminal.rows import print_if_json
+from node.api.client.subject import Read
 from node.backend.protocol import audit_log_rpcs as rpcs
 from node.backend.protocol.audit_log_rpcs import Change, Listing, Record, ServerStatus, Verification
 from raftstate.clock import utc_now
 from raftstate.model.reason_codes import NOT_FOUND, UNSUPPORTED
 
-PATH = "/v1/operator/audit-log"
 CHANGES_SHOWN = 10
 HOURS = {"d": 24, "w": 7 * 24}
-LINKS = {"Policies": "/v1/acl/policies", "Roles": "/v1/acl/roles"}
-"""The fields of tokens and roles that hold IDs, and where their names are."""
 JSON_FLAG = Flag("json", "print JSON", switch=True)
+
+T = TypeVar("T")
 
 commands = Commands()
 
@@ -49,9 +49,9 @@ def moment(text: str) -> str:
         raise ValueError("expected a duration such as 2h or 7d, or a time such as 2026-01-31T09:00") from None
 
 
-def _get(args: Args, path: str, params: Sequence[tuple[str, str]], wait_s: float) -> Any:
+def _fetch(read: Read[T], takes_s: float) -> T:
     try:
-        return Api.of(args).get(path, params, blocking_wait_s=wait_s).json()
+        return read.fetch(takes_s=takes_s)
     except Rejected as error:
         if error.reason in (NOT_FOUND, UNSUPPORTED):  # 0.4.0 or older
             raise CliError("this agent or its server has no audit log yet: upgrade it first") from None
@@ -85,7 +85,8 @@ def list_records(args: Args) -> None:
     names = ("prefix", "actor", "type", "outcome", "since", "until")
     params = [(name, args.text(name)) for name in names if args.given(name)]
     params += [("limit", str(args.number("limit") if args.given("limit") else 50))]
-    result = _get(args, PATH, [*params, *(("object", id) for id in args.texts("object"))], rpcs.LIST_TIMEOUT_S)
+    params += [("object", id) for id in args.texts("object")]
+    result = _fetch(Api.of(args).operator.audit_log(params), rpcs.LIST_TIMEOUT_S)
     listing = msgspec.convert(result, Listing)
     _require_enabled(listing.servers)
     if not print_if_json(args, result["Records"][::-1]):
@@ -104,11 +105,13 @@ def list_records(args: Args) -> None:
 def _name_links(args: Args, changes: list[Change]) -> None:
     """Replace the IDs of the policies and roles that still exist with their names."""
     changes = [change for change in changes if change.object.startswith(("token/", "role/"))]
-    for field, path in LINKS.items():
+    for field in ("Policies", "Roles"):
         all_sides = (side for change in changes for side in (change.before, change.after))
         sides = [side for side in all_sides if side and field in side]
         if sides:
-            names = {row["ID"]: row["Name"] for row in Api.of(args).get(path).json()}
+            acl = Api.of(args).acl
+            objects = acl.policies if field == "Policies" else acl.roles
+            names = {row["ID"]: row["Name"] for row in objects.all().fetch()}
             for side in sides:
                 side[field] = [names.get(id, id) for id in side[field]]
 
@@ -196,7 +199,7 @@ def verify(args: Args) -> int:
 
     The exit code is 1 if a record was edited, removed or truncated, or if a server could not be checked.
     """
-    result = _get(args, f"{PATH}/verify", (), rpcs.VERIFY_TIMEOUT_S)
+    result = _fetch(Api.of(args).operator.audit_log_verification(), rpcs.VERIFY_TIMEOUT_S)
     report = msgspec.convert(result, Verification)
     _require_enabled([scan.status for scan in report.servers])
     if print_if_json(args, result):

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 from cli.terminal.flags import Args
 from cli.terminal.output import print_json, print_table
 
-Columns = Mapping[str, str | Callable[[dict[str, Any]], object]]
+R = TypeVar("R", bound=Mapping[str, object])
+Columns = Mapping[str, str | Callable[[R], object]]
 """Maps a column heading to the field it shows (a dash if empty), or to a function of the row."""
 
 
@@ -19,7 +20,7 @@ def print_if_json(args: Args, value: Any) -> bool:
     return args.boolean("json")
 
 
-def print_rows(args: Args, rows: Sequence[dict[str, Any]], columns: Columns, *, empty: str = "") -> None:
+def print_rows(args: Args, rows: Sequence[R], columns: Columns[R], *, empty: str = "") -> None:
     """Print rows as a table, or as JSON with ``-json``. ``empty`` is the message if there are none."""
     if not print_if_json(args, rows):
         print_table(
@@ -27,7 +28,7 @@ def print_rows(args: Args, rows: Sequence[dict[str, Any]], columns: Columns, *, 
         )
 
 
-def _cell(row: dict[str, Any], column: str | Callable[[dict[str, Any]], object]) -> object:
+def _cell(row: R, column: str | Callable[[R], object]) -> object:
     if callable(column):
         return column(row)
     value = row.get(column)

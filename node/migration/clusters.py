@@ -10,7 +10,7 @@ from pathlib import Path
 
 import msgspec
 
-from node.api.client.client import PROBE_TIMEOUT_S, ApiClient
+from node.api.client.client import PROBE_TIMEOUT_S, ROUTES, ApiClient
 from node.api.client.errors import CONNECTION_LIMIT_ADVICE
 from node.api.client.idle_connections import IdleConnections
 from node.backend.protocol.migration_rpcs import (
@@ -29,10 +29,12 @@ from raftstate.model.wire import to_msgpack
 from raftstate.state.commands import MigrationCommand
 from raftstate.user_errors import UserFacingError
 
+ROUTES.load_subjects()
+
+
 POLL_S = 0.1
 MIRROR_WAIT_S = 60.0
 _CLOSED_ADVICE = f"if this host has many watches of keys, {CONNECTION_LIMIT_ADVICE}"
-_INTERNAL = "/v1/internal/migration"
 
 
 def wait_for(obstacle: Callable[[], str], timeout_s: float) -> None:
@@ -62,7 +64,7 @@ class Consul:
         problem = ""
         for server in sorted(self.servers, key=lambda server: server is not self._preferred):
             try:
-                if server.copy_with(wait_s=0).get("/v1/status/leader").json():
+                if server.copy_with(wait_s=0).raft.leader().fetch():
                     self._preferred = server
                     return server
                 problem = "it has no leader"
@@ -79,7 +81,7 @@ class Consul:
         running = self.running()
         by_name: dict[str, ApiClient] = {}
         for server in running:
-            by_name.setdefault(server.get("/v1/agent/self").json()["Config"]["NodeName"], server)
+            by_name.setdefault(server.agent.info().fetch()["Config"]["NodeName"], server)
         return Consul([server for server in self.servers if server in by_name.values() or server not in running])
 
     def listening(self) -> list[ApiClient]:
@@ -157,27 +159,27 @@ class Lictor(StatusSource):
         self.api = api.copy_with(headers={MIRROR_HEADER: "1"})
 
     def status(self) -> MigrationStatus:
-        response = self.api.get("/v1/operator/migration", allow_404=True)
-        if response.status == 404:
+        status = self.api.migration.status().find()
+        if status is None:
             raise MigrationError(
                 f"{self.api.address} runs Consul or an older release: use the address of a Lictor server"
             )
-        return msgspec.convert(response.json(), MigrationStatus)
+        return msgspec.convert(status, MigrationStatus)
 
     def nodes(self) -> dict[str, WholeNode]:
         """Return the catalog by node name. Only the nodes of agents have their instances and checks."""
-        nodes = msgspec.json.decode(self.api.get(f"{_INTERNAL}/nodes").body, type=list[WholeNode])
+        nodes = msgspec.json.decode(self.api.migration.nodes().send().body, type=list[WholeNode])
         return {whole.node.node: whole for whole in nodes}
 
     def token_versions(self) -> dict[str, str]:
         """Return the versions of the copies of Consul's tokens."""
-        return dict(self.api.get(f"{_INTERNAL}/tokens").json())
+        return self.api.migration.token_versions().fetch()
 
     def write(self, command: MigrationCommand, secret: str = "") -> bool:
         """Apply a command once, and return its result."""
         rpc = WriteMigration(to_msgpack(command), secret, uuid.uuid4().hex)
-        return bool(self.api.put(f"{_INTERNAL}/write", to_msgpack(rpc)).json())
+        return self.api.migration.apply(to_msgpack(rpc))
 
     def report(self, report: MirrorReport) -> bool:
         """Send a report, and return whether its mirror is the active one."""
-        return bool(self.api.put(f"{_INTERNAL}/report", to_msgpack(ReportMirror(report))).json())
+        return self.api.migration.report(to_msgpack(ReportMirror(report)))

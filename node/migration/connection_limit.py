@@ -6,12 +6,16 @@ Source: ``github.com/hashicorp/go-connlimit``. Consul closes a further connectio
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
-from typing import Any
+from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
 
 from node.api.client.client import ApiClient
 from node.api.client.errors import CONNECTION_LIMIT_ADVICE
 from raftstate.user_errors import UserFacingError
+
+if TYPE_CHECKING:
+    from node.api.client.results import AgentSelf
+
 
 RESERVED_CONNECTIONS = 20
 """For short requests, and for the mirror and the handover if Lictor's leader runs on the same host."""
@@ -26,8 +30,9 @@ def limit_warnings(servers: Sequence[ApiClient]) -> Iterator[str]:
 
     Consul counts blocking queries for the whole datacenter only, so this is an upper bound for any one host.
     """
-    agents = [server.get("/v1/agent/self").json() for server in servers]
-    limit = min(filter(None, (agent["DebugConfig"].get("HTTPMaxConnsPerClient") for agent in agents)), default=0)
+    agents = [server.agent.info().fetch() for server in servers]
+    configs: list[Mapping[str, Any]] = [agent["DebugConfig"] for agent in agents]  # Consul's has other fields
+    limit = min(filter(None, (config.get("HTTPMaxConnsPerClient") for config in configs)), default=0)
     if limit <= 0:
         return
     available = limit - RESERVED_CONNECTIONS
@@ -48,7 +53,7 @@ def limit_warnings(servers: Sequence[ApiClient]) -> Iterator[str]:
         )
 
 
-def _goroutines(agent: Any) -> int:
+def _goroutines(agent: AgentSelf) -> int:
     """Each blocking query has at least one."""
     return int(agent["Stats"]["runtime"]["goroutines"])
 
@@ -59,12 +64,12 @@ def _blocking_queries(servers: Sequence[ApiClient]) -> int:
     deadline = time.monotonic() + METRICS_WAIT_S
     while (silent := [server for server in servers if counts[server] is None]) and time.monotonic() < deadline:
         for server in silent:
-            server.get("/v1/session/list", {"stale": "", "index": "1", "wait": "1ms"})
+            server.sessions.all().send({"stale": "", "index": "1", "wait": "1ms"})
         time.sleep(POLL_S)
         counts |= {server: _published_count(server) for server in silent}
     return sum(filter(None, counts.values()))
 
 
 def _published_count(server: ApiClient) -> int | None:
-    gauges = server.get("/v1/agent/metrics").json()["Gauges"]
+    gauges = server.agent.metrics().fetch()["Gauges"]
     return next((int(gauge["Value"]) for gauge in gauges if gauge["Name"].endswith(_GAUGE)), None)

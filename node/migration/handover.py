@@ -7,7 +7,7 @@ import time
 import uuid
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
-from typing import Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, TypeVar, cast
 
 from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
@@ -25,6 +25,10 @@ from raftstate.model.rows.migration import Phase
 from raftstate.model.wire import to_msgpack
 from raftstate.state.commands import EndMigration, SetMigrationPhase, StageHandover
 from raftstate.user_errors import UserFacingError
+
+if TYPE_CHECKING:
+    from node.api.client.results import SessionRow
+
 
 T = TypeVar("T")
 DRAIN_S = 1.0
@@ -109,7 +113,7 @@ def require_only_servers(servers: Consul, lictor: Lictor) -> None:
             f"these hosts still run Consul: {', '.join(clients)}. Run lictor migrate host on each, or "
             "consul force-leave for one that is gone"
         )
-    named = {server.get("/v1/agent/self").json()["Config"]["NodeName"] for server in servers.running()}
+    named = {server.agent.info().fetch()["Config"]["NodeName"] for server in servers.running()}
     for name in catalog.servers():
         server = catalog.nodes[name]
         if name not in named and server.status_of(SERF_HEALTH) == PASSING:
@@ -131,7 +135,7 @@ def programs_on_servers(consul: ApiClient, catalog: ConsulCatalog, lictor: Licto
         for service in catalog.nodes[name].services:
             if service.id != SERVER_SERVICE:
                 yield f"service {service.id} on Consul's server {name}"
-    for session in consul.get("/v1/session/list").json():
+    for session in consul.sessions.all().fetch():
         subject = f"session {session['Name'] or session['ID']} on Consul's server {session['Node']}"
         if session["Node"] in shared:
             if checks := _other_checks(session):  # they get to Lictor's server only after the handover
@@ -140,8 +144,9 @@ def programs_on_servers(consul: ApiClient, catalog: ConsulCatalog, lictor: Licto
             yield subject
 
 
-def _other_checks(session: Any) -> list[str]:
-    node_checks = (*(session.get("Checks") or ()), *(session.get("NodeChecks") or ()))
+def _other_checks(session: SessionRow) -> list[str]:
+    legacy_checks = cast("list[str] | None", session.get("Checks"))  # only Consul has this field
+    node_checks = (*(legacy_checks or ()), *(session.get("NodeChecks") or ()))
     service_checks = (check["ID"] for check in session.get("ServiceChecks") or ())
     return [check_id for check_id in (*node_checks, *service_checks) if check_id != SERF_HEALTH]
 
@@ -180,7 +185,7 @@ def _keys_in_lock_delay(consul: ApiClient, snapshot: ConsulSnapshot) -> Iterator
     for start in range(0, len(keys), TXN_OPERATIONS_MAX):
         batch = keys[start : start + TXN_OPERATIONS_MAX]
         try:
-            consul.put("/v1/txn", [{"KV": {"Verb": "lock", "Key": key, "Session": session}} for key in batch])
+            consul.catalog.transact([{"KV": {"Verb": "lock", "Key": key, "Session": session}} for key in batch])
         except Rejected as rejection:
             if rejection.status != 409:
                 raise

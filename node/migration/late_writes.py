@@ -6,7 +6,8 @@ import threading
 from collections.abc import Sequence
 from contextlib import suppress
 
-from node.api.client.client import ApiClient
+from node.api.client.client import ROUTES, ApiClient
+from node.api.client.subjects.kv import key_path
 from node.migration.errors import MigrationError
 from raftstate.user_errors import UserFacingError
 
@@ -14,11 +15,14 @@ WAIT_S = 5
 RETRY_S = 0.1
 
 
+_KEYS_PATH = key_path("")
+
+
 class LateWrites:
     """Watches lists on every server, from now until `close`."""
 
     def __init__(self, servers: Sequence[ApiClient], settings_paths: Sequence[str], snapshot_index: int) -> None:
-        self._paths = ("/v1/kv/", "/v1/session/list", *settings_paths)
+        self._paths = (_KEYS_PATH, ROUTES.sessions.all().path, *settings_paths)
         self.snapshot_index = snapshot_index
         self._changed_path = ""
         self._stopped = threading.Event()
@@ -62,7 +66,7 @@ class LateWrites:
             self._stopped.wait(RETRY_S)
 
     def _read(self, server: ApiClient, path: str, params: dict[str, str]) -> None:
-        if path == "/v1/kv/":
+        if path == _KEYS_PATH:
             params = params | {"keys": "", "separator": "/"}
         response = server.get(path, params, allow_404=True, blocking_wait_s=WAIT_S)
         if int(response.headers.get("X-Consul-Index", 0)) > self.snapshot_index:

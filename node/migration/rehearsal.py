@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
-from node.api.client.client import ApiClient, key_path
+from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
 from node.backend.interface import Backend
 from node.backend.protocol.migration_rpcs import MigrationStatus
@@ -48,8 +48,8 @@ def _cluster_like(api: ApiClient, status: MigrationStatus) -> ScratchCluster:
     cluster = ScratchCluster(api.own_datacenter, acl_enabled=bool(status.acl_default_policy))
     if not status.can_delegate:
         cluster = replace(cluster, level=c.StartMigration.since_level)
-    response = api.get("/v1/agent/settings", accepted=(403, 404))  # 0.6.0 lacks it
-    for setting in response.json() if response.status == 200 else ():
+    settings = api.agent.settings().find(absent=(403, 404))  # 0.6.0 lacks it
+    for setting in settings or ():
         if setting["Name"] == _SIZE_LIMIT:
             cluster = replace(cluster, command_bytes_max=int(setting["Value"]))
     return cluster
@@ -76,7 +76,7 @@ def _copy_settings(consul: ApiClient, copy: Lictor, status: MigrationStatus, mig
 def _undecodable_keys(consul: ApiClient, keys: Iterable[str]) -> Iterator[str]:
     """Consul's JSON replaces the bytes of a name that are not UTF-8. Its snapshot has them, and cannot be read."""
     for key in keys:
-        if "\N{REPLACEMENT CHARACTER}" in key and consul.get(key_path(key), allow_404=True).status == 404:
+        if "\N{REPLACEMENT CHARACTER}" in key and consul.kv.entries(key).find() is None:
             yield f"key {key[:_NAME_CHARS_MAX]}: its name is not valid UTF-8: rename it"
 
 

@@ -61,7 +61,7 @@ def take_snapshot(consul: ApiClient) -> ConsulSnapshot:
 
 
 def _download(consul: ApiClient) -> ConsulSnapshot:
-    response = consul.get("/v1/snapshot", blocking_wait_s=TIMEOUT_S)
+    response = consul.snapshots.download_whole(takes_s=TIMEOUT_S)
     try:
         snapshot = ConsulSnapshot(int(response.headers["X-Consul-Index"]))
         with tarfile.open(fileobj=io.BytesIO(response.body)) as files:
@@ -75,12 +75,12 @@ def _download(consul: ApiClient) -> ConsulSnapshot:
 
 def read_keys_and_sessions(consul: ApiClient) -> ConsulSnapshot:
     """Return these parts of a snapshot, from the API, which does not reveal the CA's key. Raises UserFacingError."""
-    keys = consul.get("/v1/kv/", {"recurse": ""}, allow_404=True, blocking_wait_s=TIMEOUT_S)
+    keys = consul.kv.entries("", recurse=True).send(accepted=(404,), takes_s=TIMEOUT_S)
     snapshot = ConsulSnapshot(int(keys.headers.get("X-Consul-Index", 0)))
     for row in keys.json() if keys.status == 200 else ():
         _add(snapshot, archive.KEY, _record(row) | {b"Value": base64.b64decode(row["Value"] or "")})
-    for row in consul.get("/v1/session/list").json():
-        _add(snapshot, archive.SESSION, _record(row))
+    for session in consul.sessions.all().fetch():
+        _add(snapshot, archive.SESSION, _record(session))
     return snapshot
 
 

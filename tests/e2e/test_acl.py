@@ -340,7 +340,7 @@ def test_gateways_need_only_the_permission_for_their_own_name(cluster: Guarded, 
 
         def healthy() -> set[str]:
             api = Api(cluster.hosts["server-1"], token=cluster.root)
-            return {row["Node"]["Node"] for row in api.rows("/v1/health/service/edge-sidecar-proxy?passing=1")}
+            return {row["Node"]["Node"] for row in api.health.service("edge-sidecar-proxy", passing=True).rows()}
 
         assert wait_until(lambda: healthy() == set(commands), PATIENCE_S), healthy()
     refused = cluster.lictor("services", "register", "-name", "edge-sidecar-proxy", token=token, fails=True)

@@ -117,7 +117,7 @@ def test_what_was_deleted_here_stays_deleted_when_permissions_return(consul, lic
     lictor.write("DELETE", "/v1/kv/app/limit")
     lictor.write("DELETE", "/v1/connect/intentions/exact", params={"source": "a", "destination": "ipp"})
     lictor.write("DELETE", "/v1/config/service-defaults/ipp")
-    lictor.write("DELETE", f"/v1/query/{lictor.rows('/v1/query')[0]['ID']}")
+    lictor.write("DELETE", f"/v1/query/{lictor.get('/v1/query').json()[0]['ID']}")
     lictor.put("/v1/catalog/deregister", {"Node": "printer"})
     remaining = _objects(lictor)
     for rules in ('acl = "write"', FULL, FULL + 'service "ipp" { policy = "deny" }', FULL):
@@ -254,7 +254,9 @@ def test_every_kind_of_deletion_is_imported(consul, lictor):
     importer.step()
     paths = ["/v1/kv/app/limit", "/v1/config/service-defaults/ipp", "/v1/config/proxy-defaults/global"]
     for path in ("/v1/query", "/v1/connect/intentions"):
-        paths += [f"{path}/{row['ID']}" for row in sorted(consul.rows(path), key=lambda row: row["CreateIndex"])]
+        paths += [
+            f"{path}/{row['ID']}" for row in sorted(consul.get(path).json(), key=lambda row: row["CreateIndex"])
+        ]
     for path in paths:
         consul.write("DELETE", path)
         changes, skipped = importer.step()
@@ -267,7 +269,7 @@ def _edit(consul, rng, number):
     path = f"/v1/acl/{kind}" if plural else "/v1/connect/intentions"
 
     def own(plural):
-        rows = consul.rows(f"/v1/acl/{plural}" if plural else path)
+        rows = consul.get(f"/v1/acl/{plural}" if plural else path).json()
         return sorted((row for row in rows if row["Description"].isdigit()), key=lambda row: row["CreateIndex"])
 
     def links(plural):
@@ -366,7 +368,7 @@ def test_removing_copies_fails_if_the_token_may_not_see_them(consul):
 
 def test_an_intention_is_replaced_although_consul_denies_the_exact_endpoint(consul):
     typed(consul.address, LICTOR, "intentions", "create", "-token", OLD_ROOT, "-replace", "a", "ipp")
-    assert [row["Action"] for row in consul.rows("/v1/connect/intentions")] == ["allow"]
+    assert [row["Action"] for row in consul.get("/v1/connect/intentions").json()] == ["allow"]
 
 
 def test_copying_services_back_names_the_cluster_that_rejects_its_token(consul, lictor, tmp_path):

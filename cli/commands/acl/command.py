@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.commands.acl import resources as acl_resources
@@ -16,7 +16,10 @@ from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import resolve_text_argument
 from cli.terminal.output import called_as_consul, echo
 from cli.terminal.rows import Columns
-from node.api.client.client import quote
+
+if TYPE_CHECKING:
+    from node.api.client.results import PolicyTemplateRow
+
 
 commands = Commands()
 
@@ -33,7 +36,7 @@ def bootstrap(args: Args) -> None:
     This works only once, and only on an agent's host. Save the SecretID: you need it to create other tokens.
     """
     body = {"BootstrapSecret": _bootstrap_secret(args.positional[0])} if args.positional else {}
-    print_row(Api.of(args).put("/v1/acl/bootstrap", body).json(), args)
+    print_row(Api.of(args).acl.bootstrap(body), args)
 
 
 def _bootstrap_secret(argument: str) -> str:
@@ -57,7 +60,7 @@ def set_agent_token(args: Args) -> None:
     replication. An empty TOKEN clears it.
     """
     kind, token = args.positional
-    Api.of(args).put(f"/v1/agent/token/{quote(kind)}", {"Token": token})
+    Api.of(args).agent.set_token(kind, token)
     if called_as_consul():
         echo(f'ACL token "{kind}" set successfully')
         return
@@ -66,7 +69,7 @@ def set_agent_token(args: Args) -> None:
 
 commands |= acl_tokens.commands | acl_resources.COMMANDS
 
-_COLUMNS: Columns = {
+_COLUMNS: Columns[PolicyTemplateRow] = {
     "Name": "TemplateName",
     "Needs": lambda row: ", ".join(json.loads(row["Schema"])["required"]) if row["Schema"] else "-",
     "Description": "Description",
@@ -78,21 +81,22 @@ _NAME = Flag("name", "template name, such as builtin/service", "NAME", required=
 @commands.add("acl templated-policy list", *READ_FLAGS, example="-json")
 def list_templates(args: Args) -> None:
     """List the policy templates."""
-    rows = Api.of(args).get("/v1/acl/templated-policies").json()
+    rows = Api.of(args).acl.templates().fetch()
     print_rows(args, [rows[name] for name in sorted(rows)], _COLUMNS)
 
 
 @commands.add("acl templated-policy read", _NAME, *READ_FLAGS, example="-name builtin/service")
 def read(args: Args) -> None:
     """Show one policy template."""
-    rows: dict[str, Any] = Api.of(args).get("/v1/acl/templated-policies").json()
+    rows = Api.of(args).acl.templates().fetch()
     row = rows.get(args.text("name"))
     if row is None:
         raise CliError(f"no templated policy {args.text('name')!r}; see: lictor acl templated-policy list")
-    fields = row if args.boolean("json") else {"Name": row["TemplateName"], **row, "Rules": row["Template"]}
-    for name in () if args.boolean("json") else ("TemplateName", "Template", "Schema"):
-        del fields[name]
-    print_row(fields, args)
+    if args.boolean("json"):
+        print_row(row, args)
+        return
+    others = {name: value for name, value in row.items() if name not in ("TemplateName", "Template", "Schema")}
+    print_row({"Name": row["TemplateName"], **others, "Rules": row["Template"]}, args)
 
 
 @commands.add(
@@ -117,5 +121,4 @@ def preview(args: Args) -> None:
             )
         name = rows[0]["TemplateName"]
         template_vars = rows[0].get("TemplateVariables", {})
-    path = f"/v1/acl/templated-policy/preview/{quote(name).replace('%2F', '/')}"
-    print_row(Api.of(args).write("POST", path, template_vars).json(), args)
+    print_row(Api.of(args).acl.preview_template(name, template_vars), args)

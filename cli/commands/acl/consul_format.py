@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -48,7 +49,7 @@ _RULE = _Format(
 )
 
 
-def _format_of(row: dict[str, Any]) -> _Format | None:
+def _format_of(row: Mapping[str, Any]) -> _Format | None:
     if "TemplateName" in row or "Template" in row:
         return None
     for marker_field, layout in (("AccessorID", _TOKEN), ("BindType", _RULE), ("Type", _METHOD)):
@@ -57,7 +58,7 @@ def _format_of(row: dict[str, Any]) -> _Format | None:
     return _POLICY if "Rules" in row or "Datacenters" in row else _ROLE
 
 
-def format_object(row: dict[str, Any]) -> str | None:
+def format_object(row: Mapping[str, Any]) -> str | None:
     """Format one object; None if the Consul CLI has no specific format for it."""
     layout = _format_of(row)
     if layout is None:
@@ -72,7 +73,7 @@ def format_object(row: dict[str, Any]) -> str | None:
     return "\n".join(lines)
 
 
-def format_objects(rows: list[dict[str, Any]], *, policies: bool) -> str | None:
+def format_objects(rows: Sequence[Mapping[str, Any]], *, policies: bool) -> str | None:
     """Format a list. The list API omits a policy's rules, so ``policies`` is needed to tell policies from roles."""
     lines: list[str] = []
     for row in rows:
@@ -90,7 +91,7 @@ def format_objects(rows: list[dict[str, Any]], *, policies: bool) -> str | None:
     return "\n".join(lines)
 
 
-def _fields(row: dict[str, Any], layout: _Format, width: int, exclude: tuple[str, ...] = ()) -> list[str]:
+def _fields(row: Mapping[str, Any], layout: _Format, width: int, exclude: tuple[str, ...] = ()) -> list[str]:
     lines = []
     for label, name in layout.fields.items():
         value = row.get(name)
@@ -111,7 +112,7 @@ def _format_value(name: str, value: Any) -> str:
     return one_line(value)
 
 
-def _links(row: dict[str, Any]) -> list[str]:
+def _links(row: Mapping[str, Any]) -> list[str]:
     lines: list[str] = []
     for name in ("Policies", "Roles"):
         if items := row.get(name):

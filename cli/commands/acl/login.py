@@ -7,7 +7,7 @@ import time
 import webbrowser
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qs, urlsplit
 
 from cli.api.client import API_FLAGS, Api
@@ -15,8 +15,11 @@ from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import read_text
 from cli.terminal.output import echo, note, one_line
-from node.api.client.client import IDENTITY_PROVIDER_S
 from node.host.files import write_private
+
+if TYPE_CHECKING:
+    from node.api.client.results import TokenRow
+
 
 DEFAULT_CALLBACK_ADDRESS = "localhost:8550"
 CALLBACK_PATH = "/oidc/callback"
@@ -57,14 +60,13 @@ def login(args: Args) -> None:
     note(f"Logged in until {token.get('ExpirationTime') or 'you log out'}. Use the token: -token-file {sink}")
 
 
-def _login_with_jwt(args: Args, api: Api) -> Any:
+def _login_with_jwt(args: Args, api: Api) -> TokenRow:
     if not args.given("bearer-token-file"):
         raise UsageError("lictor login: missing -bearer-token-file, or -type oidc to log in with a browser")
     bearer = read_text(args.text("bearer-token-file")).strip()
     if not bearer:
         raise UsageError(f"no bearer token found in {args.text('bearer-token-file')}")
-    body = {"AuthMethod": args.text("method"), "BearerToken": bearer, "Meta": args.pairs("meta")}
-    return api.write("POST", "/v1/acl/login", body, takes_s=IDENTITY_PROVIDER_S).json()
+    return api.acl.login(args.text("method"), bearer, args.pairs("meta"))
 
 
 class _CallbackServer(HTTPServer):
@@ -108,7 +110,7 @@ class _CallbackHandler(BaseHTTPRequestHandler):
         """Log nothing, because the URL contains the authorization code."""
 
 
-def _login_with_oidc(args: Args, api: Api) -> Any:
+def _login_with_oidc(args: Args, api: Api) -> TokenRow:
     host, _, port = args.text("oidc-callback-listen-addr", DEFAULT_CALLBACK_ADDRESS).rpartition(":")
     if not host or not port.isascii() or not port.isdigit() or int(port) > 65535:
         raise UsageError(
@@ -127,9 +129,7 @@ def _login_with_oidc(args: Args, api: Api) -> Any:
             "ClientNonce": nonce,
             "Meta": args.pairs("meta"),
         }
-        address = api.write("POST", "/v1/acl/oidc/auth-url", auth_request, takes_s=IDENTITY_PROVIDER_S).json()[
-            "AuthURL"
-        ]
+        address = api.acl.start_oidc_login(auth_request)["AuthURL"]
         server.state = parse_qs(urlsplit(address).query)["state"][0]
         note("Complete the login with your provider. If no browser opens, go to:")
         echo(address)
@@ -143,11 +143,11 @@ def _login_with_oidc(args: Args, api: Api) -> Any:
     if server.failure:
         raise CliError(f"the provider rejected the login: {server.failure}")
     callback_request = {"AuthMethod": method, "State": server.state, "Code": server.code, "ClientNonce": nonce}
-    return api.write("POST", "/v1/acl/oidc/callback", callback_request, takes_s=IDENTITY_PROVIDER_S).json()
+    return api.acl.finish_oidc_login(callback_request)
 
 
 @commands.add("logout", *API_FLAGS, example="-token-file token")
 def logout(args: Args) -> None:
     """Delete a token created by lictor login."""
-    Api.of(args).write("POST", "/v1/acl/logout")
+    Api.of(args).acl.logout()
     echo("Logged out: the token is deleted")

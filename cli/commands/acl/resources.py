@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from cli.api.changes import JSON_FLAG, AlreadyAbsent, reporting
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
@@ -29,9 +29,14 @@ from cli.errors import UsageError
 from cli.terminal.flags import Args, Command, Flag
 from cli.terminal.input.files import JSON, parse_text, resolve_text_argument
 from cli.terminal.rows import Columns
-from node.api.client.client import IDENTITY_PROVIDER_S, quote
+from node.api.client.subject import IDENTITY_PROVIDER_S
 from raftstate.model.values.input_warnings import warn
 from raftstate.model.values.times import format_time
+
+if TYPE_CHECKING:
+    from node.api.client.results import AuthMethodRow, BindingRuleRow, PolicyRow, RoleRow
+    from node.api.client.subjects.acl import AclObjects
+
 
 _ID_OR_NAME = (Flag("id", "id, or a unique prefix of it", "ID"), Flag("name", "name, instead of -id", "NAME"))
 _NAME = Flag("name", "name", "NAME", required=True)
@@ -49,15 +54,19 @@ CommandSpec = tuple[tuple[Flag, ...], str]
 """The flags that define an object, and example arguments."""
 
 
+T = TypeVar("T", bound=Mapping[str, Any])
+
+
 @dataclass(frozen=True)
-class ObjectType:
+class ObjectType(Generic[T]):
     """One kind of ACL object and its commands."""
 
     noun: str
     """The object's name in messages, such as ``binding rule``."""
     plural: str
-    columns: Columns
-    body: Callable[[Args, dict[str, Any]], dict[str, Any]]
+    objects: Callable[[Api], AclObjects[T]]
+    columns: Columns[T]
+    body: Callable[[Args, T], dict[str, Any]]
     """Builds the request body from the flags and the existing object, which is empty on creation."""
     selector_flags: tuple[Flag, ...]
     """The flags that select one object."""
@@ -72,54 +81,60 @@ class ObjectType:
 
     @property
     def command_name(self) -> str:
-        """The type's name in commands and paths."""
+        """The type's name in commands."""
         return self.noun.replace(" ", "-")
 
-    def _lookup(self, api: Api, args: Args) -> dict[str, Any]:
+    def _lookup(self, api: Api, args: Args) -> T:
         """Return the object that ``-id``, or else ``-name``, selects."""
         name = "" if args.given("id") else args.text("name")
-        path = f"/v1/acl/{self.command_name}"
-        id = args.text("id")
-        if name:
-            path += f"/name/{quote(name)}" if self.selector_flags == _ID_OR_NAME else f"/{quote(name)}"
+        objects = self.objects(api)
+        if not name:
+            read = objects.by_id(self._whole_id(objects, args.text("id")))
+        elif self.selector_flags == _ID_OR_NAME:
+            read = objects.by_name(name)
         else:
-            if len(id) != ID_CHARS:
-                rows = api.get(f"/v1/acl/{self.plural.replace(' ', '-')}").json()
-                id = resolve_id_prefix([row["ID"] for row in rows], self.command_name, id)
-            path += f"/{quote(id)}"
-        response = api.get(path, allow_404=True)
-        if response.status == 404:
+            read = objects.by_id(name)
+        row = read.find()
+        if row is None:
             raise AlreadyAbsent(
                 f"no {self.noun} {name or args.text('id')!r}; see: lictor acl {self.command_name} list"
             )
-        row: dict[str, Any] = response.json()
         return row
 
-    def _lookup_by_id_or_name(self, api: Api, args: Args) -> dict[str, Any]:
+    def _lookup_by_id_or_name(self, api: Api, args: Args) -> T:
         if args.given("id") == args.given("name"):
             raise UsageError("give either -id or -name")
         return self._lookup(api, args)
 
-    def _path(self, row: dict[str, Any]) -> str:
-        return f"/v1/acl/{self.command_name}/{quote(row.get('ID') or row['Name'])}"
+    def _whole_id(self, objects: AclObjects[T], id: str) -> str:
+        if len(id) == ID_CHARS:
+            return id
+        return resolve_id_prefix([row["ID"] for row in objects.all().fetch()], self.command_name, id)
+
+    def _key(self, row: T) -> str:
+        return str(row.get("ID") or row["Name"])
 
     def create_row(self, args: Args) -> None:
         """Create an object."""
         api = Api.of(args)
-        body = self.body(args, {})
-        path = f"/v1/acl/{self.command_name}"
+        objects = self.objects(api)
+        old = cast("T", {})
+        body = self.body(args, old)
         if not args.boolean("replace"):
-            print_row(api.put(path, body, takes_s=self.validation_s).json(), args)
+            print_row(objects.create(body, takes_s=self.validation_s), args)
             return
-        old: dict[str, Any] = {}
         with suppress(AlreadyAbsent):
             old = self._lookup(api, args)
-        print_update(old, api.put(self._path(old) if old else path, body, takes_s=self.validation_s).json(), args)
+        if old:
+            new = objects.update(self._key(old), body, takes_s=self.validation_s)
+        else:
+            new = objects.create(body, takes_s=self.validation_s)
+        print_update(old, new, args)
 
     def list_rows(self, args: Args) -> None:
         """List the objects; binding rules can be filtered by auth method."""
         params = {"authmethod": args.text("method")} if args.given("method") else {}
-        rows = Api.of(args).rows(f"/v1/acl/{self.plural.replace(' ', '-')}", params)
+        rows = self.objects(Api.of(args)).all(params).rows()
         print_rows(args, rows, self.columns, policies=self is POLICIES)
 
     def read_row(self, args: Args) -> None:
@@ -132,7 +147,8 @@ class ObjectType:
             raise UsageError("give -id or -name")
         api = Api.of(args)
         old = self._lookup(api, args)
-        print_update(old, api.put(self._path(old), self.body(args, old), takes_s=self.validation_s).json(), args)
+        new = self.objects(api).update(self._key(old), self.body(args, old), takes_s=self.validation_s)
+        print_update(old, new, args)
 
     def delete_row(self, args: Args) -> None:
         """Delete an object."""
@@ -142,7 +158,7 @@ class ObjectType:
     def _delete(self, args: Args) -> None:
         api = Api.of(args)
         row = self._lookup_by_id_or_name(api, args)
-        api.write("DELETE", self._path(row))
+        self.objects(api).delete(self._key(row))
         id = row.get("ID")
         name = row.get("Name")
         label = f"{name} ({id})" if id and name else id or name
@@ -176,7 +192,7 @@ class ObjectType:
         return {f"acl {self.command_name} {verb}": command for verb, command in by_verb.items()}
 
 
-def _policy(args: Args, old: dict[str, Any]) -> dict[str, Any]:
+def _policy(args: Args, old: PolicyRow) -> dict[str, Any]:
     if_empty = "" if old.get("Rules", "").strip() else "the policy grants nothing"  # an empty file never erases rules
     return {
         "Name": args.text("name", old.get("Name", "")),
@@ -188,10 +204,13 @@ def _policy(args: Args, old: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def _role(args: Args, old: dict[str, Any]) -> dict[str, Any]:
+def _role(args: Args, old: RoleRow) -> dict[str, Any]:
     # Only tokens can link to roles.
     role_links = {name: rows for name, rows in changed_links(args, old).items() if name != "Roles"}
-    texts = {name: args.text(name.lower(), old.get(name, "")) for name in ("Name", "Description")}
+    texts = {
+        "Name": args.text("name", old.get("Name", "")),
+        "Description": args.text("description", old.get("Description", "")),
+    }
     return role_links | texts
 
 
@@ -200,7 +219,7 @@ def _fields_from_flags(args: Args, fields: dict[str, str]) -> dict[str, Any]:
     return {name: args.text(flag) for flag, name in fields.items() if args.given(flag)}
 
 
-def _method(args: Args, old: dict[str, Any]) -> dict[str, Any]:
+def _method(args: Args, old: AuthMethodRow) -> dict[str, Any]:
     fields = {
         "name": "Name",
         "type": "Type",
@@ -209,7 +228,7 @@ def _method(args: Args, old: dict[str, Any]) -> dict[str, Any]:
         "max-token-ttl": "MaxTokenTTL",
         "token-locality": "TokenLocality",
     }
-    body = {"Type": old["Type"]} if args.boolean("no-merge") else dict(old)
+    body: dict[str, Any] = {"Type": old["Type"]} if args.boolean("no-merge") else dict(old)
     if args.given("config"):
         body["Config"] = parse_text(resolve_text_argument(args.text("config")), JSON, "-config")
     kubernetes = {
@@ -234,7 +253,7 @@ def _warn_if_expiring(reviewer_token: str) -> None:
         )
 
 
-def _rule(args: Args, old: dict[str, Any]) -> dict[str, Any]:
+def _rule(args: Args, old: BindingRuleRow) -> dict[str, Any]:
     fields = {
         "method": "AuthMethod",
         "bind-type": "BindType",
@@ -242,7 +261,8 @@ def _rule(args: Args, old: dict[str, Any]) -> dict[str, Any]:
         "selector": "Selector",
         "description": "Description",
     }
-    body = {"BindType": "service"} | ({} if args.boolean("no-merge") else old) | _fields_from_flags(args, fields)
+    kept: BindingRuleRow = {} if args.boolean("no-merge") else old
+    body: dict[str, Any] = {"BindType": "service", **kept, **_fields_from_flags(args, fields)}
     if args.given("bind-vars"):
         body["BindVars"] = args.pairs("bind-vars")
     elif body["BindType"] != "templated-policy":
@@ -253,6 +273,7 @@ def _rule(args: Args, old: dict[str, Any]) -> dict[str, Any]:
 POLICIES = ObjectType(
     "policy",
     "policies",
+    lambda api: api.acl.policies,
     {name: name for name in ("ID", "Name", "Description")},
     _policy,
     _ID_OR_NAME,
@@ -261,6 +282,7 @@ POLICIES = ObjectType(
 ROLES = ObjectType(
     "role",
     "roles",
+    lambda api: api.acl.roles,
     {"ID": "ID", "Name": "Name", "Policies": names("Policies"), "Identities": identities},
     _role,
     _ID_OR_NAME,
@@ -269,6 +291,7 @@ ROLES = ObjectType(
 METHODS = ObjectType(
     "auth method",
     "auth methods",
+    lambda api: api.acl.auth_methods,
     {"Name": "Name", "Type": "Type", "Expires": "MaxTokenTTL", "Description": "Description"},
     _method,
     (_NAME,),
@@ -280,6 +303,7 @@ METHODS = ObjectType(
 RULES = ObjectType(
     "binding rule",
     "binding rules",
+    lambda api: api.acl.binding_rules,
     {name: name for name in ("ID", "AuthMethod", "BindType", "BindName", "Selector")},
     _rule,
     (_ID,),

@@ -6,8 +6,8 @@ A *link* is a policy, role, identity or templated policy that is attached to a t
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
 
 from cli.api.changes import AlreadyAbsent
 from cli.api.client import API_FLAGS
@@ -19,8 +19,11 @@ from cli.terminal.flags import Args, Flag
 from cli.terminal.output import as_text, called_as_consul, echo, one_line
 from raftstate.model.values.input_warnings import warn
 
+if TYPE_CHECKING:
+    from node.api.client.results import RoleRow, TokenRow
 
-def print_row(row: dict[str, Any], args: Args) -> None:
+
+def print_row(row: Mapping[str, Any], args: Args) -> None:
     """Print one object, one field per line, with the rules last."""
     if rows.print_if_json(args, row):
         return
@@ -38,18 +41,18 @@ def print_row(row: dict[str, Any], args: Args) -> None:
         echo("\n".join(f"  {line}" for line in row["Rules"].splitlines()))
 
 
-def print_update(old: dict[str, Any], new: dict[str, Any], args: Args) -> None:
+def print_update(old: Mapping[str, Any], new: Mapping[str, Any], args: Args) -> None:
     """Print an object after a write, and whether that has changed it. ``old`` is empty if it did not exist."""
     is_changed = not old.get("ModifyIndex") or old["ModifyIndex"] != new.get("ModifyIndex")
     if called_as_consul():
         print_row(new, args)
-    elif not rows.print_if_json(args, new | {"Changed": is_changed}):
+    elif not rows.print_if_json(args, {**new, "Changed": is_changed}):
         print_row(new, args)
         if not is_changed:
             echo("No changes")
 
 
-def print_expanded(token: dict[str, Any]) -> None:
+def print_expanded(token: TokenRow) -> None:
     """Print the roles and policies of a token that was read with ``?expanded``."""
     for role in token.get("ExpandedRoles") or ():
         echo(f"\nRole {one_line(link_text(role))}")
@@ -59,7 +62,9 @@ def print_expanded(token: dict[str, Any]) -> None:
         echo("\n".join(f"  {line}" for line in policy["Rules"].splitlines()))
 
 
-def print_rows(args: Args, objects: list[dict[str, Any]], columns: rows.Columns, *, policies: bool = False) -> None:
+def print_rows(
+    args: Args, objects: Sequence[rows.R], columns: rows.Columns[rows.R], *, policies: bool = False
+) -> None:
     """Print a table, or JSON. Set ``policies`` if the rows are policies, whose rules the list API omits."""
     text = format_objects(objects, policies=policies) if called_as_consul() and not args.boolean("json") else None
     if text is None:
@@ -86,15 +91,15 @@ def link_text(link: Any) -> str:
     return f"{link['Name']} ({link['ID']})"
 
 
-def names(field: str) -> Callable[[dict[str, Any]], str]:
+def names(field: str) -> Callable[[Mapping[str, Any]], str]:
     """Return the column that shows the names of linked policies or roles."""
     return lambda row: ", ".join(link["Name"] for link in row.get(field, [])) or "-"
 
 
-def identities(row: dict[str, Any]) -> str:
+def identities(row: TokenRow | RoleRow) -> str:
     """Return the identities and templated policies of a row."""
-    kinds = ("ServiceIdentities", "NodeIdentities", "TemplatedPolicies")
-    return ", ".join(link_text(item) for kind in kinds for item in row.get(kind, [])) or "-"
+    items = (*row.get("ServiceIdentities", ()), *row.get("NodeIdentities", ()), *row.get("TemplatedPolicies", ()))
+    return ", ".join(map(link_text, items)) or "-"
 
 
 def resolve_id_prefix(ids: list[str], what: str, prefix: str) -> str:
@@ -137,7 +142,7 @@ def _links_by_kind(args: Args, prefix: str = "") -> dict[str, list[Any]]:
     }
 
 
-def changed_links(args: Args, old: dict[str, Any]) -> dict[str, list[Any]]:
+def changed_links(args: Args, old: Mapping[str, Any]) -> dict[str, list[Any]]:
     """Return the updated links. A plain flag replaces the links of its kind, and ``-append-…`` adds to them.
 
     With Consul's ``-merge-policies`` and similar flags, a plain flag also adds instead of replacing.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import uuid
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.api.changes import JSON_FLAG, reporting
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
@@ -27,11 +27,14 @@ from cli.commands.acl.rows import (
 from cli.errors import UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.rows import Columns
-from node.api.client.client import quote
 from raftstate.model.rows.acl import ANONYMOUS_ID
 
+if TYPE_CHECKING:
+    from node.api.client.results import TokenRow
+
+
 ID_CHARS = 36
-COLUMNS: Columns = {
+COLUMNS: Columns[TokenRow] = {
     "AccessorID": "AccessorID",
     "Description": "Description",
     "Policies": names("Policies"),
@@ -53,7 +56,7 @@ def _accessor(args: Args, api: Api) -> str:
         return ANONYMOUS_ID
     if len(accessor) == ID_CHARS:
         return accessor
-    return resolve_id_prefix([row["AccessorID"] for row in api.get("/v1/acl/tokens").json()], "token", accessor)
+    return resolve_id_prefix([row["AccessorID"] for row in api.acl.tokens.all().fetch()], "token", accessor)
 
 
 @commands.add(
@@ -77,13 +80,13 @@ def create(args: Args) -> None:
         body["Local"] = True
     if args.given("expires-ttl"):
         body["ExpirationTTL"] = args.text("expires-ttl")
-    print_row(Api.of(args).put("/v1/acl/token", body).json(), args)
+    print_row(Api.of(args).acl.tokens.create(body), args)
 
 
 @commands.add("acl token list", *READ_FLAGS, example="-json")
 def list_tokens(args: Args) -> None:
     """List the tokens."""
-    print_rows(args, Api.of(args).rows("/v1/acl/tokens"), COLUMNS)
+    print_rows(args, Api.of(args).acl.tokens.all().rows(), COLUMNS)
 
 
 @commands.add(
@@ -99,9 +102,11 @@ def read(args: Args) -> None:
     api = Api.of(args)
     if args.boolean("self") == args.given("accessor-id"):
         raise UsageError("give either -accessor-id or -self")
-    path = "self" if args.boolean("self") else quote(_accessor(args, api))
     params = {"expanded": ""} if args.boolean("expanded") else {}
-    token = api.get(f"/v1/acl/token/{path}", params).json()
+    if args.boolean("self"):
+        token = api.acl.own_token(params).fetch()
+    else:
+        token = api.acl.tokens.by_id(_accessor(args, api), params).fetch()
     print_row(token, args)
     if args.boolean("expanded") and not args.boolean("json"):
         print_expanded(token)
@@ -120,12 +125,12 @@ def read(args: Args) -> None:
 def update(args: Args) -> None:
     """Update a token's permissions or description; omitted fields keep their values."""
     api = Api.of(args)
-    path = f"/v1/acl/token/{quote(_accessor(args, api))}"
-    old = api.get(path).json()
+    accessor = _accessor(args, api)
+    old = api.acl.tokens.by_id(accessor).fetch()
     body: dict[str, Any] = {**changed_links(args, old), "Description": args.text("description", old["Description"])}
     if old.get("Local"):  # Consul reads an omitted field as false
         body["Local"] = True
-    print_update(old, api.put(path, body).json(), args)
+    print_update(old, api.acl.tokens.update(accessor, body), args)
 
 
 @commands.add(
@@ -135,7 +140,7 @@ def clone(args: Args) -> None:
     """Create a token with the permissions of another."""
     api = Api.of(args)
     body = {"Description": args.text("description")} if args.given("description") else {}
-    print_row(api.put(f"/v1/acl/token/{quote(_accessor(args, api))}/clone", body).json(), args)
+    print_row(api.acl.clone_token(_accessor(args, api), body), args)
 
 
 @commands.add("acl token delete", _ACCESSOR, JSON_FLAG, *API_FLAGS, example="-id 5e0f")
@@ -144,7 +149,6 @@ def delete(args: Args) -> None:
     api = Api.of(args)
     with reporting(args) as report:
         accessor = _accessor(args, api)
-        response = api.write("DELETE", f"/v1/acl/token/{quote(accessor)}", allow_404=args.boolean("json"))
-        report.is_changed = response.status != 404
+        report.is_changed = api.acl.tokens.delete(accessor, allow_404=args.boolean("json"))
         if report.is_changed:
             print_deleted("Token", accessor, f"Token deleted: {accessor}")

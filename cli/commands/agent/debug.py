@@ -20,18 +20,19 @@ from cli.commands.observe.monitor import log_lines
 from cli.errors import CliError, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag, duration
 from cli.terminal.output import echo, note
+from node.api.client.subject import Read
 from node.host.host_tokens import DNS, read_token
 
 DURATION_S = 30.0
 INTERVAL_S = 10.0
-STATIC = {
-    "agent": "/v1/agent/self",
-    "host": "/v1/agent/host",
-    "jobs": "/v1/agent/jobs",
-    "members": "/v1/agent/members",
-    "checks": "/v1/health/state/any?stale",
-    "raft": "/v1/operator/raft/configuration?stale",
-    "autopilot": "/v1/operator/autopilot/health",
+STATIC: dict[str, Callable[[Api], Read[object]]] = {
+    "agent": lambda api: api.agent.info(),
+    "host": lambda api: api.agent.host(),
+    "jobs": lambda api: api.agent.jobs(),
+    "members": lambda api: api.agent.members(),
+    "checks": lambda api: api.health.checks("any", {"stale": ""}),
+    "raft": lambda api: api.raft.configuration({"stale": ""}),
+    "autopilot": lambda api: api.raft.health(),
 }
 """The endpoints that are captured once, keyed by the name of their file in the archive."""
 CAPTURES = (*STATIC, "metrics", "logs")
@@ -136,14 +137,13 @@ class _Capture:
         self.missing: dict[str, str] = {}
         """The reason why each missing item could not be collected, by name."""
 
-    def json(self, name: str, path: str) -> None:
+    def json(self, name: str, read: Read[object]) -> None:
         """Add an API response."""
-        self._add(name, f"{name}.json", lambda: _json(self._api.get(path, accepted=(429,)).json(), self.secrets))
+        self._add(name, f"{name}.json", lambda: _json(read.fetch(accepted=(429,)), self.secrets))
 
     def metrics(self, number: int) -> None:
         """Add a metrics sample."""
-        path = "/v1/agent/metrics?format=prometheus"
-        self._add("metrics", f"metrics-{number:03}.prom", lambda: self._api.get(path).text + "\n")
+        self._add("metrics", f"metrics-{number:03}.prom", lambda: self._api.agent.prometheus_metrics() + "\n")
 
     def _add(self, name: str, file: str, read: Callable[[], str]) -> None:
         try:
@@ -179,7 +179,7 @@ def debug(args: Args) -> int:
     if interval_s < 1:
         raise UsageError("lictor debug: -interval must be at least 1s")
     api.require_own_datacenter()
-    version = api.get("/v1/agent/version").json()
+    version = api.agent.version().fetch()
     stamp = datetime.now(UTC).strftime("%Y-%m-%dT%H-%M-%SZ")
     output = args.text("output") or f"lictor-debug-{stamp}"
     archive = Archive(Path(output if output.endswith(".tar.gz") else f"{output}.tar.gz"))
@@ -190,7 +190,7 @@ def debug(args: Args) -> int:
             log.start()
         for name in capture_names:
             if name in STATIC:
-                capture.json(name, STATIC[name])
+                capture.json(name, STATIC[name](api))
         if {"metrics", "logs"} & set(capture_names):
             _collect(capture, duration_s, interval_s, metrics="metrics" in capture_names)
         if "logs" in capture_names:

@@ -10,12 +10,11 @@ from typing import NamedTuple
 import msgspec
 
 from cli.api.client import API_FLAGS, Api
-from cli.commands.agent.open_calls import describe_open_calls, fetch_open_calls, is_busy, set_maintenance
+from cli.commands.agent.open_calls import describe_open_calls, fetch_open_calls, is_busy
 from cli.errors import CliError, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag, duration
 from cli.terminal.output import echo, note, one_line, print_json
 from cli.terminal.progress import Progress
-from node.api.client.client import quote
 from raftstate.model.proxy.draining import DEFAULT_DRAIN_S, InstanceCalls, OpenCalls
 from raftstate.model.values.wording import join_names
 
@@ -63,9 +62,9 @@ def drain(args: Args) -> None:
     """
     api = Api.of(args)
     target = _select(api, args, "drain")
-    registered = api.get("/v1/agent/services").json()
+    registered = api.agent.services().fetch()
     for id in [""] if target.is_host else [id for id in target.ids if id in registered]:
-        set_maintenance(api, id, enable=True, reason=args.text("reason", "lictor drain"))
+        api.agent.set_maintenance(id, enable=True, reason=args.text("reason", "lictor drain") or None)
     _warn_of_gaps(api, target)
     rows, busy = _await_quiet(api, target, args.seconds("timeout", DEFAULT_DRAIN_S))
     if args.boolean("json"):
@@ -96,7 +95,7 @@ def undrain(args: Args) -> None:
     api = Api.of(args)
     target = _select(api, args, "undrain")
     for id in [""] if target.is_host else target.ids:
-        set_maintenance(api, id, enable=False, recheck=True)
+        api.agent.set_maintenance(id, enable=False, recheck=True)
     before = {} if args.boolean("healthy") else {row.id: row for row in target.instances}
     with Progress(f"Waiting for {target}") as progress:
         for rows in _poll(api, target, args.seconds("timeout", UNDRAIN_TIMEOUT_S)):
@@ -121,7 +120,7 @@ def _select(api: Api, args: Args, command: str) -> _Target:
         raise UsageError(f"lictor {command}: name instances on this host, or pass -host for all of them")
     rows = fetch_open_calls(api)
     if not names:
-        api.rows("/v1/agent/services")  # reports the instances that ACLs hide, which cannot be awaited
+        api.agent.services().rows()  # reports the instances that ACLs hide, which cannot be awaited
         return _Target(rows, is_host=True)
     selected: dict[str, InstanceCalls] = {}
     for name in names:
@@ -140,7 +139,7 @@ def _warn_of_gaps(api: Api, target: _Target) -> None:
         note(f"Note: calls to {one_line(join_names(unproxied))} cannot be awaited without a running sidecar")
     with suppress(UserFacingError):  # the drain does not depend on it
         for service in sorted({row.service for row in called}):
-            response = api.get(f"/v1/health/service/{quote(service)}")
+            response = api.health.service(service).send()
             statuses = [{check["Status"] for check in row["Checks"]} for row in response.json()]
             if all("critical" in item for item in statuses) and not response.is_filtered:
                 note(f"Warning: {one_line(service)} has no other healthy instance in this datacenter")

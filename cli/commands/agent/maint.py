@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from cli.api.changes import JSON_FLAG, reporting_changes, stored
 from cli.api.client import API_FLAGS, Api
-from cli.commands.agent.open_calls import describe_open_calls, fetch_open_calls, is_busy, set_maintenance
+from cli.commands.agent.open_calls import describe_open_calls, fetch_open_calls, is_busy
 from cli.errors import UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note, one_line
@@ -46,8 +46,8 @@ def maint(args: Args) -> None:
         _print_status(api)
         return
     service = args.text("service")
-    with reporting_changes(args, lambda: stored(api, "/v1/agent/checks", {"filter": _IN_MAINTENANCE})):
-        set_maintenance(api, service, enable=enable, reason=args.text("reason"))
+    with reporting_changes(args, lambda: stored(api, lambda api: api.agent.checks({"filter": _IN_MAINTENANCE}))):
+        api.agent.set_maintenance(service, enable=enable, reason=args.text("reason") or None)
         what = "Service" if service else "Node"
         state = "enabled" if enable else "disabled"
         echo(f"{what} maintenance is now {state}" + (f' for "{service}"' if service else ""))
@@ -71,7 +71,7 @@ def _note_open_calls(api: Api, instance: str) -> None:
 def _print_status(api: Api) -> None:
     checks = [
         check
-        for check in api.rows("/v1/agent/checks").values()
+        for check in api.agent.checks().rows().values()
         if check["CheckID"] == NODE_CHECK or check["CheckID"].startswith(SERVICE_CHECK)
     ]
     if not checks:

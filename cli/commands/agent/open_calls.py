@@ -9,30 +9,18 @@ import msgspec
 from cli.api.client import Api
 from cli.errors import CliError
 from cli.terminal.output import one_line
-from node.api.client.client import quote
-from raftstate.model.proxy.draining import OPEN_CALLS_PATH, InstanceCalls
+from raftstate.model.proxy.draining import InstanceCalls
 from raftstate.model.values.wording import join_names
-
-
-def set_maintenance(api: Api, instance: str, *, enable: bool, reason: str = "", recheck: bool = False) -> None:
-    """Set the maintenance mode of an instance, or of the node if ``instance`` is empty."""
-    path = f"/v1/agent/service/maintenance/{quote(instance)}" if instance else "/v1/agent/maintenance"
-    params = {"enable": str(enable).lower()}
-    if reason:
-        params["reason"] = reason
-    if recheck:
-        params["recheck"] = ""
-    api.put(path, params=params)
 
 
 def fetch_open_calls(api: Api, instances: Sequence[str] = ()) -> list[InstanceCalls]:
     """Return the calls of these instances, or of all on the host. Raises UserFacingError."""
-    response = api.get(OPEN_CALLS_PATH, [("id", id) for id in instances], allow_404=True)
-    if response.status == 404:
+    rows = api.agent.open_calls(instances).find()
+    if rows is None:
         raise CliError(
             "this agent runs a release that cannot count open connections: upgrade it, or use lictor maint"
         )
-    return msgspec.convert(response.json(), list[InstanceCalls])
+    return msgspec.convert(rows, list[InstanceCalls])
 
 
 def is_busy(row: InstanceCalls) -> bool:

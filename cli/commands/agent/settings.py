@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, print_json, print_table
+
+if TYPE_CHECKING:
+    from node.api.client.results import EffectiveSetting
+
 
 _JSON = Flag("json", "print the API response as JSON", switch=True)
 
@@ -25,7 +28,7 @@ def list_settings(args: Args) -> None:
     """
     api = Api.of(args)
     api.require_own_datacenter()
-    rows = api.get("/v1/agent/settings").json()
+    rows = api.agent.settings().fetch()
     if args.boolean("json"):
         print_json(rows)
         return
@@ -33,7 +36,7 @@ def list_settings(args: Args) -> None:
     print_table(("Setting", "Value", "Origin"), [(row["Name"], _text(row["Value"]), _origin(row)) for row in shown])
 
 
-def _origin(row: Mapping[str, Any]) -> str:
+def _origin(row: EffectiveSetting) -> str:
     if row["AfterRestart"] is not None:
         return f"becomes {_text(row['AfterRestart'])} after a restart: {row['Origin']}"
     if row["ClusterValue"] not in ("", _text(row["Value"])):
@@ -55,7 +58,7 @@ def set_setting(args: Args) -> None:
     name, value = args.positional
     api = Api.of(args)
     api.require_own_datacenter()
-    result = api.put("/v1/operator/settings", {"Name": name, "Value": value}).json()
+    result = api.operator.set_setting(name, value)
     if args.boolean("json"):
         print_json(result)
         return

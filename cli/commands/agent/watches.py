@@ -15,10 +15,14 @@ from cli.commands.kv.watch import Query, build_query, run_handler, watch_changes
 from cli.commands.kv.watch_http import HttpHandler, parse_http_handler
 from cli.errors import AgentDown, UsageError, UserFacingError
 from cli.terminal.flags import Args
+from node.api.client.client import ROUTES
 
 if TYPE_CHECKING:
     from node.config.consul.agent import Definitions
     from node.config.settings import NodeConfig
+
+ROUTES.load_subjects()
+
 
 log = logging.getLogger("lictor.watches")
 

@@ -20,16 +20,15 @@ class Accounts:
 
     @cached_property
     def _clusters(self) -> list[KubernetesCluster]:
-        response = self._api.get("/v1/internal/kubernetes/clusters", accepted=(400, 404, 501))  # as older releases do
-        return msgspec.convert(response.json(), list[KubernetesCluster]) if response.status == 200 else []
+        rows = self._api.kubernetes.clusters().find(absent=(400, 404, 501))  # as older releases do
+        return msgspec.convert(rows or [], list[KubernetesCluster])
 
     def identity_of(self, reference: str) -> str:
         """Apply `resolve_account`. Raises UserFacingError."""
         if own_identity(reference) == reference:
             return reference
         if reference.startswith("default/") and self._clusters:  # the agent rejects it if it is ambiguous
-            pair = {"source": reference, "destination": "*"}
-            self._api.get("/v1/connect/intentions/exact", pair, allow_404=True)
+            self._api.intentions.exact(reference, "*").find()
         try:
             return resolve_account(self._clusters, reference)
         except ValueError as error:

@@ -116,7 +116,7 @@ def write(api: Api, changes: list[Change]) -> None:
     written_count = 0
     for number, batch in enumerate(batches, 1):
         try:
-            api.put("/v1/batch", batch_body(batch))
+            api.config.apply_batch(batch_body(batch))
         except UserFacingError as error:
             if written_count:
                 note(f"{written_count} of {len(changes)} changes were written.")
@@ -129,7 +129,7 @@ def write(api: Api, changes: list[Change]) -> None:
 def _check(api: Api, changes: list[Change]) -> None:
     """Have the agent validate the changes. Raises the same error as a write, or warns if the agent cannot check."""
     try:
-        api.put("/v1/batch/check", batch_body(changes))
+        api.config.check_batch(batch_body(changes))
     except Rejected as error:
         if error.status == 403:  # a read-only token is enough to detect drift
             reason = "the token may not write them"

@@ -22,7 +22,7 @@ Jwts = Mapping[str, Any]
 
 def entry_jwts(api: Api) -> Iterator[Row]:
     """Yield a row for each entry of the cluster that has a top-level JWT."""
-    return (entry_jwt_row(row["Name"], row["JWT"]) for row in api.rows(f"/v1/config/{INTENTIONS}") if row.get("JWT"))
+    return (entry_jwt_row(row["Name"], row["JWT"]) for row in api.config.entries(INTENTIONS).rows() if row.get("JWT"))
 
 
 def plan_with_entry_jwts(api: Api, desired: DesiredState, stored: list[Row], *, prune: bool) -> list[Change]:

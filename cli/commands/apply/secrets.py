@@ -24,7 +24,7 @@ def changed_secrets(
         if (row.kind, row.name) not in stored_keys or not _has_secret(row):
             continue
         try:  # one entry per request, because all of them together may exceed the size limit of a batch
-            [paths] = api.put("/v1/batch/secrets", [batch_operation(row)]).json()
+            [paths] = api.config.changed_secrets([batch_operation(row)])
         except Rejected as error:
             if error.status not in (403, 404, 405):
                 raise

@@ -12,7 +12,6 @@ from cli.api.client import Api
 from cli.commands.apply.entry_jwt import entry_jwts
 from cli.errors import Rejected, UserFacingError
 from cli.terminal.output import note
-from node.api.client.client import quote
 from node.api.desired_state.durations import warn_missing_units
 from node.api.desired_state.plan import folder_of
 from node.api.desired_state.rows import (
@@ -75,7 +74,7 @@ class StoredRows:
 
 def intentions(api: Api) -> Iterator[Row]:
     """Yield the intentions by destination and source."""
-    rows = map(intention_from_api, api.rows("/v1/connect/intentions"))
+    rows = map(intention_from_api, api.intentions.all().rows())
     yield from sorted(rows, key=lambda row: row.name.split(" => ")[::-1])
 
 
@@ -88,7 +87,7 @@ def entries(api: Api) -> Iterator[Row]:
 def _entries_of_kind(api: Api, kind: str) -> Iterator[Row]:
     """Yield the entries of one kind; none if the agent runs an older release that does not know the kind."""
     try:
-        stored_entries = api.rows(f"/v1/config/{kind}")
+        stored_entries = api.config.entries(kind).rows()
     except Rejected as error:
         if error.status == 400 and error.reason == UNKNOWN_KIND:
             return
@@ -100,30 +99,28 @@ def _entries_of_kind(api: Api, kind: str) -> Iterator[Row]:
 
 def policies(api: Api, names: Collection[str] | None = None) -> Iterator[Row]:
     """Yield the policies that are not built in, optionally only those with the given names."""
-    for row in api.rows("/v1/acl/policies"):
+    for row in api.acl.policies.all().rows():
         if not is_builtin(row) and (names is None or row["Name"] in names):
-            yield policy_from_api(api.get(f"/v1/acl/policy/{quote(row['ID'])}").json())
+            yield policy_from_api(api.acl.policies.by_id(row["ID"]).fetch())
 
 
 def roles(api: Api) -> Iterator[Row]:
     """Yield the roles."""
-    yield from map(role_from_api, api.rows("/v1/acl/roles"))
+    yield from map(role_from_api, api.acl.roles.all().rows())
 
 
 def keys(api: Api, names: Iterable[str]) -> Iterator[Row]:
     """Yield the named keys, skipping those that do not exist."""
     for name in names:
         prefix = _addressable_prefix(name)
-        response = api.get(f"/v1/kv/{quote(prefix)}", {} if prefix == name else {"recurse": ""}, allow_404=True)
-        if response.status == 200:
-            yield from (key_from_api(row) for row in response.json() if row["Key"] == name)
+        rows = api.kv.entries(prefix, recurse=prefix != name, verbatim=True).find()
+        yield from (key_from_api(row) for row in rows or () if row["Key"] == name)
 
 
 def _names_in(api: Api, folder: str) -> list[str]:
     """Return the names of the keys directly in a folder."""
     prefix = _addressable_prefix(folder)
-    params = {"keys": "", "separator": "/"} if prefix == folder else {"keys": ""}
-    response = api.get(f"/v1/kv/{quote(prefix)}", params, allow_404=True)
+    response = api.kv.keys(prefix, "/" if prefix == folder else None, verbatim=True).send(accepted=(404,))
     return [name for name in (response.json() if response.body else ()) if folder_of(name) == folder]
 
 
@@ -134,7 +131,7 @@ def _addressable_prefix(key: str) -> str:
 
 def all_keys(api: Api) -> Iterator[Row]:
     """Yield all keys."""
-    yield from map(key_from_api, api.rows("/v1/kv/", {"recurse": ""}, allow_404=True))
+    yield from map(key_from_api, api.kv.entries("", recurse=True).rows(allow_404=True))
 
 
 def export_rows(api: Api, kinds: Collection[str]) -> list[Row]:

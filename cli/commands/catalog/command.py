@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, cast
 
 from cli.api.client import READ_FLAGS, Api
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import resolve_text_argument
-from cli.terminal.output import echo, note, one_line
+from cli.terminal.output import echo, note, one_line, print_table
 from cli.terminal.rows import Columns, print_if_json, print_rows
-from node.api.client.client import quote
+
+if TYPE_CHECKING:
+    from node.api.client.results import CatalogServiceRow, ExternalCheck, ExternalNode, NodeRow
+
 
 _META = Flag("node-meta", "only nodes with this metadata; may be repeated", "KEY=VALUE", many=True)
 _FILTER = Flag("filter", "only rows that match this expression, such as 'Meta.rack == \"r1\"'", "EXPRESSION")
@@ -30,8 +32,8 @@ def filter_params(args: Args) -> list[tuple[str, str]]:
     return params
 
 
-def _pairs(field: str, row: dict[str, Any]) -> str:
-    return ", ".join(f"{name}={value}" for name, value in sorted((row.get(field) or {}).items()))
+def _pairs(pairs: dict[str, str] | None) -> str:
+    return ", ".join(f"{name}={value}" for name, value in sorted((pairs or {}).items()))
 
 
 @commands.add(
@@ -50,22 +52,27 @@ def nodes(args: Args) -> None:
     api = Api.of(args)
     params = filter_params(args)
     if args.text("service"):
-        rows = api.rows(f"/v1/catalog/service/{quote(args.text('service'))}", params)
-        node_rows = list({row["Node"]: row | {"Meta": row.get("NodeMeta")} for row in rows}.values())
+        rows = api.catalog.service(args.text("service"), params).rows()
+        by_node = {row["Node"]: cast("NodeRow", {**row, "Meta": row.get("NodeMeta")}) for row in rows}
+        node_rows = list(by_node.values())
     else:
-        node_rows = api.rows("/v1/catalog/nodes", params)
+        node_rows = api.catalog.nodes(params).rows()
     if not node_rows and not args.boolean("json"):
         note("No nodes match the given query - try expanding your search.")
         return
-    columns: Columns = {
+    columns: Columns[NodeRow] = {
         "Node": "Node",
         "ID": lambda row: (row.get("ID") or "-")[:8],
         "Address": "Address",
         "DC": "Datacenter",
     }
     if args.boolean("detailed"):
-        pairs = {name: partial(_pairs, name) for name in ("TaggedAddresses", "Meta")}
-        columns = {**columns, "ID": "ID", **pairs}
+        columns = {
+            **columns,
+            "ID": "ID",
+            "TaggedAddresses": lambda row: _pairs(row.get("TaggedAddresses")),
+            "Meta": lambda row: _pairs(row.get("Meta")),
+        }
     print_rows(args, node_rows, columns)
 
 
@@ -84,12 +91,12 @@ def services(args: Args) -> None:
     api = Api.of(args)
     params = filter_params(args)
     if args.text("node"):
-        node = api.get(f"/v1/catalog/node/{quote(args.text('node'))}", params).json() or {"Services": {}}
+        node = api.catalog.node(args.text("node"), params).fetch() or {"Services": {}}
         tags_by_service: dict[str, list[str]] = {}
         for row in node["Services"].values():
             tags_by_service.setdefault(row["Service"], []).extend(row.get("Tags") or ())
     else:
-        tags_by_service = api.rows("/v1/catalog/services", params)
+        tags_by_service = api.catalog.services(params).rows()
     if print_if_json(args, tags_by_service):
         return
     if not tags_by_service:
@@ -108,8 +115,8 @@ def not_registered(service: str) -> str:
 )
 def instances(args: Args) -> None:
     """List a service's instances."""
-    rows = Api.of(args).rows(f"/v1/catalog/service/{quote(args.positional[0])}", filter_params(args))
-    columns: Columns = {
+    rows = Api.of(args).catalog.service(args.positional[0], filter_params(args)).rows()
+    columns: Columns[CatalogServiceRow] = {
         "ID": "ServiceID",
         "Node": "Node",
         "Address": lambda row: row["ServiceAddress"] or row["Address"],
@@ -124,29 +131,29 @@ def external(args: Args) -> None:
 
     External nodes have no agent, and are registered with the metadata external-node=true.
     """
-    external_nodes = Api.of(args).rows("/v1/mesh/external")
+    external_nodes = Api.of(args).mesh.external_nodes().rows()
     if print_if_json(args, external_nodes):
         return
-    checks = [
-        check | {"Node": node["Node"], "Address": node["Address"]}
-        for node in external_nodes
-        for check in node["Checks"]
-    ]
-    columns: Columns = {
-        "Node": "Node",
-        "Address": "Address",
-        "Service": lambda row: row["Service"] or "-",
-        "Check": lambda row: row["Name"] or row["CheckID"],
-        "Status": lambda row: row["Status"] or "no result yet",
-        "Checked by": lambda row: row["CheckedBy"] or f"no agent: {row['Why']}",
-    }
-    print_rows(args, checks, columns, empty="No external node is registered with a check.")
+    rows = [_external_cells(node, check) for node in external_nodes for check in node["Checks"]]
+    columns = ("Node", "Address", "Service", "Check", "Status", "Checked by")
+    print_table(columns, rows, empty="No external node is registered with a check.")
+
+
+def _external_cells(node: ExternalNode, check: ExternalCheck) -> tuple[str, ...]:
+    return (
+        node["Node"] or "-",
+        node["Address"] or "-",
+        check["Service"] or "-",
+        check["Name"] or check["CheckID"],
+        check["Status"] or "no result yet",
+        check["CheckedBy"] or f"no agent: {check['Why']}",
+    )
 
 
 @commands.add("catalog datacenters", *READ_FLAGS, example="-json")
 def datacenters(args: Args) -> None:
     """List datacenters."""
-    names = Api.of(args).get("/v1/catalog/datacenters").json()
+    names = Api.of(args).catalog.datacenters().fetch()
     if print_if_json(args, names):
         return
     echo("\n".join(names))

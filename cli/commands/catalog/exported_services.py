@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.api.changes import JSON_FLAG, reporting
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
@@ -12,7 +12,10 @@ from cli.terminal.output import echo
 from cli.terminal.rows import Columns, print_rows
 from raftstate.model.rows.peering import ROUTING_FIELD
 
-ENTRY_PATH = "/v1/config/exported-services/default"
+if TYPE_CHECKING:
+    from node.api.client.results import ExportedServiceRow, ImportedServiceRow
+
+
 ATTEMPTS = 5
 _NAME = Flag("name", "the service, or * for all", "NAME", required=True)
 
@@ -29,8 +32,7 @@ def _peers(args: Args) -> list[str]:
 def _set_consumers(api: Api, service: str, add: list[str], remove: list[str] | None) -> bool:
     """Change a service's consumers with a check-and-set; return whether any changed. ``remove``: None for all."""
     for _ in range(ATTEMPTS):
-        response = api.get(ENTRY_PATH, allow_404=True)
-        entry: dict[str, Any] = response.json() if response.status == 200 else {}
+        entry = api.config.entry("exported-services", "default").find() or {}
         exports: list[dict[str, Any]] = entry.get("Services") or []
         own = [item for item in exports if item["Name"].lower() == service.lower()]
         old = list(dict.fromkeys(consumer["Peer"] for item in own for consumer in item["Consumers"]))
@@ -46,7 +48,7 @@ def _set_consumers(api: Api, service: str, add: list[str], remove: list[str] | N
                 position = exports.index(own[0]) if own else len(exports)
                 entry["Services"].insert(position, {"Name": service, "Consumers": consumers, **fields})
         entry |= {"Kind": "exported-services", "Name": "default"}
-        if api.put("/v1/config", entry, {"cas": str(entry.get("ModifyIndex", 0))}).json():
+        if api.config.put(entry, {"cas": str(entry.get("ModifyIndex", 0))}):
             return True
     raise CliError("the exported-services entry keeps being changed concurrently: try again")
 
@@ -87,7 +89,7 @@ def unexport(args: Args) -> None:
 
 def _unexport(api: Api, name: str, peers: list[str]) -> bool:
     has_changed = _set_consumers(api, name, [], peers or None)
-    rows = (row for row in api.rows("/v1/exported-services") if row["Service"].lower() == name.lower())
+    rows = (row for row in api.peerings.exported_services().rows() if row["Service"].lower() == name.lower())
     consumers = sorted(peer for row in rows for peer in row["Consumers"]["Peers"])
     if left := [peer for peer in consumers if not peers or peer in peers]:
         raise CliError(
@@ -104,12 +106,15 @@ def _unexport(api: Api, name: str, peers: list[str]) -> bool:
 @commands.add("services exported-services", *READ_FLAGS, example="-json")
 def exported_services(args: Args) -> None:
     """List the services that are exported to peers."""
-    columns: Columns = {"Service": "Service", "Consumer Peers": lambda row: ", ".join(row["Consumers"]["Peers"])}
-    print_rows(args, Api.of(args).rows("/v1/exported-services"), columns, empty="No exported services found")
+    columns: Columns[ExportedServiceRow] = {
+        "Service": "Service",
+        "Consumer Peers": lambda row: ", ".join(row["Consumers"]["Peers"]),
+    }
+    print_rows(args, Api.of(args).peerings.exported_services().rows(), columns, empty="No exported services found")
 
 
 @commands.add("services imported-services", *READ_FLAGS, example="-json")
 def imported_services(args: Args) -> None:
     """List the services that peers export to this cluster."""
-    columns: Columns = {"Service": "Service", "Source Peer": "SourcePeer"}
-    print_rows(args, Api.of(args).rows("/v1/imported-services"), columns, empty="No imported services found")
+    columns: Columns[ImportedServiceRow] = {"Service": "Service", "Source Peer": "SourcePeer"}
+    print_rows(args, Api.of(args).peerings.imported_services().rows(), columns, empty="No imported services found")

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.api.client import READ_FLAGS, Api
 from cli.commands.catalog.command import not_registered
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import Styled, print_table
 from cli.terminal.rows import Columns, print_if_json, print_rows
-from node.api.client.client import quote
 from raftstate.model.values.address import host_port
+
+if TYPE_CHECKING:
+    from node.api.client.results import Check, HealthRow
+
 
 _COLOURS = {"passing": "green", "warning": "yellow", "critical": "red"}
 OUTPUT_CHARS = 60
@@ -29,17 +32,17 @@ def show(args: Args) -> None:
     """Show the health of a service's instances, or all health checks."""
     api = Api.of(args)
     if not args.positional:
-        columns: Columns = {
+        columns: Columns[Check] = {
             "Node": "Node",
             "Check": "CheckID",
             "Service": "ServiceName",
             "Status": lambda check: _coloured(check["Status"]),
             "Output": lambda check: _first_line(check["Output"]),
         }
-        print_rows(args, api.rows("/v1/health/state/any"), columns)
+        print_rows(args, api.health.checks().rows(), columns)
         return
     name = args.positional[0]
-    entries = api.rows(f"/v1/health/service/{quote(name)}", {"passing": "1"} if args.boolean("passing") else {})
+    entries = api.health.service(name, passing=args.boolean("passing")).rows()
     if print_if_json(args, entries):
         return
     instances = instance_rows(api, name, entries, passing=args.boolean("passing"))
@@ -51,7 +54,7 @@ INSTANCE_COLUMNS = ("ID", "Node", "Address", "Status", "Reason")
 
 
 def instance_rows(
-    api: Api, name: str, entries: list[dict[str, Any]], *, passing: bool = False
+    api: Api, name: str, entries: list[HealthRow], *, passing: bool = False
 ) -> list[tuple[object, ...]]:
     """Return a table row (see :data:`INSTANCE_COLUMNS`) for each instance.
 
@@ -60,7 +63,7 @@ def instance_rows(
     """
     sidecars = {}
     if entries:
-        for row in api.get(f"/v1/health/connect/{quote(name)}").json():
+        for row in api.health.proxies(name).fetch():
             proxy = row["Service"].get("Proxy") or {}
             sidecars[row["Node"]["Node"], proxy.get("DestinationServiceID")] = row["Checks"]
     instances: list[tuple[object, ...]] = []
@@ -74,7 +77,7 @@ def instance_rows(
     return instances
 
 
-def _reason(checks: list[dict[str, Any]]) -> str:
+def _reason(checks: list[Check]) -> str:
     """Return the output of the worst check, which may belong to the instance's sidecar."""
     status = _worst(checks)
     failures = [check for check in checks if check["Status"] == status != "passing"]
@@ -82,7 +85,7 @@ def _reason(checks: list[dict[str, Any]]) -> str:
     return f"{causes[0]['Name']}: {_first_line(causes[0]['Output'])}".rstrip(": ") if causes else ""
 
 
-def _worst(checks: list[dict[str, Any]]) -> str:
+def _worst(checks: list[Check]) -> str:
     states = {check["Status"] for check in checks}
     return next((state for state in ("critical", "warning") if state in states), "passing")
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.named_ports import ports_flag, warn_about_upstream_ports
@@ -16,7 +16,10 @@ from cli.terminal.flags import Args, Commands, Flag, port
 from cli.terminal.input.files import read_object
 from cli.terminal.output import Styled, echo, note, one_line, print_json, print_table
 from cli.terminal.rows import print_if_json
-from node.api.client.client import quote
+
+if TYPE_CHECKING:
+    from node.api.client.results import PairTraffic
+
 
 _DEFINITION_FLAGS = (
     Flag("name", "the service's name", "NAME"),
@@ -119,7 +122,7 @@ def register(args: Args) -> None:
     api = Api.of(args)
     for definition, token in from_files or [(definition_from_flags(args), "")]:
         client = api.copy_with(token=token) if token else api
-        client.put("/v1/agent/service/register", definition)
+        client.agent.register_service(definition)
         echo(f"Registered service: {service_name(definition)}")
         warn_about_upstream_ports(client, definition)
 
@@ -138,7 +141,7 @@ def deregister(args: Args) -> None:
     ids = [service_id(d) for path in args.positional for d in read_definitions(path)] or [args.text("id")]
     api = Api.of(args)
     for item in ids:
-        api.put(f"/v1/agent/service/deregister/{quote(item)}")
+        api.agent.deregister_service(item)
         echo(f"Deregistered service: {item}")
 
 
@@ -151,10 +154,10 @@ _NO_LOCAL_SERVICES = (
 def list_services(args: Args) -> None:
     """List the services of this agent."""
     api = Api.of(args)
-    services = api.rows("/v1/agent/services")
+    services = api.agent.services().rows()
     if print_if_json(args, services):
         return
-    checks = api.get("/v1/agent/checks").json()
+    checks = api.agent.checks().fetch()
     rows = []
     for service in sorted(services.values(), key=lambda row: (row["Service"], row["ID"])):
         states = [check["Status"] for check in checks.values() if check["ServiceID"] == service["ID"]]
@@ -181,15 +184,14 @@ def show(args: Args) -> None:
     """Show a service across the cluster: its instances, callers, upstreams and problems."""
     api = Api.of(args)
     name = args.positional[0]
-    instances = api.rows(f"/v1/health/service/{quote(name)}")
+    instances = api.health.service(name).rows()
     if not instances:
         raise CliError(not_registered(name))
-    defaults = api.get(f"/v1/config/service-defaults/{quote(name)}", allow_404=True)
-    entry: dict[str, Any] = defaults.json() if defaults.status == 200 else {}
-    traffic: dict[str, Any] = api.get("/v1/mesh/traffic").json()
+    entry = api.config.entry("service-defaults", name).find() or {}
+    traffic = api.mesh.traffic().fetch()
     problems = [
         problem
-        for problem in api.get("/v1/mesh/status").json()["Troubles"]
+        for problem in api.mesh.status().fetch()["Troubles"]
         if name in (problem["Service"], problem["Source"])
     ]
     callers = [pair for pair in traffic["Pairs"] if pair["Destination"] == name]
@@ -207,16 +209,18 @@ def show(args: Args) -> None:
         echo(Styled(line, colour) if colour else line)
     echo("")
     print_table(INSTANCE_COLUMNS, instance_rows(api, name, instances))
-    for title, pairs, side in (("Called by", callers, "Source"), ("Calls", upstreams, "Destination")):
-        echo(f"\n{title}" + ("" if pairs else ": none observed"))
-        if pairs:
-            print_table(_TRAFFIC_COLUMNS, [_row(pair, side) for pair in pairs])
+    caller_rows = [_row(pair["Source"], pair) for pair in callers]
+    upstream_rows = [_row(pair["Destination"], pair) for pair in upstreams]
+    for title, rows in (("Called by", caller_rows), ("Calls", upstream_rows)):
+        echo(f"\n{title}" + ("" if rows else ": none observed"))
+        if rows:
+            print_table(_TRAFFIC_COLUMNS, rows)
 
 
-def _row(pair: dict[str, Any], side: str) -> tuple[object, ...]:
+def _row(name: str, pair: PairTraffic) -> tuple[object, ...]:
     rejection_rate = pair["RefusalsPerSecond"]
     return (
-        pair[side],
+        name,
         f"{pair['CallsPerSecond']:.1f}",
         format_error_rate(pair),
         Styled(f"{rejection_rate:.1f}", "red") if rejection_rate else "0.0",
@@ -224,7 +228,7 @@ def _row(pair: dict[str, Any], side: str) -> tuple[object, ...]:
     )
 
 
-def format_error_rate(pair: dict[str, Any]) -> str:
+def format_error_rate(pair: PairTraffic) -> str:
     """Return the error rate. For TCP, only connections that the app did not accept count as errors."""
     calls = pair["CallsPerSecond"]
     errors = pair["ErrorsPerSecond"]

@@ -10,12 +10,7 @@ from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import read_bytes, read_object, source_name
 from cli.terminal.output import echo, note, one_line, print_json, print_table
 from cli.terminal.rows import print_if_json
-from node.api.client.client import IDENTITY_PROVIDER_S
 from node.errors import Refused
-
-ROOTS = "/v1/connect/ca/roots"
-CONFIGURATION = "/v1/connect/ca/configuration"
-EXTERNAL = "/v1/connect/ca/external"
 
 commands = Commands()
 
@@ -23,7 +18,7 @@ commands = Commands()
 @commands.add("ca roots", Flag("pem", "print the certificates", switch=True), *READ_FLAGS, example="-pem > roots.pem")
 def roots(args: Args) -> None:
     """List the trusted roots."""
-    response = Api.of(args).get(ROOTS).json()
+    response = Api.of(args).ca.roots().fetch()
     if print_if_json(args, response):
         return
     if args.boolean("pem"):
@@ -41,8 +36,8 @@ def roots(args: Args) -> None:
 def rotate(args: Args) -> None:
     """Rotate to a new root certificate without interrupting traffic."""
     api = Api.of(args)
-    was_signed = any(row["Active"] and row.get("ExternalChain") for row in api.get(ROOTS).json()["Roots"])
-    new_root = api.put("/v1/connect/ca/rotate", takes_s=IDENTITY_PROVIDER_S).json()
+    was_signed = any(row["Active"] and row.get("ExternalChain") for row in api.ca.roots().fetch()["Roots"])
+    new_root = api.ca.rotate()
     echo(
         f"Rotated: the active root is {new_root.get('ID', '?')}. Certificates are renewed under it; the old root"
         " stays trusted until the last certificate that it has signed expires."
@@ -59,7 +54,7 @@ def rotate(args: Args) -> None:
 )
 def csr(args: Args) -> None:
     """Print a request for an external CA to sign the root."""
-    echo(Api.of(args).put(f"{EXTERNAL}/csr", {"Next": args.boolean("next")}).json(), end="")
+    echo(Api.of(args).ca.create_csr(for_next_root=args.boolean("next")), end="")
 
 
 def _read_certificates(source: str) -> str:
@@ -79,7 +74,7 @@ def install(args: Args) -> None:
     The files contain it and its issuers in any order, as PEM, DER or PKCS #7.
     """
     chain = "".join(map(_read_certificates, args.positional))
-    status = Api.of(args).put(EXTERNAL, {"Chain": chain}).json()
+    status = Api.of(args).ca.install_external(chain)
     expires = datetime.fromtimestamp(status["Expires"], UTC)
     echo(f"Installed: {one_line(status['Issuer'])} signs the root until {expires:%Y-%m-%d}")
 
@@ -87,14 +82,14 @@ def install(args: Args) -> None:
 @commands.add("ca uninstall", *API_FLAGS)
 def uninstall(args: Args) -> None:
     """Stop using an external CA, whether it signs by hand or is Vault."""
-    Api.of(args).write("DELETE", EXTERNAL)
+    Api.of(args).ca.uninstall_external()
     echo("Uninstalled: certificates no longer chain to an external CA")
 
 
 @commands.add("ca get-config", *QUERY_FLAGS, example="> ca.json")
 def get_config(args: Args) -> None:
     """Print the CA's configuration."""
-    print_json(Api.of(args).get(CONFIGURATION).json())
+    print_json(Api.of(args).ca.configuration().fetch())
 
 
 @commands.add(
@@ -106,5 +101,5 @@ def get_config(args: Args) -> None:
 def set_config(args: Args) -> None:
     """Set the CA configuration from a JSON or HCL file."""
     body = read_object(args.text("config-file"), "the configuration of the CA")
-    Api.of(args).put(CONFIGURATION, body, takes_s=IDENTITY_PROVIDER_S)
+    Api.of(args).ca.configure(body)
     echo("Configuration updated!")

@@ -40,7 +40,7 @@ def create_ca(args: Args) -> None:
 def rotate_ca(args: Args) -> None:
     """Rotate the node CA of a running cluster, without restarts."""
     is_leaked = args.boolean("leaked")
-    Api.of(args).put(f"/v1/operator/node-ca/{'replace-leaked' if is_leaked else 'rotate'}")
+    Api.of(args).ca.rotate_node_ca(is_leaked=is_leaked)
     echo("Rotation started. Every live node gets a certificate from the new CA without a restart.")
     if is_leaked:
         echo("The old CA is dropped right after that. A node that is down now must join again.")
@@ -53,7 +53,7 @@ def rotate_ca(args: Args) -> None:
 @commands.add("tls ca status", *READ_FLAGS, example="-json")
 def ca_status(args: Args) -> None:
     """Show the progress of a node CA rotation, and which nodes it is waiting for."""
-    status = Api.of(args).get("/v1/operator/node-ca").json()
+    status = Api.of(args).ca.node_ca().fetch()
     if args.boolean("json"):
         print_json(status)
     elif not status["Step"]:
@@ -99,10 +99,9 @@ def _request_https_cert(args: Args, directory: Path, node: str, names: Sequence[
     files = TlsFiles(directory)
     key, csr = create_csr(node)
     try:
-        response = Api.of(args).put("/v1/operator/node-ca/https-certificate", {"CSR": csr, "Names": [node, *names]})
+        signed = Api.of(args).ca.sign_https_certificate(csr, [node, *names])
     except UserFacingError as error:
         raise CliError(f"{files.ca_key} is missing, and the servers did not sign the certificate: {error}") from None
-    signed = response.json()
     if not files.ca.exists():
         write_public(files.ca, signed["CA"].encode())
     return write_pair(files, f"{node}-https", key, signed["Certificate"].encode())

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import datetime
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import Any
+from collections.abc import Collection, Iterator, Sequence
+from typing import TYPE_CHECKING
 
 from cli.api.member_versions import EARLY_RELEASES, UNKNOWN, by_version, display_version, mixed_versions
 from cli.commands.check.finding import FAILED, OK, WARNING, Finding, pluralize
@@ -13,12 +13,25 @@ from raftstate.model.rows.catalog import NODE_WARNING
 from raftstate.model.rows.new_defaults import undecided
 from raftstate.model.values.address import host_port
 
-Rows = Sequence[Mapping[str, Any]]
+if TYPE_CHECKING:
+    from node.api.client.results import (
+        AgentSelf,
+        AutopilotHealth,
+        CatalogServiceRow,
+        Check,
+        MemberRow,
+        MeshTraffic,
+        PortProbe,
+        Roots,
+    )
+    from node.api.client.subjects.config import Entry
+
+
 ALIVE = 1
 ROOT_EXPIRY_WARNING = datetime.timedelta(days=60)
 
 
-def agent(agent_self: Mapping[str, Any], installed: str) -> Finding:
+def agent(agent_self: AgentSelf, installed: str) -> Finding:
     """Evaluate ``/v1/agent/self``. ``installed``: the version of this command."""
     config = agent_self["DebugConfig"]
     text = f"the agent of {config['NodeName']} responds and runs version {display_version(config['LictorVersion'])}"
@@ -29,12 +42,12 @@ def agent(agent_self: Mapping[str, Any], installed: str) -> Finding:
     return Finding("agent", OK, text)
 
 
-def replaced_servers(instances: Rows, voters: Collection[str]) -> set[str]:
+def replaced_servers(instances: Sequence[CatalogServiceRow], voters: Collection[str]) -> set[str]:
     """Return the servers that ``/v1/catalog/service/consul`` lists, but ``/v1/status/peers`` does not."""
     return {row["Node"] for row in instances if host_port(row["Address"], row["ServicePort"]) not in voters}
 
 
-def members(rows: Rows, replaced: Collection[str] = ()) -> Iterator[Finding]:
+def members(rows: Sequence[MemberRow], replaced: Collection[str] = ()) -> Iterator[Finding]:
     """Evaluate ``/v1/agent/members``: the agents and their versions."""
     down = [row["Name"] for row in rows if row["Status"] != ALIVE]
     missing = [name for name in down if name not in replaced]
@@ -54,7 +67,7 @@ def members(rows: Rows, replaced: Collection[str] = ()) -> Iterator[Finding]:
     yield _versions(rows)
 
 
-def _versions(rows: Rows) -> Finding:
+def _versions(rows: Sequence[MemberRow]) -> Finding:
     if warning := mixed_versions(rows):
         return Finding("versions", WARNING, warning, "finish the upgrade, servers first: lictor upgrade -help")
     version = next(iter(by_version(rows)), UNKNOWN)
@@ -64,7 +77,7 @@ def _versions(rows: Rows) -> Finding:
     return Finding("versions", OK, f"all agents run {version}")
 
 
-def warnings(checks: Rows) -> Iterator[Finding]:
+def warnings(checks: Sequence[Check]) -> Iterator[Finding]:
     """Evaluate ``/v1/health/state/warning``: agents' warnings about their clocks, certificates and disks."""
     node_warnings = [row for row in checks if row["CheckID"].startswith(NODE_WARNING)]
     for row in node_warnings:
@@ -84,7 +97,7 @@ _HINTS = {
 }
 
 
-def raft(health: Mapping[str, Any]) -> Iterator[Finding]:
+def raft(health: AutopilotHealth) -> Iterator[Finding]:
     """Evaluate ``/v1/operator/autopilot/health``."""
     servers = health["Servers"] or []
     leader = next((server["Name"] for server in servers if server["Leader"]), "")
@@ -110,7 +123,7 @@ def raft(health: Mapping[str, Any]) -> Iterator[Finding]:
         yield Finding("raft", WARNING, text, "run three servers, all of them healthy")
 
 
-def roots(response: Mapping[str, Any], now: datetime.datetime) -> Finding:
+def roots(response: Roots, now: datetime.datetime) -> Finding:
     """Evaluate ``/v1/connect/ca/roots``."""
     active = next((root for root in response["Roots"] or [] if root["Active"]), None)
     if active is None:
@@ -124,13 +137,13 @@ def roots(response: Mapping[str, Any], now: datetime.datetime) -> Finding:
     return Finding("authority", OK, text)
 
 
-def defaults(in_effect: Sequence[str], mesh_entries: Rows) -> Iterator[Finding]:
+def defaults(in_effect: Sequence[str], mesh_entries: Sequence[Entry]) -> Iterator[Finding]:
     """Evaluate ``/v1/operator/new-defaults`` and ``/v1/config/mesh``."""
     for item in undecided(in_effect, next(iter(mesh_entries), None)):
         yield Finding("defaults", WARNING, f"unlike in a new cluster, {item.former_behavior}", item.remedy)
 
 
-def sidecars(traffic: Mapping[str, Any], now: datetime.datetime) -> Iterator[Finding]:
+def sidecars(traffic: MeshTraffic, now: datetime.datetime) -> Iterator[Finding]:
     """Evaluate ``/v1/mesh/traffic``: the state of the sidecars and their certificates."""
     rows = traffic["Sidecars"] or []
     healthy = 0
@@ -155,7 +168,7 @@ def sidecars(traffic: Mapping[str, Any], now: datetime.datetime) -> Iterator[Fin
         )
 
 
-def incoming(rows: Rows) -> Iterator[Finding]:
+def incoming(rows: Sequence[PortProbe]) -> Iterator[Finding]:
     """Evaluate ``/v1/mesh/ports``: whether other hosts can reach the sidecars of the agent's host."""
     closed_ports: dict[tuple[str, str], list[str]] = {}
     for row in rows:

@@ -7,7 +7,7 @@ import socket
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, TypeVar
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.connection import setting
@@ -18,6 +18,7 @@ from cli.commands.check.transparent import transparent_proxy
 from cli.errors import EXIT_FAILED, EXIT_NO_AGENT, NoAgent, NoLeader, Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import Styled, echo, one_line, print_json
+from node.api.client.subject import Read
 from node.config.file import load_config
 from node.config.node_name import short_hostname
 from node.config.placement import load_placed
@@ -29,12 +30,18 @@ from raftstate.clock import utc_now
 from raftstate.model.reason_codes import PERMISSION_DENIED
 from raftstate.model.values.address import LOOPBACK
 
+if TYPE_CHECKING:
+    from node.api.client.results import AgentSelf, MemberRow
+
+
 _STYLES = {OK: "green", WARNING: "yellow", FAILED: "red", SKIPPED: "dim"}
 DNS_TIMEOUT_S = 3.0
 DNS_ACL_HINT = (
     "ACLs hide what the agent's DNS token may not read; set one with service:read and node:read: "
     "lictor acl set-agent-token dns SECRET"
 )
+
+T = TypeVar("T")
 
 commands = Commands()
 
@@ -120,7 +127,7 @@ def _run_checks(api: Api, config: ClusterConfig | None, node: NodeConfig | None)
         yield from host.cluster_file(config)
     is_running = False
     try:
-        agent_self = api.get("/v1/agent/self").json()
+        agent_self = api.agent.info().fetch()
     except NoAgent as error:
         agent_self = None
         yield Finding(NO_AGENT, SKIPPED, f"{error}", "this is expected before installation")
@@ -172,7 +179,7 @@ def _is_api_of(api: Api, node: NodeConfig) -> bool:
 
 
 def _check_node(
-    config: ClusterConfig | None, node: NodeConfig | None, agent_self: dict[str, Any] | None, *, is_running: bool
+    config: ClusterConfig | None, node: NodeConfig | None, agent_self: AgentSelf | None, *, is_running: bool
 ) -> Iterator[Finding]:
     """Check this host's node. ``is_running``: its agent responded, but rejected the request for ``agent_self``."""
     if agent_self is not None:
@@ -201,31 +208,31 @@ def _check_node(
 
 def _replaced_servers(api: Api) -> set[str]:
     try:
-        voters = api.get("/v1/status/peers").json()
-        return cluster.replaced_servers(api.get("/v1/catalog/service/consul", {"stale": ""}).json(), voters)
+        voters = api.raft.voters().fetch()
+        return cluster.replaced_servers(api.catalog.service("consul", {"stale": ""}).fetch(), voters)
     except UserFacingError:
         return set()
 
 
-def _check_cluster(api: Api, agent_self: dict[str, Any], *, is_local: bool) -> Iterator[Finding]:
+def _check_cluster(api: Api, agent_self: AgentSelf, *, is_local: bool) -> Iterator[Finding]:
     now = utc_now()
-    members: list[dict[str, Any]] = []
+    members: list[MemberRow] = []
 
-    def agents(rows: list[dict[str, Any]]) -> Iterable[Finding]:
+    def agents(rows: list[MemberRow]) -> Iterable[Finding]:
         members.extend(rows)
         if all(row["Status"] == cluster.ALIVE for row in rows):
             return cluster.members(rows)
         return cluster.members(rows, _replaced_servers(api))
 
     def defaults(in_effect: list[str]) -> Iterable[Finding]:
-        return cluster.defaults(in_effect, api.get("/v1/config/mesh").json() or ())
+        return cluster.defaults(in_effect, api.config.entries("mesh").fetch() or ())
 
-    yield from _query(api, "agents", "/v1/agent/members", agents)
-    yield from _query(api, "nodes", "/v1/health/state/warning", cluster.warnings)
-    yield from _query(api, "raft", "/v1/operator/autopilot/health", cluster.raft, accepted=(429,))
-    yield from _query(api, "authority", "/v1/connect/ca/roots", lambda response: [cluster.roots(response, now)])
-    yield from _query(api, "defaults", "/v1/operator/new-defaults", defaults)
-    yield from _query(api, "sidecars", "/v1/mesh/traffic", partial(cluster.sidecars, now=now))
+    yield from _query("agents", api.agent.members(), agents)
+    yield from _query("nodes", api.health.checks("warning"), cluster.warnings)
+    yield from _query("raft", api.raft.health(), cluster.raft, accepted=(429,))
+    yield from _query("authority", api.ca.roots(), lambda response: [cluster.roots(response, now)])
+    yield from _query("defaults", api.operator.new_defaults(), defaults)
+    yield from _query("sidecars", api.mesh.traffic(), partial(cluster.sidecars, now=now))
     if not is_local:
         return
     name = agent_self["DebugConfig"]["NodeName"]
@@ -237,15 +244,15 @@ def _check_cluster(api: Api, agent_self: dict[str, Any], *, is_local: bool) -> I
         and member["Status"] == cluster.ALIVE
     ]
     yield from host.servers(servers, may_be_down=False)
-    yield from _query(api, "sidecar ports", "/v1/mesh/ports", cluster.incoming)
+    yield from _query("sidecar ports", api.mesh.port_probes(), cluster.incoming)
 
 
 def _query(
-    api: Api, name: str, path: str, evaluate: Callable[[Any], Iterable[Finding]], accepted: tuple[int, ...] = ()
+    name: str, read: Read[T], evaluate: Callable[[T], Iterable[Finding]], accepted: tuple[int, ...] = ()
 ) -> Iterator[Finding]:
     """Query the agent and evaluate the response. A rejected request is a finding too."""
     try:
-        yield from evaluate(api.get(path, accepted=accepted).json())
+        yield from evaluate(read.fetch(accepted=accepted))
     except NoLeader as error:
         yield Finding(
             name,

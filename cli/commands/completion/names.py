@@ -8,7 +8,6 @@ import threading
 from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
-from urllib.parse import quote
 
 from cli.api.client import Api
 from cli.api.connection import CONNECTION_FLAGS
@@ -48,8 +47,8 @@ def _fetch(words: list[str]) -> list[str]:
     values: dict[str, object] = {name: value for name, value in flags.items() if name in known}
     api = Api.of(Args({"stale": True, "wait": 0.0} | values, (), ()))
     if words[1:2] == ["config"] and words[2:3] != ["chain"]:
-        return [entry["Name"] for entry in api.rows(f"/v1/config/{quote(flags['kind'])}")] if "kind" in flags else []
-    services = api.get("/v1/catalog/services").json()
+        return [entry["Name"] for entry in api.config.entries(flags["kind"]).rows()] if "kind" in flags else []
+    services = api.catalog.services().fetch()
     return [name for name in services if not name.endswith("-sidecar-proxy")] if isinstance(services, dict) else []
 
 

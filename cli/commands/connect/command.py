@@ -24,7 +24,7 @@ from cli.commands.connect.startup import retrying_api
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, port
 from cli.terminal.output import echo, note
-from node.api.client.client import ApiClient, quote
+from node.api.client.client import ApiClient
 from node.processes.sidecar.app_checks import APP_CHECK, app_check, register_check
 from node.processes.sidecar.public_address import public_address
 from node.processes.sidecar.registered import as_proxy_service, fetch_registration, fetch_sidecar, preserved_fields
@@ -46,6 +46,7 @@ from raftstate.model.rows.catalog import SIDECAR_CHECK
 from raftstate.model.values.address import LOOPBACK, is_ip
 
 if TYPE_CHECKING:
+    from node.api.client.results import AgentServiceRow
     from node.processes.sidecar.plan import SidecarPlan
     from proxy.roles.options import SidecarOptions
 
@@ -144,24 +145,24 @@ def _ensure_service(
         definition["Ports"] = ports
     if app_port:
         definition["Check"] = app_check(entry.app_address if entry is not None else LOOPBACK, app_port)
-    api.put("/v1/agent/service/register", definition)
+    api.agent.register_service(definition)
     echo(f"Registered service: {name} ({instance})")
     return name, app_port, True
 
 
 def _has_check(api: ApiClient, instance: str, *names: str) -> bool:
     """Return whether the instance has a check that an earlier run with ``-register`` left behind."""
-    checks = api.get("/v1/agent/checks").json().values()
+    checks = api.agent.checks().fetch().values()
     return any(check["ServiceID"] == instance and check["Name"] in names for check in checks)
 
 
-def _fetch_instance(api: ApiClient, instance: str) -> tuple[dict[str, Any], str]:
+def _fetch_instance(api: ApiClient, instance: str) -> tuple[AgentServiceRow, str]:
     """Return an instance's registration, and the address at which others reach its node."""
-    response = api.get(f"/v1/agent/service/{quote(instance)}")
+    response = api.agent.service(instance).send()
     return response.json(), response.headers.get("X-Lictor-Node-Address", "")
 
 
-def _registered_sidecar(args: Args, api: ApiClient) -> dict[str, Any]:
+def _registered_sidecar(args: Args, api: ApiClient) -> AgentServiceRow:
     """Return the registration of the sidecar that ``-sidecar-for`` selects."""
     instance = args.text("sidecar-for")
     conflicting = [
@@ -185,10 +186,10 @@ def _registered_sidecar(args: Args, api: ApiClient) -> dict[str, Any]:
     return row
 
 
-def _warn_removed_upstreams(row: dict[str, Any] | None, upstreams: tuple[UpstreamSpec, ...]) -> None:
+def _warn_removed_upstreams(row: AgentServiceRow | None, upstreams: tuple[UpstreamSpec, ...]) -> None:
     """Warn about registered upstreams that this run removes."""
     previous = ((row or {}).get("Proxy") or {}).get("Upstreams") or ()
-    names = {item.get("UpstreamName") or item.get("DestinationName") for item in previous}
+    names = {item.get("UpstreamName") or item["DestinationName"] for item in previous}
     if dropped := sorted(names - {spec.name for spec in upstreams}):
         note(f"Warning: these upstreams are removed from the sidecar's registration: {', '.join(dropped)}")
 
@@ -292,7 +293,7 @@ def _plan(args: Args, api: ApiClient, *, is_shared: bool = False) -> SidecarPlan
     namespace = namespace_settings(args)
     flag_upstreams = parse_upstreams(args.text("upstreams"))
     serving = _serving_options(args)
-    row: dict[str, Any] | None
+    row: AgentServiceRow | None
     if args.given("sidecar-for"):
         row = _registered_sidecar(args, api)
         entry = as_proxy_service(row)

@@ -8,7 +8,7 @@ import shutil
 import socket
 from collections.abc import Container
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.connection import setting
@@ -17,7 +17,7 @@ from cli.commands.connect.startup import retrying_api
 from cli.errors import CliError, Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args, Command, Flag, duration, port
 from cli.terminal.output import note
-from node.api.client.client import ApiClient, quote
+from node.api.client.client import ApiClient
 from node.host.installation import envoy_install_command
 from node.host.pipes import rereadable
 from node.processes.sidecar.envoy_bootstrap import Admin, MetricsEndpoint, bootstrap, needs_admin_port
@@ -28,6 +28,10 @@ from node.processes.sidecar.upstreams import UpstreamSpec, merge, parse_upstream
 from raftstate.model.proxy.sidecar import settings_of
 from raftstate.model.rows.catalog import ALL_GATEWAYS, SIDECAR_SUFFIX
 from raftstate.model.values.address import LOOPBACK, is_ip
+
+if TYPE_CHECKING:
+    from node.api.client.results import AgentServiceRow
+
 
 GRPC_PORT = 8502
 """The default port of an agent's xDS server, as in Consul."""
@@ -110,13 +114,15 @@ def grpc_address(api: ApiClient, flag_value: str, *, tls: bool = False) -> tuple
             raise UsageError(f"-grpc-addr {flag_value!r}: expected HOST:PORT")
         return host.strip("[]") or LOOPBACK, int(number)
     try:
-        agent = api.get("/v1/agent/self").json()
+        agent = api.agent.info().fetch()
     except Rejected as error:
         if error.status != 403 or is_temporary(error):
             raise
         return LOOPBACK, GRPC_PORT  # the token may lack agent:read; -grpc-addr selects another port
-    ports = (agent.get("xDS") or {}).get("Ports") or {}
-    xds_port = int(ports.get("TLS" if tls else "Plaintext") or 0)
+    xds = agent.get("xDS")
+    ports = xds.get("Ports") if xds else None
+    listener: Literal["TLS", "Plaintext"] = "TLS" if tls else "Plaintext"
+    xds_port = ports.get(listener) if ports else 0
     if not xds_port:
         key = "grpc_tls_port" if tls else "grpc_port"
         raise CliError(
@@ -153,7 +159,7 @@ def _api(args: Args) -> ApiClient:
     return Api.of(args) if args.boolean("bootstrap") else retrying_api(args)
 
 
-def _registered_proxy(api: ApiClient, args: Args) -> tuple[str, dict[str, Any]]:
+def _registered_proxy(api: ApiClient, args: Args) -> tuple[str, AgentServiceRow]:
     """Return the instance that Envoy serves, and its sidecar's registration, which may be empty."""
     proxy_id, instance = _selection(args)
     if proxy_id:
@@ -161,7 +167,7 @@ def _registered_proxy(api: ApiClient, args: Args) -> tuple[str, dict[str, Any]]:
         if existing is None or existing.get("Kind") != "connect-proxy":
             raise CliError(f"the agent has no proxy {proxy_id}: -proxy-id must name a service of kind connect-proxy")
         return str((existing.get("Proxy") or {}).get("DestinationServiceID") or ""), existing
-    services = api.get("/v1/agent/services").json().values()
+    services = api.agent.services().fetch().values()
     proxies = [
         service for service in services if (service.get("Proxy") or {}).get("DestinationServiceID") == instance
     ]
@@ -178,7 +184,7 @@ def sidecar_registration(api: ApiClient, args: Args) -> tuple[dict[str, Any], st
     The registration is the existing one with the flags applied, or a new one.
     """
     instance, existing = _registered_proxy(api, args)
-    response = api.get(f"/v1/agent/service/{quote(instance)}", allow_404=True)
+    response = api.agent.service(instance).send(accepted=(404,))
     if response.status == 404:
         raise CliError(
             f"the agent has no service {instance}. Register it first: lictor services register -name NAME -port PORT"
@@ -189,7 +195,7 @@ def sidecar_registration(api: ApiClient, args: Args) -> tuple[dict[str, Any], st
         raise CliError(f"{instance} is a {app['Kind']}; -sidecar-for must name the app's own instance")
     startup = _startup(api, app["Service"], instance)
     reserved = startup.reserved_ports
-    proxy = dict(existing.get("Proxy") or {})
+    proxy: dict[str, Any] = dict(existing.get("Proxy") or {})
     proxy.pop("LocalServicePorts", None)  # they may be the app's, which the agent keeps current
     config = dict(proxy.get("Config") or {})
     if args.given("protocol"):
@@ -239,10 +245,9 @@ def central_config(
     """
     defaults: dict[str, Any] = {}
     try:
-        response = (api if cached is None else with_short_timeout(api)).get(
-            "/v1/config/proxy-defaults/global", allow_404=True
-        )
-        defaults = response.json().get("Config") or {} if response.status == 200 else {}
+        client = api if cached is None else with_short_timeout(api)
+        entry = client.config.entry("proxy-defaults", "global").find() or {}
+        defaults = entry.get("Config") or {}
     except UserFacingError as error:
         if cached is not None and is_temporary(error):
             note_cached("proxy-defaults")
@@ -253,7 +258,7 @@ def central_config(
 
 
 def _upstreams(
-    specs: tuple[UpstreamSpec, ...], app_port: int, startup: Startup, existing: dict[str, Any]
+    specs: tuple[UpstreamSpec, ...], app_port: int, startup: Startup, existing: AgentServiceRow
 ) -> list[dict[str, Any]]:
     from node.processes.sidecar.ports import (
         UPSTREAM,  # imports the proxy, which other commands do not need

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.api.client import API_FLAGS, Api
 from cli.errors import CliError
 from cli.terminal.flags import Args, Commands, Flag, port
 from cli.terminal.output import echo
-from node.api.client.client import quote
 from raftstate.model.rows.catalog import KIND_INGRESS_GATEWAY
+
+if TYPE_CHECKING:
+    from node.api.client.results import IntentionRow
+
 
 commands = Commands()
 
@@ -31,10 +34,7 @@ def expose(args: Args) -> None:
     gateway = args.text("ingress-gateway")
     number = args.number("port")
     protocol = (args.text("protocol") or "tcp").lower()
-    response = api.get(f"/v1/config/{KIND_INGRESS_GATEWAY}/{quote(gateway)}", allow_404=True)
-    entry: dict[str, Any] = (
-        {"Kind": KIND_INGRESS_GATEWAY, "Name": gateway} if response.status == 404 else response.json()
-    )
+    entry = api.config.entry(KIND_INGRESS_GATEWAY, gateway).find() or {"Kind": KIND_INGRESS_GATEWAY, "Name": gateway}
     listeners: list[dict[str, Any]] = entry.setdefault("Listeners", [])
     listener = next((item for item in listeners if item["Port"] == number), None)
     if listener is None:
@@ -44,16 +44,15 @@ def expose(args: Args) -> None:
         raise CliError(f"the listener on port {number} uses {listener.get('Protocol') or 'tcp'}, not {protocol}")
     service_entry = {"Name": service, "Hosts": args.texts("host")}
     listener["Services"] = [*(item for item in listener["Services"] if item["Name"] != service), service_entry]
-    if not api.put("/v1/config", entry, {"cas": str(entry.get("ModifyIndex", 0))}).json():
+    if not api.config.put(entry, {"cas": str(entry.get("ModifyIndex", 0))}):
         raise CliError(f"{KIND_INGRESS_GATEWAY} {gateway} was changed concurrently: try again")
     echo(f'Successfully updated config entry for ingress service "{gateway}"')
-    pair = {"source": gateway, "destination": service}
-    existing = api.get("/v1/connect/intentions/exact", pair, allow_404=True)
-    if existing.status != 404 and existing.json().get("Action") != "deny":  # it allows, or has permissions
+    existing = api.intentions.exact(gateway, service).find()
+    if existing is not None and existing.get("Action") != "deny":  # it allows, or has permissions
         echo(f'Intention already exists for "{gateway}" -> "{service}"')
         return
-    rows = api.get("/v1/connect/intentions/match", {"by": "destination", "name": service}).json()[service]
-    matching: dict[str, Any] = next((row for row in rows if _applies(row, gateway)), {})
+    rows = api.intentions.matching("destination", service).fetch()[service]
+    matching = next((row for row in rows if _applies(row, gateway)), None) or {}
     # A new intention would override the permissions, ports or JWT requirement of a wildcard intention.
     if (
         matching.get("Permissions")
@@ -62,11 +61,11 @@ def expose(args: Args) -> None:
     ):
         echo(f'Intention already exists for "{matching["SourceName"]}" -> "{matching["DestinationName"]}"')
         return
-    api.put("/v1/connect/intentions/exact", {"Action": "allow"}, pair)
+    api.intentions.put_exact(gateway, service, {"Action": "allow"})
     echo(f'Successfully set up intention for "{gateway}" -> "{service}"')
 
 
-def _applies(intention: dict[str, Any], source: str) -> bool:
+def _applies(intention: IntentionRow, source: str) -> bool:
     """Whether an intention covers all calls from a source to its destination."""
     is_specific = any(map(intention.get, ("SourceService", "SourcePeer", "DestinationService")))
     return not is_specific and intention["SourceName"] in (source, "*")

@@ -25,7 +25,7 @@ from cli.commands.connect.startup import retrying_api
 from cli.errors import CliError, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag, port
 from cli.terminal.output import echo, note
-from node.api.client.client import ApiClient, quote
+from node.api.client.client import ApiClient
 from node.processes.sidecar.app_checks import register_check
 from node.processes.sidecar.registered import fetch_registration, fetch_sidecar, preserved_fields
 from node.processes.sidecar.startup import fetch_startup, is_temporary, note_cached, with_short_timeout
@@ -110,7 +110,7 @@ def _resolve_kind(api: ApiClient, name: str, last_kind: str) -> str:
     client = with_short_timeout(api) if last_kind else api
     try:
         for kind in (KIND_API_GATEWAY, KIND_INGRESS_GATEWAY, KIND_TERMINATING_GATEWAY):
-            if client.get(f"/v1/config/{kind}/{quote(name)}", allow_404=True).status != 404:
+            if client.config.entry(kind, name).find() is not None:
                 return kind
     except UserFacingError as error:
         if not (last_kind and is_temporary(error)):
@@ -182,19 +182,19 @@ def run_gateway(
         definition = {**preserved_fields(registration or {}), **existing, **definition, **overrides}
         if is_mesh:
             definition = with_addresses(definition, registration or {}, _mesh_addresses(args, address))
-        api.put("/v1/agent/service/register", definition)
+        api.agent.register_service(definition)
         echo(f"Registered gateway: {name} ({instance})")
     register_check(api, instance, deregister_after)
     config: dict[str, Any] = {"bind_address": address.bind_host} if address.bind_host else {}
     public = PublicAddress()
     if kind == KIND_TERMINATING_GATEWAY:  # callers' sidecars connect to it
         config |= {"bind_port": address.bind_port} if address.bind_port else {}
-        row = api.get(f"/v1/agent/service/{quote(instance)}")
+        row = api.agent.service(instance).send()
         host = str(row.json().get("Address") or "")
         number = int(row.json().get("Port") or 0)
         public = public_address(config, host, number, row.headers.get("X-Lictor-Node-Address", ""))
     elif is_mesh:
-        row = api.get(f"/v1/agent/service/{quote(instance)}")
+        row = api.agent.service(instance).send()
         given = MeshAddresses(binds=_mesh_addresses(args, address).binds)
         listed = row.json() if registers else with_addresses(row.json(), row.json(), given)
         addresses = listen_addresses(listed, row.headers.get("X-Lictor-Node-Address", ""))
@@ -299,7 +299,7 @@ def gateway_as_consul(args: Args, kind: str | None = None) -> int:
 
 def _registered_gateway(api: ApiClient, kind: str) -> str:
     """Return the ID of the agent's only gateway of a kind, as Consul does. Raises UsageError."""
-    ids = [id for id, service in api.get("/v1/agent/services").json().items() if service.get("Kind") == kind]
+    ids = [id for id, service in api.agent.services().fetch().items() if service.get("Kind") == kind]
     if len(ids) != 1:
         found = f"several of kind {kind}: {', '.join(ids)}" if ids else f"none of kind {kind}"
         raise UsageError(

@@ -6,12 +6,16 @@ As in Consul, the registration has both. ``Proxy.Config`` can name the addresses
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from cli.commands.connect.gateway_bootstrap import BIND_ADDRESSES, NO_DEFAULT_BIND, configured_binds
 from cli.errors import CliError, UsageError
 from raftstate.model.rows.mesh_gateway import DEFAULT_PORT, HostPort
 from raftstate.model.values.address import WILDCARD_ADDRESSES, is_ip, listen_address
+
+if TYPE_CHECKING:
+    from node.api.client.results import AgentServiceRow
+
 
 BIND_TAGGED = "envoy_gateway_bind_tagged_addresses"
 EXPOSE_SERVERS_NOTE = (
@@ -61,7 +65,7 @@ def parse_binds(texts: Sequence[str]) -> dict[str, HostPort]:
     return binds
 
 
-def with_addresses(definition: Mapping[str, Any], before: Mapping[str, Any], given: MeshAddresses) -> dict[str, Any]:
+def with_addresses(definition: Mapping[str, Any], before: AgentServiceRow, given: MeshAddresses) -> dict[str, Any]:
     """Complete a gateway's registration. What no flag sets is kept from ``before``, the current registration."""
     port = definition.get("Port") or DEFAULT_PORT
     wan = (before.get("TaggedAddresses") or {}).get("wan")

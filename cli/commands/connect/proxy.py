@@ -14,7 +14,6 @@ from cli.commands.connect.serving import apply_log_format
 from cli.errors import UsageError, UserFacingError
 from cli.terminal.flags import Args, port
 from cli.terminal.output import note
-from node.api.client.client import quote
 from node.processes.sidecar.registered import fetch_registration
 from node.processes.sidecar.startup import RetryingApi
 from raftstate.model.rows.catalog import SIDECAR_SUFFIX
@@ -96,4 +95,4 @@ def proxy(connect: Callable[[Args], int], args: Args) -> int:
         finally:
             if registration is None:
                 with suppress(UserFacingError):
-                    api.put(f"/v1/agent/service/deregister/{quote(instance)}")
+                    api.agent.deregister_service(instance)

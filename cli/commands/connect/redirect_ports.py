@@ -8,19 +8,24 @@ from __future__ import annotations
 
 import hashlib
 import sys
+from collections.abc import Mapping
 from contextlib import redirect_stdout, suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from cli.api.host_defaults import agent_address, is_host_agent
 from cli.errors import CliError, NoAgent, Rejected, UserFacingError
 from cli.terminal.output import note
-from node.api.client.client import VERSION_PATH, ApiClient, quote
+from node.api.client.client import ApiClient
 from node.processes.sidecar.startup import RetryingApi, fetch_startup, is_temporary, note_cached
 from proxy.redirect.registration import SidecarPorts, ports_of
 from raftstate.model.rows.catalog import SIDECAR_SUFFIX
+
+if TYPE_CHECKING:
+    from node.api.client.results import AgentServiceRow, ServiceRow
+
 
 WAIT_S = 60.0
 """The default of ``-wait``."""
@@ -45,7 +50,7 @@ class RegisteredPorts:
     def fetch(self) -> SidecarPorts:
         """Return the ports. Wait for the agent, and for the servers if nothing is cached. Raises UserFacingError."""
         with redirect_stdout(sys.stderr):  # -dry-run prints only the rules
-            self._api.get(VERSION_PATH, accepted=(403, 404))
+            self._api.agent.version().send(accepted=(403, 404))
             try:
                 return self._read(
                     self._api.retrying_for(0).copy_with(wait_s=min(self._api.wait_s, SERVERS_TIMEOUT_S))
@@ -79,11 +84,12 @@ class RegisteredPorts:
     def _read(self, api: ApiClient) -> SidecarPorts:
         proxy_id = self._proxy_id
         node = self._node
+        rows: Mapping[str, ServiceRow | AgentServiceRow]
         if node:
-            listing = api.get(f"/v1/catalog/node-services/{quote(node)}").json() or {}
+            listing = api.catalog.node_services(node).fetch() or {}
             rows = {row["ID"]: row for row in listing.get("Services") or ()}
         else:
-            rows = api.get("/v1/agent/services").json()
+            rows = api.agent.services().fetch()
         candidates = (rows.get(proxy_id), rows.get(proxy_id + SIDECAR_SUFFIX))
         row = next(
             (row for row in candidates if row and (row.get("Proxy") or {}).get("DestinationServiceName")), None
@@ -103,12 +109,12 @@ class RegisteredPorts:
 def _defaults(api: ApiClient, service: str, instance: str) -> list[dict[str, Any]]:
     """Return those of ``service-defaults`` and ``proxy-defaults`` that exist, in this order."""
     try:
-        paths = f"service-defaults/{quote(service)}", "proxy-defaults/global"
-        responses = [api.get(f"/v1/config/{path}", {"stale": ""}, allow_404=True) for path in paths]
+        names = ("service-defaults", service), ("proxy-defaults", "global")
+        entries = [api.config.entry(kind, name, {"stale": ""}).find() for kind, name in names]
     except UserFacingError as error:
         with suppress(Rejected):  # the token may only read
             if is_temporary(error) and (cached := fetch_startup(api, service, instance).default_entries) is not None:
                 note_cached("service-defaults and proxy-defaults")
                 return cached
         raise
-    return [response.json() for response in responses if response.status == 200]
+    return [entry for entry in entries if entry is not None]

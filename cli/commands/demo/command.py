@@ -203,7 +203,7 @@ class Demo:
         if runner.offset:
             runner.print_command(f"export LICTOR_HTTP_ADDR={runner.hosts[0]}")
         api = Api(runner.hosts[0], wait_s=CHANGE_TIMEOUT_S)
-        joined = wait_until(lambda: len(api.rows("/v1/agent/members")) == 5, CHANGE_TIMEOUT_S)
+        joined = wait_until(lambda: len(api.agent.members().rows()) == 5, CHANGE_TIMEOUT_S)
         runner.lictor("members", host=0)
         runner.require(joined, "not all five nodes have joined the cluster")
 
@@ -353,7 +353,7 @@ class Demo:
         def kill() -> None:
             runner.lictor("cluster", "kill", old_leader, *dir_flag)
             started = time.monotonic()
-            Api(runner.hosts[0], wait_s=15.0).put("/v1/kv/demo/after-leader-kill", b"written")
+            Api(runner.hosts[0], wait_s=15.0).kv.put("demo/after-leader-kill", b"written")
             write_durations.append(time.monotonic() - started)
 
         self._under_load(kill, "the leader's failure", in_flight_failures_max=0)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.api.client import Api
 from cli.commands.operator.federation import replication_source
@@ -14,12 +14,15 @@ from node.migration.importing.importer import require_lictor
 from node.migration.importing.read import Source
 from node.multicluster.consul_fallback import FORWARDED_HEADER
 
+if TYPE_CHECKING:
+    from node.api.client.results import AgentConfig
+
 
 def without_fallback(new: Api) -> Api:
     """Return a client whose requests never reach Consul. Rejects a ``-datacenter`` that does not run Lictor."""
     api = new.copy_with(headers={FORWARDED_HEADER: "1"}, before_write=partial(require_lictor, new))
     try:
-        federated = api.copy_with(datacenter="").get("/v1/catalog/datacenters").json() if api.datacenter else []
+        federated = api.copy_with(datacenter="").catalog.datacenters().fetch() if api.datacenter else []
     except UserFacingError:
         return api  # the import reports that
     if api.datacenter and api.datacenter.lower() not in map(str.lower, federated):
@@ -34,7 +37,8 @@ def scope_notes(old: Source, new: Api, *, prune: bool) -> Iterator[str]:
     """Yield a note for each other datacenter that is read or changed. The import itself reports errors."""
     with suppress(UserFacingError):
         ours = new.datacenter or new.own_datacenter
-        theirs = _agent_config(old).get("Datacenter") if isinstance(old, Api) else None
+        config = _agent_config(old) if isinstance(old, Api) else None
+        theirs = config.get("Datacenter") if config else None
         if theirs and theirs.lower() != ours.lower():
             yield f"this imports the data of Consul's datacenter {theirs} into datacenter {ours}"
         if primary := replication_source(new):
@@ -47,7 +51,7 @@ def scope_notes(old: Source, new: Api, *, prune: bool) -> Iterator[str]:
 
 def require_distinct(old: Api, new: Api) -> None:
     """Reject importing a cluster into itself, which happens if the environment still points at the old one."""
-    ids = [_agent_config(api).get("NodeID") for api in (old, new)]
+    ids = [config.get("NodeID") if config else None for config in map(_agent_config, (old, new))]
     if old.endpoint == new.endpoint or (ids[0] and ids[0] == ids[1]):
         raise UsageError(
             f"lictor import: -from and the agent to write to are the same, {new.address}. Set the address of the "
@@ -65,10 +69,10 @@ def require_same_datacenter(old: Api, new: Api) -> None:
         )
 
 
-def _agent_config(api: Api) -> dict[str, Any]:
+def _agent_config(api: Api) -> AgentConfig | None:
     """Return an agent's configuration; empty if the token may not read it."""
     try:
-        response = api.copy_with(datacenter="").get("/v1/agent/self", accepted=(404,))
+        agent = api.copy_with(datacenter="").agent.info().find()
     except Rejected:
-        return {}
-    return response.json().get("Config") or {} if response.status == 200 else {}
+        return None
+    return agent.get("Config") if agent else None

@@ -8,18 +8,23 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from cli.api.client import Api
 from cli.errors import CliError, Rejected
-from node.api.client.client import quote
+from node.api.client.subject import Read
 from node.api.desired_state.plan import Change
 from node.api.desired_state.rows import Row
 from node.backend.selection.wan_addresses import with_current_defaults
 from node.migration.importing.hidden import PROBE_NAME, Presence, Visibility
 from node.migration.importing.importer import require_lictor
-from node.migration.importing.rows import COPY_META, NODE, Skipped, agent_nodes, node_writes
+from node.migration.importing.rows import COPY_META, NODE, Skipped, agent_nodes
+from node.migration.importing.write import write_node
 from raftstate.model.rows.catalog import NODE_WARNING
+
+if TYPE_CHECKING:
+    from node.api.client.results import Check, NodeRow, ServiceRow
+
 
 NODE_SUFFIX = "-lictor"
 CHECK_PREFIX = "lictor:"
@@ -28,6 +33,9 @@ _SERVICE_FIELDS = ("ID", "Service", "Tags", "Address", "Port", "Meta", "TaggedAd
 """Without ``Ports``, which Consul before 1.22 rejects: a copy has the default port."""
 _CHECK_FIELDS = ("CheckID", "Name", "Status", "ServiceID")
 _RESERVED_META = ("consul-", "external-")
+
+
+T = TypeVar("T")
 
 
 def copy_services_back(old: Api, new: Api | None) -> tuple[list[Change], list[Skipped]]:
@@ -39,7 +47,7 @@ def copy_services_back(old: Api, new: Api | None) -> tuple[list[Change], list[Sk
     if new is not None:
         desired = {row.name: row for row in _desired(new)}
         require_lictor(new)  # its host may have been rolled back
-    response = old.get("/v1/catalog/nodes")
+    response = old.catalog.nodes().send()
     nodes = response.json()
     is_filtered = response.is_filtered
     copies = [node for node in nodes if COPY_META in (node.get("Meta") or {})]
@@ -58,10 +66,10 @@ def copy_services_back(old: Api, new: Api | None) -> tuple[list[Change], list[Sk
             skipped.append(Skipped(NODE, name, "Consul has another node with this name: rename it", failed=True))
         elif before is None or after is None or before.fields != after.fields:
             try:
-                for path, body in (
-                    node_writes(before, after) if after else [("/v1/catalog/deregister", {"Node": name})]
-                ):
-                    old.put(path, body)
+                if after is None:
+                    old.catalog.deregister(name)
+                else:
+                    write_node(old, before, after)
                 changes.append(Change(before, after))
             except Rejected as error:
                 skipped.append(Skipped(NODE, name, str(error), failed=True))
@@ -70,16 +78,16 @@ def copy_services_back(old: Api, new: Api | None) -> tuple[list[Change], list[Sk
 
 def _desired(new: Api) -> Iterable[Row]:
     """Yield the copy of each node that has an agent and a service that can be called without the mesh."""
-    nodes: dict[str, Any] = {}
-    services: dict[str, list[Any]] = defaultdict(list)
-    checks: dict[str, list[Any]] = defaultdict(list)
-    for name in _read(new, "/v1/catalog/services", complete=True).keys() - {"consul"}:
-        for entry in _read(new, f"/v1/health/service/{quote(name)}", complete=True):
-            node = entry["Node"]["Node"]
+    nodes: dict[str, NodeRow] = {}
+    services: dict[str, list[ServiceRow]] = defaultdict(list)
+    checks: dict[str, list[Check]] = defaultdict(list)
+    for name in _fetch_whole(new, new.catalog.services()).keys() - {"consul"}:
+        for entry in _fetch_whole(new, new.health.service(name)):
+            host = entry["Node"]["Node"]
             if not entry["Service"].get("Kind") and agent_nodes(entry["Checks"]):
-                nodes[node] = entry["Node"]
-                services[node].append(_with_current_tags(entry["Service"]))
-                checks[node] += [
+                nodes[host] = entry["Node"]
+                services[host].append(_with_current_tags(entry["Service"]))
+                checks[host] += [
                     check | {"CheckID": CHECK_PREFIX + check["CheckID"]}
                     for check in entry["Checks"]
                     if not check["CheckID"].startswith(NODE_WARNING)
@@ -90,22 +98,22 @@ def _desired(new: Api) -> Iterable[Row]:
         yield _row(node | {"Node": name + NODE_SUFFIX, "Meta": meta}, services[name], checks[name])
 
 
-def _with_current_tags(service: dict[str, Any]) -> dict[str, Any]:
+def _with_current_tags(service: ServiceRow) -> ServiceRow:
     """Correct the outdated tagged addresses that Lictor ignores, because Consul would use them."""
     tagged = service.get("TaggedAddresses") or {}
-    return service | {"TaggedAddresses": with_current_defaults(tagged, service["Address"], service["Port"])}
+    return {**service, "TaggedAddresses": dict(with_current_defaults(tagged, service["Address"], service["Port"]))}
 
 
-def _existing(old: Api, nodes: list[Any]) -> Iterable[Row]:
-    checks: dict[str, list[Any]] = defaultdict(list)
-    for check in _read(old, "/v1/health/state/any") if nodes else ():
+def _existing(old: Api, nodes: list[NodeRow]) -> Iterable[Row]:
+    checks: dict[str, list[Check]] = defaultdict(list)
+    for check in old.health.checks().fetch() if nodes else ():
         checks[check["Node"]].append(check)
     for node in nodes:
-        services = (_read(old, f"/v1/catalog/node/{quote(node['Node'])}") or {}).get("Services") or {}
+        services = (old.catalog.node(node["Node"]).fetch() or {}).get("Services") or {}
         yield _row(node, services.values(), checks[node["Node"]])
 
 
-def _row(node: Mapping[str, Any], services: Iterable[Any], checks: Iterable[Any]) -> Row:
+def _row(node: NodeRow, services: Iterable[ServiceRow], checks: Iterable[Check]) -> Row:
     """Return a node with only the fields that are copied. Check output is omitted: each change would be a write."""
     fields = _pick(node, ("Address", "TaggedAddresses", "Meta")) | {
         "Services": {service["ID"]: _pick(service, _SERVICE_FIELDS) for service in services},
@@ -118,9 +126,9 @@ def _pick(row: Mapping[str, Any], names: Iterable[str]) -> dict[str, Any]:
     return {name: row[name] for name in names if row.get(name)}
 
 
-def _read(api: Api, path: str, *, complete: bool = False) -> Any:
+def _fetch_whole(api: Api, read: Read[T]) -> T:
     """Return an endpoint's JSON. ``complete``: fail if ACLs hide rows, whose copies would then be removed."""
-    response = api.get(path)
-    if complete and response.is_filtered:
+    response = read.send()
+    if response.is_filtered:
         raise CliError(f"ACLs hide some services or nodes of {api.address}: use a -token that can read all of them")
     return response.json()

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.api.changes import JSON_FLAG, AlreadyAbsent, reporting, reporting_changes, stored
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
@@ -20,15 +20,15 @@ from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import lower_keys, read_object
 from cli.terminal.output import Styled, called_as_consul, echo, note, print_table
 from cli.terminal.rows import print_if_json
-from node.api.client.client import quote
 from raftstate.model import reason_codes as reasons
 from raftstate.model.values.pod_identity import account_of, display_name, mesh_name, with_display_names
 from raftstate.model.values.wording import describe_ports
 
+if TYPE_CHECKING:
+    from node.api.client.results import IntentionCheck, IntentionRow
+
+
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
-INTENTIONS = "/v1/connect/intentions"
-CHECK = f"{INTENTIONS}/check"
-EXACT = f"{INTENTIONS}/exact"
 
 _SOURCE_DESTINATION_FLAGS = (
     Flag(
@@ -72,10 +72,6 @@ def _source_and_destination(args: Args, command: str) -> tuple[str, str]:
     if len(args.positional) != 2:
         raise UsageError(f"lictor intentions {command}: expects -from SOURCE -to DESTINATION, or SOURCE DESTINATION")
     return args.positional[0].strip(), args.positional[1].strip()
-
-
-def _pair(source: str, destination: str) -> dict[str, str]:
-    return {"source": source, "destination": destination}
 
 
 def body_from_flags(args: Args) -> dict[str, Any]:
@@ -141,12 +137,17 @@ def create(args: Args) -> None:
     rows = _intentions_to_create(args)
     api = Api.of(args)
     replace = args.boolean("replace")
-    pairs = [_pair(source, destination) for source, destination, _ in rows]
-    with (
-        reporting_changes(args, lambda: [stored(api, EXACT, pair) for pair in pairs]) if replace else reporting(args)
-    ):
+
+    def state() -> list[object]:
+        return [_stored(api, source, destination) for source, destination, _ in rows]
+
+    with reporting_changes(args, state) if replace else reporting(args):
         for source, destination, body in rows:
             _create(api, source, destination, body, replace=replace)
+
+
+def _stored(api: Api, source: str, destination: str) -> object:
+    return stored(api, lambda api: api.intentions.exact(source, destination))
 
 
 def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, replace: bool) -> None:
@@ -154,7 +155,7 @@ def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, re
         _replace(api, source, destination, body)
     else:
         try:
-            api.write("POST", INTENTIONS, {**body, "SourceName": source, "DestinationName": destination})
+            api.intentions.create({**body, "SourceName": source, "DestinationName": destination})
         except Rejected as error:
             if error.reason == reasons.CONFLICT:
                 scope = f" -datacenter {api.datacenter}" if api.datacenter else ""
@@ -177,13 +178,12 @@ def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, re
         _note_unknown_services(api, row, source, destination)
         if row.get("Ports"):
             print_warnings(api, [{"Intention": row}])
-        port = {"port": row["Ports"][0]} if row.get("Ports") else {}
-        response = api.get(CHECK, _pair(source, destination) | port, accepted=(400, 403, 409, 500))  # only a hint
-        if response.status == 200:
-            _warn_of_overrides(response.json())
+        port = row["Ports"][0] if row.get("Ports") else None
+        if result := api.intentions.check(source, destination, port).find(absent=(400, 403, 409, 500)):  # a hint
+            _warn_of_overrides(result)
 
 
-def _warn_of_overrides(result: dict[str, Any]) -> None:
+def _warn_of_overrides(result: IntentionCheck) -> None:
     """Name the intentions that contradict the result of a check for some instances."""
     for item in result.get("Overrides") or ():
         pair = item["Source"], item["Destination"]
@@ -197,45 +197,48 @@ def _warn_of_overrides(result: dict[str, Any]) -> None:
 
 def _replace(api: Api, source: str, destination: str, body: dict[str, Any]) -> None:
     try:
-        api.put(EXACT, body, _pair(source, destination))
+        api.intentions.put_exact(source, destination, body)
     except Rejected:
         if not _lacks_exact(api, source, destination):  # with ACLs, such a Consul denies the write instead
             raise
         row = _find(api, source, destination)
         body = {**body, "SourceName": source, "DestinationName": destination}
-        api.write("PUT" if row else "POST", f"{INTENTIONS}/{quote(row['ID'])}" if row else INTENTIONS, body)
+        if row:
+            api.intentions.update(row["ID"], body)
+        else:
+            api.intentions.create(body)
 
 
 def _lacks_exact(api: Api, source: str, destination: str) -> bool:
     try:
-        api.get(EXACT, _pair(source, destination), allow_404=True)
+        api.intentions.exact(source, destination).find()
     except Rejected as error:
         return error.reason == reasons.UNSUPPORTED
     return False
 
 
-def _find(api: Api, source: str, destination: str) -> dict[str, Any] | None:
+def _find(api: Api, source: str, destination: str) -> IntentionRow | None:
     """Return the intention with exactly this source and destination."""
     try:
-        response = api.get(EXACT, _pair(source, destination), allow_404=True)
+        return api.intentions.exact(source, destination).find()
     except Rejected as error:
         if error.reason != reasons.UNSUPPORTED:
             raise
-        by_pair = {(row["SourceName"], row["DestinationName"]): row for row in api.rows(INTENTIONS)}
+        by_pair = {(row["SourceName"], row["DestinationName"]): row for row in api.intentions.all().rows()}
         return by_pair.get((source, destination))
-    return response.json() if response.status == 200 else None
 
 
-def _note_unknown_services(api: Api, row: dict[str, Any], source: str, destination: str) -> None:
+def _note_unknown_services(api: Api, row: IntentionRow, source: str, destination: str) -> None:
     """Print a note for each name that is not a registered service, since it may be a misspelt instance id."""
-    services = api.get("/v1/catalog/services").json()
+    services = api.catalog.services().fetch()
     for argument, side in {source: "Source", destination: "Destination"}.items():
-        name = row.get(f"{side}Name", argument)
-        if peer := row.get(f"{side}Peer"):
+        name, service, peer = _side(row, side)
+        name = name or argument
+        if peer:
             if not _is_exported(api, row.get("DestinationService") or row["DestinationName"], peer):
                 note(f"Note: {destination} is not exported to {peer}, so its calls are denied until it is.")
             continue
-        if argument == "*" or row.get(f"{side}Service") or name in services:
+        if argument == "*" or service or name in services:
             continue
         if identities := _identities_behind(api, name):
             note(
@@ -244,7 +247,7 @@ def _note_unknown_services(api: Api, row: dict[str, Any], source: str, destinati
             )
         elif account_of(name):
             note(f"Note: no pod runs with the service account {argument} yet.")
-        elif not api.get(f"/v1/health/connect/{quote(name)}").json():  # and not behind a gateway either
+        elif not api.health.proxies(name).fetch():  # and not behind a gateway either
             note(
                 f"Note: {argument!r} is not registered in this datacenter; the intention treats it as a service name."
             )
@@ -256,15 +259,14 @@ def _identities_behind(api: Api, name: str) -> list[str]:
         return []
     account = account_of(name)
     wanted = mesh_name(*account) if account else name
-    response = api.get("/v1/internal/kubernetes/services", accepted=(400, 403, 404, 501))  # it is only a hint
-    rows = response.json() if response.status == 200 else []
+    rows = api.kubernetes.services().find(absent=(400, 403, 404, 501)) or []  # it is only a hint
     return [identity for row in rows if row["Name"] == wanted for identity in row["Identities"]]
 
 
 def _is_exported(api: Api, service: str, peer: str) -> bool:
     """Whether a service is exported to a peer; True if that cannot be determined."""
     try:
-        rows = api.rows("/v1/exported-services")
+        rows = api.peerings.exported_services().rows()
     except UserFacingError:
         return True
     return any(service.lower() in ("*", row["Service"].lower()) and peer in row["Consumers"]["Peers"] for row in rows)
@@ -274,15 +276,14 @@ def _selects_by_id(args: Args) -> bool:
     return len(args.positional) == 1 and not args.given("from")
 
 
-def _lookup(api: Api, args: Args, command: str) -> tuple[dict[str, Any], str]:
+def _lookup(api: Api, args: Args, command: str) -> tuple[IntentionRow, str]:
     """Return the intention that an id or a pair of names selects, and its name for messages."""
     if _selects_by_id(args):
         if not _UUID.fullmatch(args.positional[0]):
             raise UsageError(
                 f"lictor intentions {command}: {args.positional[0]!r} is not an intention's id; give two names"
             )
-        response = api.get(f"{INTENTIONS}/{quote(args.positional[0])}", allow_404=True)
-        row = response.json() if response.status == 200 else None
+        row = api.intentions.by_id(args.positional[0]).find()
         label = args.positional[0]
     else:
         source, destination = _source_and_destination(args, command)
@@ -312,18 +313,17 @@ def delete(args: Args) -> None:
                 _require_not_hidden(api, args, absence)
             raise
         if row.get("ID"):
-            api.write("DELETE", f"{INTENTIONS}/{quote(row['ID'])}")
+            api.intentions.delete(row["ID"])
         else:  # in Consul, the intentions of a configuration entry have no ID
-            api.write("DELETE", EXACT, params=_pair(*_source_and_destination(args, "delete")))
+            api.intentions.delete_exact(*_source_and_destination(args, "delete"))
         echo(f"Intention deleted: {label}")
 
 
 def _require_not_hidden(api: Api, args: Args, absence: AlreadyAbsent) -> None:
     """The API reports an intention that the token may not read as missing. Raises UserFacingError."""
     if not _selects_by_id(args):
-        pair = _pair(*_source_and_destination(args, "delete"))
-        api.write("DELETE", EXACT, params=pair)  # denied without the permission
-    elif api.get(INTENTIONS).is_filtered:
+        api.intentions.delete_exact(*_source_and_destination(args, "delete"))  # denied without the permission
+    elif api.intentions.all().send().is_filtered:
         raise CliError(f"{absence}. ACLs may hide it: name its source and destination instead")
 
 
@@ -331,7 +331,7 @@ def _on_ports(ports: Any) -> str:
     return f" on {describe_ports(ports)}" if ports else ""
 
 
-def format_action(row: dict[str, Any]) -> str:
+def format_action(row: IntentionRow) -> str:
     """Return an intention's action in a word or two."""
     permissions = row.get("Permissions") or ()
     if not permissions:
@@ -342,18 +342,25 @@ def format_action(row: dict[str, Any]) -> str:
     return f"{first['Action']} http{' ' + ','.join(methods) if methods else ''}{extra}" + _on_ports(row.get("Ports"))
 
 
-def format_side(row: dict[str, Any], side: str) -> str:
+def _side(row: IntentionRow, side: str) -> tuple[str, str, str]:
+    """Return the name, the service of an instance, and the peer of the ``Source`` or the ``Destination``."""
+    if side == "Source":
+        return row.get("SourceName", ""), row.get("SourceService", ""), row.get("SourcePeer", "")
+    return row.get("DestinationName", ""), row.get("DestinationService", ""), ""
+
+
+def format_side(row: IntentionRow, side: str) -> str:
     """Format an intention's source or destination as ``name``, ``service:instance`` or ``peer:PEER/name``."""
-    if peer := row.get(f"{side}Peer"):
-        return f"peer:{peer}/{row[f'{side}Name']}"
-    service = row.get(f"{side}Service")
-    return f"{display_name(service)}:{row[f'{side}Name']}" if service else display_name(row[f"{side}Name"])
+    name, service, peer = _side(row, side)
+    if peer:
+        return f"peer:{peer}/{name}"
+    return f"{display_name(service)}:{name}" if service else display_name(name)
 
 
 @commands.add("intentions list", *READ_FLAGS, example="-json")
 def list_intentions(args: Args) -> int:
     """List intentions."""
-    rows = Api.of(args).rows(INTENTIONS)
+    rows = Api.of(args).intentions.all().rows()
     if print_if_json(args, rows):
         return 0
     if not rows:
@@ -409,8 +416,8 @@ def get(args: Args) -> None:
 def check(args: Args) -> int:
     """Check whether a connection would be allowed (exit code 1 if not)."""
     source, destination = _source_and_destination(args, "check")
-    params = _pair(source, destination) | ({"port": args.text("port")} if args.given("port") else {})
-    result = Api.of(args).get(CHECK, params).json()
+    port = args.text("port") if args.given("port") else None
+    result = Api.of(args).intentions.check(source, destination, port).fetch()
     if print_if_json(args, result):
         return 0 if result["Allowed"] else 1
     echo(Styled("Allowed", "green") if result["Allowed"] else Styled("Denied", "red"))
@@ -434,7 +441,7 @@ def match(args: Args) -> None:
         raise UsageError("lictor intentions match: give -source or -destination, not both")
     by = "source" if args.boolean("source") else "destination"
     name = args.positional[0]
-    result = Api.of(args).get("/v1/connect/intentions/match", {"by": by, "name": name}).json()
+    result = Api.of(args).intentions.matching(by, name).fetch()
     if print_if_json(args, result):
         return
     if not result.get(name):

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
-from urllib.parse import quote
+from typing import TYPE_CHECKING, Any
 
 from cli.api.client import Api
 from cli.errors import UsageError
@@ -21,6 +19,10 @@ from node.observability.traffic.egress import (
 from node.observability.traffic.merge import time_text
 from raftstate.model.rows.catalog import KIND_TERMINATING_GATEWAY
 
+if TYPE_CHECKING:
+    from node.api.client.results import MeshSeen
+
+
 DEFAULT_GATEWAY = "egress"
 
 
@@ -34,7 +36,7 @@ class EgressPlan:
     notes: list[str] = field(default_factory=list)
 
 
-def plan_egress(api: Api, seen: Mapping[str, Any], since: float, gateway: str, *, applies: bool) -> EgressPlan:
+def plan_egress(api: Api, seen: MeshSeen, since: float, gateway: str, *, applies: bool) -> EgressPlan:
     """Return the plan for the connections in ``/v1/mesh/seen``. If it ``applies``, its gateway must be running."""
     recent = [
         row
@@ -43,19 +45,19 @@ def plan_egress(api: Api, seen: Mapping[str, Any], since: float, gateway: str, *
     ]
     if not recent:
         return EgressPlan()
-    stored = [entry_from_api(entry) for kind in EGRESS_KINDS for entry in api.rows(f"/v1/config/{kind}")]
-    sidecars = api.get("/v1/mesh/traffic").json()["Sidecars"]
+    stored = [entry_from_api(entry) for kind in EGRESS_KINDS for entry in api.config.entries(kind).rows()]
+    sidecars = api.mesh.traffic().fetch()["Sidecars"]
     running = {row["Service"] for row in sidecars if row["Kind"] == KIND_TERMINATING_GATEWAY and row["Ready"]}
     known = sorted(running | {row.name for row in stored if row.kind == KIND_TERMINATING_GATEWAY})
     name = gateway or next(iter(known), DEFAULT_GATEWAY)
-    chains = [entry_from_api(entry) for kind in CHAIN_KINDS for entry in api.rows(f"/v1/config/{kind}")]
+    chains = [entry_from_api(entry) for kind in CHAIN_KINDS for entry in api.config.entries(kind).rows()]
     entries = {(row.kind, row.name): row.fields for row in (*stored, *chains)}
     narrow = narrow_callers(sidecars) & {row["Source"] for row in recent}
     ports = {
-        service: {row["ServicePort"] for row in api.rows(f"/v1/catalog/service/{quote(service, safe='')}")}
+        service: {row["ServicePort"] for row in api.catalog.service(service).rows()}
         for service in catalog_services(recent)
     }
-    taken = api.get("/v1/catalog/services").json()
+    taken = api.catalog.services().fetch()
     learned = learned_egress(recent, entries, taken, name, narrow if applies else (), ports, seen["Egress"])
     plan = EgressPlan([Row(*key, fields) for key, fields in learned.entries.items()], stored, learned.pairs)
     if narrow and (learned.unreadable or (learned.entries and not applies)):

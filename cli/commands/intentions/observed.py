@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Literal, cast
 
 from cli.api.client import API_FLAGS, Api
 from cli.errors import CliError, UsageError
@@ -13,6 +13,7 @@ from cli.terminal.output import Styled, echo, name_list, note, print_json, print
 from raftstate.model.values.address import host_port
 
 if TYPE_CHECKING:  # a slow import that the other intentions commands do not need
+    from node.api.client.results import MeshSeen, MeshTraffic, SeenPair
     from node.api.desired_state.rows import Row
 
 DEFAULT_SINCE_S = 3600.0
@@ -24,14 +25,13 @@ _COLOURS = {"cut": "red", "allowed": "green", "depends": "yellow"}
 commands = Commands()
 
 
-def _request_fresh_reports(api: Api) -> Mapping[str, Any]:
+def _request_fresh_reports(api: Api) -> MeshTraffic:
     """Have the sidecars report what they have counted since their last report, and return the traffic."""
-    response = api.get("/v1/mesh/traffic")
+    response = api.mesh.traffic().send()
     for _ in range(2):  # from the sidecars to their agents, and from the agents to the servers
         params = {"index": response.headers.get("X-Consul-Index", "0"), "wait": f"{REPORT_WAIT_S:.0f}s"}
-        response = api.get("/v1/mesh/traffic", params, blocking_wait_s=REPORT_WAIT_S)
-    traffic: Mapping[str, Any] = response.json()
-    return traffic
+        response = api.mesh.traffic().send(params, takes_s=REPORT_WAIT_S)
+    return response.json()
 
 
 @commands.add(
@@ -71,16 +71,16 @@ def learn(args: Args) -> None:
         raise UsageError("lictor intentions learn: -prune requires -apply")
     api = Api.of(args)
     _request_fresh_reports(api)
-    traffic = api.get("/v1/mesh/seen", {"shared": "true"}).json()
+    traffic = api.mesh.seen().fetch()
     since = time.time() - args.seconds("since", DEFAULT_SINCE_S)
     for name, error in traffic.get("Unchecked", {}).items():
         text = f"datacenter {name} could not be checked, and may need intentions that are missing here: {error}"
         if args.boolean("apply"):
             raise CliError(f"Nothing was applied: {text}. Retry, or review the output of -format hcl and apply that.")
         note(f"Warning: {text}")
-    stored_intentions = api.rows("/v1/connect/intentions")
+    stored_intentions = api.intentions.all().rows()
     egress = plan_egress(api, traffic, since, args.text("gateway"), applies=args.boolean("apply"))
-    seen = traffic | {"Pairs": [*traffic["Pairs"], *egress.pairs]}
+    seen = traffic | {"Pairs": [*traffic["Pairs"], *cast("list[SeenPair]", egress.pairs)]}
     new_intentions = learned_intentions(seen, msgspec.convert(stored_intentions, list[Intention]), since)
     rows = [intention_from_api(msgspec.to_builtins(item)) for item in new_intentions]
     existing = [intention_from_api(row) for row in stored_intentions]
@@ -100,7 +100,7 @@ def learn(args: Args) -> None:
             echo("Applied.")
 
 
-def _print_learned(rows: list[Row], stored_rows: list[Row], observed: Mapping[str, Any]) -> None:
+def _print_learned(rows: list[Row], stored_rows: list[Row], observed: MeshSeen) -> None:
     if not rows:
         echo("No calls were observed, so there is nothing to allow.")
         return
@@ -109,7 +109,7 @@ def _print_learned(rows: list[Row], stored_rows: list[Row], observed: Mapping[st
     cells = []
     for row in rows:
         source, _, destination = row.name.partition(" => ")
-        pair = calls.get(row.name, {})
+        pair = calls.get(row.name)
         before = existing.get(row.name)
         if before is None:
             state = "new"
@@ -117,7 +117,9 @@ def _print_learned(rows: list[Row], stored_rows: list[Row], observed: Mapping[st
             state = "unchanged"
         else:
             state = "changed"
-        cells.append((source, destination, _action(row), pair.get("Calls", "-"), pair.get("LastCall") or "-", state))
+        count = pair.get("Calls", "-") if pair else "-"
+        last_call = pair.get("LastCall") if pair else ""
+        cells.append((source, destination, _action(row), count, last_call or "-", state))
     print_table(("Source", "Destination", "Action", "Calls", "Last call", "Intention"), cells)
 
 
@@ -144,7 +146,7 @@ def _action(row: Row) -> str:
 
 
 def _notes(
-    observed: Mapping[str, Any], since: float, rows: list[Row], stored_rows: list[Row], *, pruned: bool
+    observed: MeshSeen, since: float, rows: list[Row], stored_rows: list[Row], *, pruned: bool
 ) -> Iterator[str]:
     from node.observability.traffic.ledger import KEEP_S
     from node.observability.traffic.merge import time_text
@@ -228,7 +230,7 @@ def simulate(args: Args) -> int:
         "Default": default,
         **({"ConfigEntries": entries} if entries and (closes or traffic.get("Egress")) else {}),
     }
-    response = api.put("/v1/mesh/simulate", request)
+    response = api.mesh.simulate(request)
     effects = response.json()
     if response.is_filtered:
         note(
@@ -242,7 +244,9 @@ def simulate(args: Args) -> int:
     elif not effects:
         echo("No observed call would be blocked or newly allowed.")
     else:
-        location = ("Datacenter",) if any(row.get("Datacenter") for row in effects) else ()
+        location: tuple[Literal["Datacenter"], ...] = (
+            ("Datacenter",) if any(row.get("Datacenter") for row in effects) else ()
+        )
         print_table(
             ("Effect", *location, "Source", "Destination", "Request", "Last call", "Reason"),
             [

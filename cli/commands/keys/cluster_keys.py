@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import time
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
-from cli.commands.keys.recovery import CHANGE_S, KEYS_PATH, ensure_recovery_file, import_keys
+from cli.commands.keys.recovery import ensure_recovery_file
 from cli.errors import CliError, NoAgent, NoLeader, Rejected, UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note, print_table
 from cli.terminal.progress import Progress
 from cli.terminal.rows import print_if_json
+from node.api.client.subjects.keys import CHANGE_S
 from raftstate.model.reason_codes import NOT_FOUND, UNSUPPORTED
+
+if TYPE_CHECKING:
+    from node.api.client.results import KeyRingStatus
+
 
 POLL_S = 0.5
 OUTAGE_S = 60.0
@@ -22,17 +27,17 @@ KEEP_RECOVERY_FILE = "Move it off this host, and keep it apart from the backups:
 commands = Commands()
 
 
-def read_status(api: Api) -> Any:
+def read_status(api: Api) -> KeyRingStatus:
     """Return the status of the key ring. Raises UserFacingError."""
     try:
-        return api.get(KEYS_PATH, blocking_wait_s=CHANGE_S).json()
+        return api.keys.status().fetch(takes_s=CHANGE_S)
     except Rejected as error:
         if error.reason in (NOT_FOUND, UNSUPPORTED):  # 0.4.0 or older
             raise CliError("this agent or the leader has no key ring yet: upgrade it and all servers first") from None
         raise
 
 
-def poll_status(api: Api) -> Any:
+def poll_status(api: Api) -> KeyRingStatus:
     """Return the status of the key ring. The leader does the work, so an election or a restart only delays it."""
     deadline = time.monotonic() + OUTAGE_S
     while True:
@@ -44,7 +49,7 @@ def poll_status(api: Api) -> Any:
         time.sleep(POLL_S)
 
 
-def _stale_secrets(status: Any) -> int:
+def _stale_secrets(status: KeyRingStatus) -> int:
     return sum(key["Secrets"] for key in status["Keys"] if not key["Active"])
 
 
@@ -70,7 +75,7 @@ def list_keys(args: Args) -> None:
 def rotate(args: Args) -> None:
     """Create a cluster key, and seal every secret with it. Every server must be up."""
     api = Api.of(args)
-    echo(f"Key {api.put(f'{KEYS_PATH}/rotate', takes_s=CHANGE_S).json()} is active on all servers.")
+    echo(f"Key {api.keys.rotate()} is active on all servers.")
     with Progress("Sealing the secrets again") as progress:
         while left := _stale_secrets(status := poll_status(api)):
             progress.step = f"Sealing the secrets again: {left} left"
@@ -91,7 +96,7 @@ def retire(args: Args) -> None:
     An older snapshot then needs the recovery file, or a copy of its cluster.key for `lictor operator keys import`.
     """
     with Progress("Waiting for writes that were sealed with an old key"):
-        retired = Api.of(args).put(f"{KEYS_PATH}/retire", takes_s=CHANGE_S).json()
+        retired = Api.of(args).keys.retire()
     echo(f"Retired: {', '.join(retired)}" if retired else "There is no inactive key.")
 
 
@@ -103,7 +108,7 @@ def import_file(args: Args) -> None:
         keys = path.read_bytes()
     except OSError as error:
         raise UsageError(f"cannot read {path}: {error.strerror}") from None
-    import_keys(Api.of(args), keys)
+    Api.of(args).keys.add(keys)
     echo(f"Imported the keys of {path}")
 
 

@@ -21,11 +21,7 @@ if TYPE_CHECKING:
     from raftstate.model.rows.acl import Token
     from raftstate.model.rows.cluster_keys import KeyState
 
-KEYS_PATH = "/v1/operator/keys"
-STATUS_PATH = "/v1/snapshot/status"
 FILE_BYTES_MAX = 1 << 20
-CHANGE_S = 35.0
-"""How long the leader may take to change the key ring."""
 
 
 def read_recovery_file(path: Path) -> RecoveryKey:
@@ -55,7 +51,7 @@ def ensure_recovery_file(api: Api, path: Path, *, replace: bool = False) -> bool
     if is_new:
         _write({path: key.text().encode()})
     try:
-        api.put(f"{KEYS_PATH}/recovery", {"PublicKey": base64.b64encode(key.public).decode(), "Replace": replace})
+        api.keys.set_recovery_key(key.public, replace=replace)
     except Rejected as error:
         if is_new and error.status in (403, 404, 409):
             path.unlink()  # it could be mistaken for the real one
@@ -65,7 +61,7 @@ def ensure_recovery_file(api: Api, path: Path, *, replace: bool = False) -> bool
 
 def recovery_key_of(api: Api) -> bytes:
     """Return the cluster's public recovery key; empty if it has none."""
-    return base64.b64decode(api.get(STATUS_PATH).json()["RecoveryKey"])
+    return base64.b64decode(api.snapshots.status().fetch()["RecoveryKey"])
 
 
 def escrowed_keys(escrow: bytes, key: RecoveryKey) -> bytes:
@@ -78,17 +74,12 @@ def escrowed_keys(escrow: bytes, key: RecoveryKey) -> bytes:
         raise CliError(f"cannot decrypt the keys in the snapshot: {error}") from None
 
 
-def import_keys(api: Api, keys: bytes) -> None:
-    """Give the servers the content of a ``cluster.key`` file, for decryption only."""
-    api.put(f"{KEYS_PATH}/import", {"Keys": base64.b64encode(keys).decode()}, takes_s=CHANGE_S)
-
-
 def import_missing_keys(api: Api, keys: bytes) -> None:
     """Like `import_keys`, which needs every server, unless they have these keys."""
     from node.security.ca.key_ring import split_keys
 
-    if split_keys(keys).keys() - {key["ID"] for key in api.get(KEYS_PATH).json()["Keys"]}:
-        import_keys(api, keys)
+    if split_keys(keys).keys() - {key["ID"] for key in api.keys.status().fetch()["Keys"]}:
+        api.keys.add(keys)
         note("Note: the servers now have the snapshot's old keys. Afterwards, run: lictor operator keys retire")
 
 

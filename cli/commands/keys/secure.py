@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import time
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
 from cli.commands.keys.cluster_keys import KEEP_RECOVERY_FILE, POLL_S, poll_status, read_status
-from cli.commands.keys.recovery import CHANGE_S, KEYS_PATH, ensure_recovery_file
+from cli.commands.keys.recovery import ensure_recovery_file
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note, one_line
 from cli.terminal.progress import Progress
 from raftstate.model.rows.cluster_keys import CLUSTER_KEY, DONE, MESH_CA, NODE_CA, SECURE_STEPS
+
+if TYPE_CHECKING:
+    from node.api.client.results import KeyRingStatus
+
 
 DEFAULT_FILE = "lictor-recovery.key"
 SHOWN_MAX = 10
@@ -51,17 +55,17 @@ def secure(args: Args) -> None:
         if not status["SecureStep"]:
             if ensure_recovery_file(api, path):
                 echo(f"Wrote the recovery file {path}. {KEEP_RECOVERY_FILE}")
-            api.put(f"{KEYS_PATH}/secure", takes_s=CHANGE_S)
+            api.keys.secure()
         echo("`encrypt` no longer admits servers or datacenters.")
         _follow(api)
         echo("Done. Take a new backup: lictor snapshot save -encrypt FILE")
     _print_exposed(api)
 
 
-def _warn_of_failed_nodes(api: Api, status: Any) -> None:
+def _warn_of_failed_nodes(api: Api, status: KeyRingStatus) -> None:
     if status["Unreachable"]:
         note(f"Warning: the steps wait until these servers are up or removed: {', '.join(status['Unreachable'])}")
-    members = api.get("/v1/agent/members").json()
+    members = api.agent.members().fetch()
     failed = [
         row["Name"] for row in members if row["Status"] not in (_ALIVE, _LEFT) and row["Tags"]["role"] == "node"
     ]
@@ -69,7 +73,7 @@ def _warn_of_failed_nodes(api: Api, status: Any) -> None:
         note(f"Warning: these client agents must join again, unless they are started first: {_some(failed)}")
 
 
-def _print_plan(status: Any, path: Path) -> None:
+def _print_plan(status: KeyRingStatus, path: Path) -> None:
     step = status["SecureStep"]
     echo("This cluster is secured." if step == DONE else "Nothing was changed. The remaining steps are:")
     if not step:
@@ -96,7 +100,7 @@ def _follow(api: Api) -> None:
 
 
 def _print_exposed(api: Api) -> None:
-    if exposed := api.get(f"{KEYS_PATH}/exposed").json():
+    if exposed := api.keys.exposed().fetch():
         echo("With `encrypt`, older snapshots still reveal these secrets. Delete those snapshots, or replace:")
         for kind, ids in exposed.items():
             echo(f"  {kind}: {_some(ids)}")

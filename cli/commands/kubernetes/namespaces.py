@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -16,6 +17,10 @@ from node.processes.kubernetes.annotations import PREFIX, SERVICE_ANNOTATION
 from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.kubernetes import PodSummary
 from raftstate.model.values.pod_identity import Account, Pins, parse_account, pin_problem
+
+if TYPE_CHECKING:
+    from node.api.client.results import MemberRow
+
 
 _FIRST_RELEASE = (0, 6)
 _ALIVE = 1
@@ -61,7 +66,7 @@ class Namespaces:
         self._cluster = cluster
         self._routed = routed
         self._former = set(by_account) - routed.keys()
-        older = list(filter(_is_older, api.rows("/v1/agent/members")))
+        older = list(filter(_is_older, api.agent.members().rows()))
         self._older_nodes = [row["Name"] for row in older]
         self.is_upgraded = not any(
             row["Tags"]["role"] == "consul" or row["Name"].startswith(f"{cluster}-") for row in older
@@ -105,7 +110,7 @@ class Namespaces:
         }
         if not (migrated or choices.names):
             return current
-        intentions = msgspec.convert(self._api.rows("/v1/connect/intentions"), list[Intention])
+        intentions = msgspec.convert(self._api.intentions.all().rows(), list[Intention])
         for namespace in sorted(self._former) if migrated else ():
             objects = self._kubectl.run("get", _KINDS, f"--namespace={namespace}")["items"]
             current |= former_names(namespace, objects, intentions)
@@ -116,7 +121,7 @@ class Namespaces:
         return names
 
     def _check_renames(self, renames: Sequence[Rename], intentions: Sequence[Intention]) -> None:
-        policy = self._api.get("/v1/agent/self").json()["DebugConfig"]["DefaultIntentionPolicy"]
+        policy = self._api.agent.info().fetch()["DebugConfig"]["DefaultIntentionPolicy"]
         if commands := lost_denials(renames, intentions, default_allow=policy == "allow"):
             for command in commands:
                 note(f"  {command}")
@@ -130,7 +135,7 @@ class Namespaces:
         for account, name in sorted(names.items()):
             if account.namespace in migrated and name != account.identity:
                 note(f"{account} is pinned to the name {name}")
-        pods = msgspec.convert(self._api.rows(f"/v1/internal/kubernetes/pods/{self._cluster}"), list[PodSummary])
+        pods = msgspec.convert(self._api.kubernetes.pods(self._cluster).rows(), list[PodSummary])
         opened = {(pod.service, port) for pod in pods if pod.namespace in migrated for port in pod.further_ports}
         for service, port in sorted(opened):
             note(f"Port {port} of {service} becomes reachable for the callers that its intentions allow")
@@ -162,7 +167,7 @@ def _injected_accounts(item: Json) -> Iterator[str]:
         yield spec.get("serviceAccountName", "default")
 
 
-def _is_older(member: Json) -> bool:
+def _is_older(member: MemberRow) -> bool:
     """Whether a member is a running Lictor agent that cannot route by Service."""
     version = member["Tags"].get("lictor")
     if not version or member["Status"] != _ALIVE:

@@ -6,15 +6,18 @@ import base64
 import re
 import time
 from collections.abc import Container, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.api.client import Api
 from cli.commands.kubernetes.kubectl import Json, Kubectl
 from cli.commands.kubernetes.namespaces import Choices, Namespaces
 from cli.errors import CliError, UsageError
-from node.api.client.client import quote
 from node.processes.kubernetes.pod_settings import AUDIENCE
 from raftstate.model.values.pods import SYNC_PREFIX, auth_method_of
+
+if TYPE_CHECKING:
+    from node.api.client.results import BindingRuleRow
+
 
 REVIEWER = "lictor-reviewer"
 JOIN_SECRET = "lictor-join-token"  # noqa: S105 - a name
@@ -44,7 +47,7 @@ def set_up(api: Api, kubectl: Kubectl, cluster: str, own: str, choices: Choices,
     name = auth_method_of(cluster)
     uid = kubectl.get("namespace", "kube-system")["metadata"]["uid"]
     description = f"Kubernetes cluster {uid}"
-    methods = {item["Name"]: item.get("Description", "") for item in api.get("/v1/acl/auth-methods").json()}
+    methods = {item["Name"]: item.get("Description", "") for item in api.acl.auth_methods.all().fetch()}
     if methods.get(name, description) != description:
         raise CliError(
             f"the name {cluster} belongs to another Kubernetes cluster: choose another. If that cluster is gone, "
@@ -53,8 +56,8 @@ def set_up(api: Api, kubectl: Kubectl, cluster: str, own: str, choices: Choices,
     if other := next((key for key, text in methods.items() if text == description and key != name), ""):
         raise CliError(f"this Kubernetes cluster is already set up, with the auth method {other}")
     _require_free_prefix(api, cluster, is_new=name not in methods)
-    rules = api.get("/v1/acl/binding-rules", {"authmethod": name}).json() if name in methods else []
-    stored = api.get(f"/v1/acl/auth-method/{name}").json()["Config"] if name in methods else {}
+    rules = api.acl.binding_rules.all({"authmethod": name}).fetch() if name in methods else []
+    stored = api.acl.auth_methods.by_id(name).fetch()["Config"] if name in methods else {}
     selectors = {rule.get("Selector") for rule in rules}
     by_account = [namespace for namespace in choices.namespaces if _former_selector(namespace) in selectors]
     namespaces = Namespaces(api, kubectl, cluster, stored.get("Namespaces", {}), by_account)
@@ -69,7 +72,10 @@ def set_up(api: Api, kubectl: Kubectl, cluster: str, own: str, choices: Choices,
         **({"Namespaces": routed} if routed else {}),
     }
     method = {"Name": name, "Type": "kubernetes", "Description": description, "Config": config}
-    api.put("/v1/acl/auth-method" + (f"/{name}" if name in methods else ""), method)
+    if name in methods:
+        api.acl.auth_methods.update(name, method)
+    else:
+        api.acl.auth_methods.create(method)
     _put_sync_policy(api, cluster, is_upgraded=namespaces.is_upgraded)
     _put_rules(api, name, own, choices.namespaces, routed, rules)
     _put_join_token(api, kubectl, cluster)
@@ -90,7 +96,7 @@ def connection_settings(endpoint: Json, cluster_ca: str, api_server: str) -> dic
 
 def _require_free_prefix(api: Api, cluster: str, *, is_new: bool) -> None:
     """The cluster's join token can take the name of any failed node that has its prefix."""
-    nodes = [row["Node"] for row in api.get("/v1/catalog/nodes").json()] if is_new else []
+    nodes = [row["Node"] for row in api.catalog.nodes().fetch()] if is_new else []
     if taken := next((node for node in nodes if node.startswith(f"{cluster}-")), ""):
         raise CliError(
             f"this cluster's agents would be named {cluster}-NODE, which could replace {taken}: choose another name, "
@@ -142,16 +148,19 @@ def _put_sync_policy(api: Api, cluster: str, *, is_upgraded: bool) -> None:
     instead."""
     own = SYNC_PREFIX + cluster
     name = auth_method_of(cluster)
-    existing = api.get(f"/v1/acl/policy/name/{name}", allow_404=True)
+    existing = api.acl.policies.by_name(name).find()
     rules = f'node "{own}" {{ policy = "write" }}\nnode_prefix "" {{ policy = "read" }}\n'
     if is_upgraded:
         rules += f'service "{own}" {{ policy = "write" }}\nservice_prefix "" {{ policy = "read" }}\n'
-    elif existing.status == 200:
+    elif existing is not None:
         return
     else:
         rules += 'service_prefix "" { policy = "write" }\nmesh = "write"\n'
-    path = f"/v1/acl/policy/{existing.json()['ID']}" if existing.status == 200 else "/v1/acl/policy"
-    api.put(path, {"Name": name, "Description": f"Catalog sync of the Kubernetes cluster {cluster}", "Rules": rules})
+    policy = {"Name": name, "Description": f"Catalog sync of the Kubernetes cluster {cluster}", "Rules": rules}
+    if existing is None:
+        api.acl.policies.create(policy)
+    else:
+        api.acl.policies.update(existing["ID"], policy)
 
 
 def _selector(namespace: str) -> str:
@@ -163,7 +172,12 @@ def _former_selector(namespace: str) -> str:
 
 
 def _put_rules(
-    api: Api, method: str, own: str, namespaces: Sequence[str], routed: Container[str], stored: Sequence[Json]
+    api: Api,
+    method: str,
+    own: str,
+    namespaces: Sequence[str],
+    routed: Container[str],
+    stored: Sequence[BindingRuleRow],
 ) -> None:
     """Every rule names a namespace. A migrated namespace's rule is changed in place, so that no login fails."""
     obsolete = {rule.get("Selector"): rule["ID"] for rule in stored if rule.get("Description") == _RULE}
@@ -171,10 +185,13 @@ def _put_rules(
     def put(selector: str, kind: str, name: str, replaced: str = "") -> None:
         id = obsolete.pop(selector, "") or obsolete.pop(replaced, "")
         fields = {"Selector": selector, "BindType": kind, "BindName": name}
-        if not any(fields.items() <= rule.items() for rule in stored):
-            api.put(
-                "/v1/acl/binding-rule" + (id and f"/{id}"), {"AuthMethod": method, "Description": _RULE, **fields}
-            )
+        if any(fields.items() <= rule.items() for rule in stored):
+            return
+        body = {"AuthMethod": method, "Description": _RULE, **fields}
+        if id:
+            api.acl.binding_rules.update(id, body)
+        else:
+            api.acl.binding_rules.create(body)
 
     put(f'{_selector(own)} and serviceaccount.name == "{SYNC_ACCOUNT}"', "policy", method)
     for namespace in namespaces:
@@ -183,16 +200,16 @@ def _put_rules(
         else:
             put(_former_selector(namespace), "service", "${serviceaccount.name}")
     for id in obsolete.values():
-        api.write("DELETE", f"/v1/acl/binding-rule/{id}")
+        api.acl.binding_rules.delete(id)
 
 
 def _put_join_token(api: Api, kubectl: Kubectl, cluster: str) -> None:
     """Create the agents' join token, unless both sides have it. Its secret cannot be read again."""
     name = auth_method_of(cluster)
-    if any(row["Name"] == name for row in api.get("/v1/operator/join-tokens").json()):
+    if any(row["Name"] == name for row in api.hosts.join_tokens().fetch()):
         if kubectl.get("secret", JOIN_SECRET):
             return
-        api.write("DELETE", f"/v1/operator/join-token/{quote(name)}")
+        api.hosts.revoke_join_token(name)
     body = {"Name": name, "Role": "client", "TTL": "0s", "NodePrefix": f"{cluster}-"}
-    token = api.put("/v1/operator/join-token", body).json()["Token"]
+    token = api.hosts.create_join_token(body)["Token"]
     kubectl.apply(_object("Secret", JOIN_SECRET, data={"token": base64.b64encode(token.encode()).decode()}))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import binascii
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.api.changes import JSON_FLAG, reporting_changes, stored
 from cli.api.check_and_set import cas_flags, cas_params, require_cas_success
@@ -15,8 +15,11 @@ from cli.terminal.flags import Args, Commands, Flag, whole_number
 from cli.terminal.input.files import JSON, lower_keys, parse_text, read_bytes, resolve_text_argument
 from cli.terminal.output import called_as_consul, echo, note, one_line, print_json, print_value
 from cli.terminal.rows import print_if_json
-from node.api.client.client import key_path
 from raftstate.model.values.input_warnings import warn
+
+if TYPE_CHECKING:
+    from node.api.client.results import KVEntry
+
 
 _CAS = cas_flags("key")
 _BASE64 = Flag("base64", "the value is base64", switch=True)
@@ -24,7 +27,7 @@ _BASE64 = Flag("base64", "the value is base64", switch=True)
 commands = Commands()
 
 
-def _format_value(row: dict[str, Any], args: Args) -> bytes:
+def _format_value(row: KVEntry, args: Args) -> bytes:
     """Return a key's value, in base64 if the flags ask for it."""
     value = row["Value"] or ""
     return value.encode() if args.boolean("base64") else base64.b64decode(value)
@@ -50,7 +53,7 @@ def get(args: Args) -> None:
     if args.boolean("keys"):
         _print_names(api, key, args)
         return
-    response = api.get(key_path(key), {"recurse": ""} if args.boolean("recurse") else {}, allow_404=True)
+    response = api.kv.entries(key, recurse=args.boolean("recurse")).send(accepted=(404,))
     api.report_filtered(response, is_empty=response.status == 404)
     if response.status == 404:
         if args.boolean("recurse") and called_as_consul():
@@ -74,7 +77,7 @@ def get(args: Args) -> None:
 
 
 def _print_names(api: Api, prefix: str, args: Args) -> None:
-    names = api.rows(key_path(prefix), {"keys": "", **_separator(args)}, allow_404=True)
+    names = api.kv.keys(prefix, _separator(args)).rows(allow_404=True)
     if print_if_json(args, names):
         return
     if not names:
@@ -83,11 +86,11 @@ def _print_names(api: Api, prefix: str, args: Args) -> None:
         echo(one_line(name))
 
 
-def _separator(args: Args) -> dict[str, str]:
-    """Return the separator parameter for listing keys: none by default, or ``/`` when run as ``consul``."""
+def _separator(args: Args) -> str | None:
+    """Return the separator for listing keys: none by default, or ``/`` when run as ``consul``."""
     if args.given("separator"):
-        return {"separator": args.text("separator")}
-    return {"separator": "/"} if called_as_consul() and not args.boolean("recurse") else {}
+        return args.text("separator")
+    return "/" if called_as_consul() and not args.boolean("recurse") else None
 
 
 @commands.add(
@@ -131,7 +134,7 @@ def put(args: Args) -> None:
         warn("lictor kv put: -session has no effect without -acquire or -release: the key is written without a lock")
     api = Api.of(args)
     with _reporting(args, api, key):
-        succeeded = api.put(key_path(key), value, params).json()
+        succeeded = api.kv.put(key, value, params)
         if not succeeded and params.keys() & {"acquire", "release"}:
             raise CliError(
                 f"{key} was not written: another session holds its lock, or its lock-delay has not expired"
@@ -148,8 +151,9 @@ def _reporting(args: Args, api: Api, key: str) -> AbstractContextManager[None]:
     """Report changes only with ``-json``: it takes two more requests, and scripts write keys in loops."""
     if not args.boolean("json"):
         return nullcontext()
-    listing = {"keys": "", "separator": "/"} if args.boolean("recurse") else {}
-    return reporting_changes(args, lambda: stored(api, key_path(key), listing))
+    if args.boolean("recurse"):
+        return reporting_changes(args, lambda: stored(api, lambda api: api.kv.keys(key, "/")))
+    return reporting_changes(args, lambda: stored(api, lambda api: api.kv.entries(key)))
 
 
 def _decoded(value: bytes | str, key: str) -> bytes:
@@ -176,7 +180,7 @@ def delete(args: Args) -> None:
     params = cas_params(args) | ({"recurse": ""} if args.boolean("recurse") else {})
     api = Api.of(args)
     with _reporting(args, api, key):
-        require_cas_success(args, api.write("DELETE", key_path(key), params=params).json(), key, "deleted")
+        require_cas_success(args, api.kv.delete(key, params), key, "deleted")
         echo(f"Success! Deleted key{'s with prefix' if args.boolean('recurse') else ''}: {key}")
 
 
@@ -184,7 +188,7 @@ def delete(args: Args) -> None:
 def export(args: Args) -> None:
     """Print the keys with this prefix, and their values, as JSON."""
     prefix = args.positional[0] if args.positional else ""
-    rows = Api.of(args).rows(key_path(prefix), {"recurse": ""}, allow_404=True)
+    rows = Api.of(args).kv.entries(prefix, recurse=True).rows(allow_404=True)
     print_json([{"key": row["Key"], "flags": row["Flags"], "value": row["Value"] or ""} for row in rows])
 
 
@@ -205,7 +209,7 @@ def import_(args: Args) -> None:
     api = Api.of(args)
     for key, flags, value in entries:
         target = f"{prefix.rstrip('/')}/{key.lstrip('/')}" if prefix else key
-        api.put(key_path(target), value, {"flags": str(flags)})
+        api.kv.put(target, value, {"flags": str(flags)})
         echo(f"Imported: {one_line(target)}")
 
 

@@ -8,7 +8,6 @@ from cli.api.client import API_FLAGS, Api
 from cli.errors import UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo
-from node.api.client.client import quote
 
 commands = Commands()
 
@@ -34,5 +33,5 @@ def event(args: Args) -> None:
     if "tag" in params and "service" not in params:
         raise UsageError("lictor event: -tag needs -service")
     payload = args.positional[0].encode(errors="surrogateescape") if args.positional else None
-    response = Api.of(args).put(f"/v1/event/fire/{quote(args.text('name'))}", payload, params).json()
+    response = Api.of(args).events.fire(args.text("name"), payload, params)
     echo(f"Event ID: {response['ID']}")

@@ -18,12 +18,15 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.api.client import Api
 from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown, Rejected, UserFacingError
 from cli.terminal.output import note
-from node.api.client.client import key_path
+
+if TYPE_CHECKING:
+    from node.api.client.results import KVEntry
+
 
 LOCK_FLAGS = 0x2DDCCBC058A50C18
 SEMAPHORE_FLAGS = 0xE0F69A2BAA414DE0
@@ -46,6 +49,7 @@ class SessionLock(ABC):
     def __init__(
         self, api: Api, prefix: str, ttl_s: float, name: str, forwarded_signals: Iterable[signal.Signals]
     ) -> None:
+        api.load_subjects()
         self.api = api.copy_with(wait_s=ttl_s / 3, query={})
         self.prefix = prefix
         self.key = f"{prefix}/.lock"
@@ -78,7 +82,7 @@ class SessionLock(ABC):
         signal.pthread_sigmask(signal.SIG_BLOCK, self._blocked_signals)
         try:
             self.valid_until = time.monotonic() + self.ttl_s
-            self.session = self._default_timeout_api.put("/v1/session/create", body).json()["ID"]
+            self.session = self._default_timeout_api.sessions.create(body)["ID"]
         finally:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, self._blocked_signals)
 
@@ -87,7 +91,7 @@ class SessionLock(ABC):
         api = self._default_timeout_api
         if api.own_datacenter.lower() == api.datacenter.lower():
             return ""
-        return str(next((row["Node"] for row in api.get("/v1/catalog/service/consul").json()), ""))
+        return str(next((row["Node"] for row in api.catalog.service("consul").fetch()), ""))
 
     def acquire(self, deadline: float) -> None:
         """Wait for the lock. Raises UserFacingError at ``deadline`` (monotonic), or on a permanent error."""
@@ -112,8 +116,7 @@ class SessionLock(ABC):
     def renew(self) -> None:
         """Renew the session. Raises UserFacingError if it has expired."""
         sent_at = time.monotonic()
-        response = self.api.write("PUT", f"/v1/session/renew/{self.session}", allow_404=True)
-        if response.status == 404:
+        if not self.api.sessions.renew(self.session):
             raise CliError(f"the session of {self.key} has ended, so the lock is lost")
         self.valid_until = sent_at + self.ttl_s
 
@@ -147,17 +150,17 @@ class SessionLock(ABC):
             note(f"the lock {self.key} was not released ({error}); it expires in {self.ttl_s:g} s")
 
     def _put(self, key: str, value: bytes, flags: int, **params: str) -> bool:
-        return bool(self._default_timeout_api.put(key_path(key), value, {**params, "flags": str(flags)}).json())
+        return self._default_timeout_api.kv.put(key, value, {**params, "flags": str(flags)})
 
-    def _read(self, path: str, index: int, wait_s: float, **params: str) -> tuple[list[dict[str, Any]], int]:
+    def _read(self, key: str, index: int, wait_s: float, *, recurse: bool = False) -> tuple[list[KVEntry], int]:
         """Return the rows and their index, as soon as that index differs from ``index`` or ``wait_s`` has passed."""
-        params = {"consistent": "", **params}
+        params = {"consistent": ""}
         if index:
             params |= {"index": str(index), "wait": f"{wait_s * 1000:.0f}ms"}
-        response = self.api.get(path, params, allow_404=True)
+        response = self.api.kv.entries(key, recurse=recurse).send(params, accepted=(404,))
         return response.json() if response.status == 200 else [], int(response.headers.get("X-Consul-Index", "0"))
 
-    def _check_flags(self, row: dict[str, Any] | None, flags: int) -> None:
+    def _check_flags(self, row: KVEntry | None, flags: int) -> None:
         if row is not None and row["Flags"] != flags:
             raise LockConflict(f"the key {self.key} is in use for something else; choose another PREFIX")
 
@@ -166,28 +169,28 @@ class Lock(SessionLock):
     """A lock that one session holds at a time."""
 
     def _try_acquire(self, index: int, wait_s: float) -> tuple[bool, int]:
-        rows, index = self._read(key_path(self.key), index, wait_s)
+        rows, index = self._read(self.key, index, wait_s)
         row = rows[0] if rows else None
         self._check_flags(row, LOCK_FLAGS)
         if row is not None and row.get("Session"):
             return row["Session"] == self.session, index
-        if self.api.put(key_path(self.key), b"", {"acquire": self.session, "flags": str(LOCK_FLAGS)}).json():
+        if self.api.kv.put(self.key, b"", {"acquire": self.session, "flags": str(LOCK_FLAGS)}):
             return True, index
         # The lock is free but cannot be acquired: the lock delay after its holder's failure is still running.
         time.sleep(RETRY_S)
         return False, 0
 
     def _still_held(self, index: int, wait_s: float) -> tuple[bool, int]:
-        rows, index = self._read(key_path(self.key), index, wait_s)
+        rows, index = self._read(self.key, index, wait_s)
         return bool(rows) and rows[0].get("Session") == self.session, index
 
     def _release_keys(self) -> None:
         self._put(self.key, b"", LOCK_FLAGS, release=self.session)
-        self._default_timeout_api.put(f"/v1/session/destroy/{self.session}")
-        rows, _ = self._read(key_path(self.key), 0, 0.0)
+        self._default_timeout_api.sessions.destroy(self.session)
+        rows, _ = self._read(self.key, 0, 0.0)
         if rows and rows[0]["Flags"] == LOCK_FLAGS and not rows[0].get("Session"):
             params = {"cas": str(rows[0]["ModifyIndex"])}
-            self._default_timeout_api.write("DELETE", key_path(self.key), params=params)
+            self._default_timeout_api.kv.delete(self.key, params)
 
 
 class Semaphore(SessionLock):
@@ -217,7 +220,7 @@ class Semaphore(SessionLock):
 
     def _holders(self, index: int, wait_s: float) -> tuple[set[str], int, int]:
         """Return the sessions that hold a slot, the ModifyIndex of the lock key, and the response's index."""
-        rows, index = self._read(key_path(f"{self.prefix}/"), index, wait_s, recurse="")
+        rows, index = self._read(f"{self.prefix}/", index, wait_s, recurse=True)
         row = next((row for row in rows if row["Key"] == self.key), None)
         self._check_flags(row, SEMAPHORE_FLAGS)
         if row is None:
@@ -242,9 +245,9 @@ class Semaphore(SessionLock):
             holders, row_index, _ = self._holders(0, 0.0)
             while self.session in holders and not self._write_holders(holders - {self.session}, row_index):
                 holders, row_index, _ = self._holders(0, 0.0)
-        self._default_timeout_api.write("DELETE", key_path(f"{self.prefix}/{self.session}"))
-        self._default_timeout_api.put(f"/v1/session/destroy/{self.session}")
+        self._default_timeout_api.kv.delete(f"{self.prefix}/{self.session}")
+        self._default_timeout_api.sessions.destroy(self.session)
         with suppress(LockConflict):
             holders, row_index, _ = self._holders(0, 0.0)
             if row_index and not holders:
-                self._default_timeout_api.write("DELETE", key_path(self.key), params={"cas": str(row_index)})
+                self._default_timeout_api.kv.delete(self.key, {"cas": str(row_index)})

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.errors import CliError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo
 from cli.terminal.rows import Columns, print_if_json, print_rows
-from node.api.client.client import quote
+
+if TYPE_CHECKING:
+    from node.api.client.results import SessionRow
+
 
 _ID = "9fa8c1b6-4c24-1a4f-bd1f-4a9f1d8a2f07"
 
@@ -24,16 +27,17 @@ def _seconds(nanoseconds: int) -> str:
 def list_all(args: Args) -> None:
     """List sessions."""
     node = args.text("node")
-    rows = Api.of(args).rows(f"/v1/session/node/{quote(node)}" if node else "/v1/session/list")
-    columns: Columns = {
+    sessions = Api.of(args).sessions
+    rows = (sessions.of_node(node) if node else sessions.all()).rows()
+    columns: Columns[SessionRow] = {
         **{name: name for name in ("ID", "Name", "Node", "TTL", "Behavior")},
         "Lock delay": lambda row: _seconds(row["LockDelay"]),
     }
     print_rows(args, rows, columns, empty="There are no sessions.")
 
 
-def _require_session(api: Api, session_id: str) -> dict[str, Any]:
-    rows: list[dict[str, Any]] = api.get(f"/v1/session/info/{quote(session_id)}").json()
+def _require_session(api: Api, session_id: str) -> SessionRow:
+    rows = api.sessions.by_id(session_id).fetch()
     if not rows:
         raise CliError(
             f"no session {session_id!r}: it has expired, was destroyed or never existed. See: lictor session list"
@@ -83,14 +87,13 @@ def create(args: Args) -> None:
         body["LockDelay"] = args.text("lock-delay")
     if args.given("check"):
         body["NodeChecks"] = [check for check in args.texts("check") if check]
-    echo(Api.of(args).put("/v1/session/create", body).json()["ID"])
+    echo(Api.of(args).sessions.create(body)["ID"])
 
 
 @commands.add("session renew", *API_FLAGS, arguments="ID", example=_ID)
 def renew(args: Args) -> None:
     """Renew a session's TTL."""
-    response = Api.of(args).write("PUT", f"/v1/session/renew/{quote(args.positional[0])}", allow_404=True)
-    if response.status == 404:
+    if not Api.of(args).sessions.renew(args.positional[0]):
         raise CliError(
             f"no session {args.positional[0]!r}: it has ended, and its locks are free. See: lictor session create"
         )
@@ -102,5 +105,5 @@ def destroy(args: Args) -> None:
     """Destroy a session and release its locks."""
     api = Api.of(args)
     _require_session(api, args.positional[0])
-    api.put(f"/v1/session/destroy/{quote(args.positional[0])}")
+    api.sessions.destroy(args.positional[0])
     echo(f"Session destroyed: {args.positional[0]}")

@@ -15,8 +15,9 @@ from cli.commands.kv.lock import program
 from cli.errors import CliError, Rejected, UsageError
 from cli.terminal.flags import Args, Commands, Flag, go_bool
 from cli.terminal.output import note, print_json
-from node.api.client.client import quote
+from node.api.client.client import ROUTES
 from node.api.client.errors import ApiError
+from node.api.client.subject import Read
 from node.processes.sidecar.wrapped.relay import RelayedProcess, survive_app_signals
 from raftstate.backoff import Backoff
 
@@ -34,17 +35,17 @@ Query = tuple[str, list[tuple[str, str]]]
 commands = Commands()
 
 
-_TYPES: dict[str, tuple[str, tuple[str, ...], tuple[str, ...]]] = {
-    "key": ("/v1/kv/{key}", ("key",), ()),
-    "keyprefix": ("/v1/kv/{prefix}", ("prefix",), ()),
-    "services": ("/v1/catalog/services", (), ()),
-    "nodes": ("/v1/catalog/nodes", (), ()),
-    "service": ("/v1/health/service/{service}", ("service",), ("tag", "passingonly")),
-    "checks": ("/v1/health/state/{state}", (), ("service", "state")),
-    "event": ("/v1/event/list", (), ("name",)),
-    "connect_roots": ("/v1/agent/connect/ca/roots", (), ()),
-    "connect_leaf": ("/v1/agent/connect/ca/leaf/{service}", ("service",), ()),
-    "agent_service": ("/v1/agent/service/{service-id}", ("service-id",), ()),
+_TYPES: dict[str, tuple[Callable[[Args], Read[object]], tuple[str, ...], tuple[str, ...]]] = {
+    "key": (lambda args: ROUTES.kv.entries(args.text("key"), verbatim=True), ("key",), ()),
+    "keyprefix": (lambda args: ROUTES.kv.entries(args.text("prefix"), recurse=True, verbatim=True), ("prefix",), ()),
+    "services": (lambda args: ROUTES.catalog.services(), (), ()),
+    "nodes": (lambda args: ROUTES.catalog.nodes(), (), ()),
+    "service": (lambda args: ROUTES.health.service(args.text("service")), ("service",), ("tag", "passingonly")),
+    "checks": (lambda args: ROUTES.health.checks(args.text("state", "any")), (), ("service", "state")),
+    "event": (lambda args: ROUTES.events.recent(), (), ("name",)),
+    "connect_roots": (lambda args: ROUTES.agent.roots(), (), ()),
+    "connect_leaf": (lambda args: ROUTES.agent.leaf(args.text("service")), ("service",), ()),
+    "agent_service": (lambda args: ROUTES.agent.service(args.text("service-id")), ("service-id",), ()),
 }
 """By watch type: the path template, the required flags and the optional flags."""
 
@@ -61,7 +62,7 @@ def build_query(args: Args, dash: str) -> Query:
     kind = args.text("type")
     if kind not in _TYPES:
         raise UsageError(f"{dash}type must be one of {', '.join(_TYPES)}, not {kind!r}")
-    path, required, optional = _TYPES[kind]
+    read_of, required, optional = _TYPES[kind]
     if missing := [flag for flag in required if not args.text(flag)]:
         raise UsageError(f"{dash}type {kind} needs {dash}{missing[0]}")
     all_flags = {
@@ -69,14 +70,15 @@ def build_query(args: Args, dash: str) -> Query:
     }
     if unexpected := [flag for flag in sorted(all_flags - {*required, *optional}) if args.given(flag)]:
         raise UsageError(f"{dash}{unexpected[0]} cannot be used with {dash}type {kind}")
+
     if kind == "checks" and args.text("service"):
-        path = "/v1/health/checks/{service}"
+        read: Read[object] = ROUTES.health.service_checks(args.text("service"))
+    else:
+        read = read_of(args)
     params = [("tag", tag) for tag in args.texts("tag")]
     params += [("name", args.text("name"))] if args.text("name") else []
     params += [("passing", "1")] if args.boolean("passingonly") else []
-    params += [("recurse", "")] if kind == "keyprefix" else []
-    path_values = {flag: quote(args.text(flag)) for flag in (*required, *optional) if args.given(flag)}
-    return path.format_map({"state": "any", **path_values}), params
+    return read.path, params + read.params
 
 
 def watch_changes(

@@ -6,7 +6,7 @@ import re
 import socket
 import time
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.host_defaults import is_host_agent
@@ -17,9 +17,12 @@ from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import read_text
 from cli.terminal.output import called_as_consul, echo, note, print_table
 from cli.terminal.rows import print_if_json
-from node.api.client.client import FEDERATION_CHANGE_S, quote
 from node.api.client.errors import ApiError
 from raftstate.model.values.address import host_port
+
+if TYPE_CHECKING:
+    from node.api.client.results import MemberRow
+
 
 SEARCH_WAIT_S = 30.0
 LEADER_POLL_S = 0.5
@@ -48,7 +51,7 @@ def members(args: Args) -> int:
         pattern = re.compile(args.text("status", ".*"))
     except re.error as error:
         raise UsageError(f"lictor members: -status is not a regular expression: {error}") from None
-    agents = Api.of(args).rows("/v1/agent/members", {"wan": "1"} if args.boolean("wan") else {})
+    agents = Api.of(args).agent.members(wan=args.boolean("wan")).rows()
     agents = [item for item in agents if pattern.search(_state(item))]
     if print_if_json(args, agents):
         return 0
@@ -73,11 +76,11 @@ def members(args: Args) -> int:
     return 0
 
 
-def _state(member: dict[str, Any]) -> str:
+def _state(member: MemberRow) -> str:
     return _STATES.get(member["Status"], str(member["Status"]))
 
 
-def _address(member: dict[str, Any]) -> str:
+def _address(member: MemberRow) -> str:
     """Return a member's address. A client agent has no RPC port: the API reports 8301 only for Consul's clients."""
     host = str(member["Addr"])
     tags = member.get("Tags") or {}
@@ -85,11 +88,11 @@ def _address(member: dict[str, Any]) -> str:
     return host_port(host, member["Port"]) if member.get("Port") and not is_placeholder else host
 
 
-def _tags(tags: dict[str, Any]) -> str:
+def _tags(tags: dict[str, str]) -> str:
     return ",".join(f"{name}={value}" for name, value in sorted(tags.items()))
 
 
-def _member_row(member: dict[str, Any]) -> tuple[str, ...]:
+def _member_row(member: MemberRow) -> tuple[str, ...]:
     tags = member.get("Tags") or {}
     kind = "server" if tags.get("role") in ("consul", "server") else "client"
     build = tags.get("build", "-")
@@ -97,7 +100,7 @@ def _member_row(member: dict[str, Any]) -> tuple[str, ...]:
     return member["Name"], _address(member), _state(member), kind, build, datacenter, version_of(member)
 
 
-def _consul_member_row(member: dict[str, Any]) -> tuple[str, ...]:
+def _consul_member_row(member: MemberRow) -> tuple[str, ...]:
     name, address, state, kind, build, datacenter, _version = _member_row(member)
     return name, address, state, kind, build.partition(":")[0], "2", datacenter, "default", "<all>"
 
@@ -108,7 +111,7 @@ def leave(args: Args) -> None:
 
     A server also leaves Raft, unless that would cost the others their quorum. It rejoins when it is started again.
     """
-    headers = Api.of(args).put("/v1/agent/leave").headers
+    headers = Api.of(args).agent.leave()
     echo("Graceful leave complete")
     if reason := headers.get("X-Lictor-Still-Member"):
         note(
@@ -133,13 +136,13 @@ def force_leave(args: Args) -> None:
     """
     name = args.positional[0]
     if args.boolean("wan"):
-        response = Api.of(args).put(f"/v1/agent/force-leave/{quote(name)}", params={"wan": "1"})
-        datacenter = _datacenter_of(response.headers)
-        is_one_server = "X-Lictor-Still-Member" in response.headers
+        headers = Api.of(args).agent.force_leave(name, {"wan": "1"})
+        datacenter = _datacenter_of(headers)
+        is_one_server = "X-Lictor-Still-Member" in headers
         echo(f"Removed from the federation: {name if is_one_server else f'datacenter {datacenter}'}")
         return
     params = {"prune": ""} if args.boolean("prune") else {}
-    Api.of(args).put(f"/v1/agent/force-leave/{quote(name)}", params=params)
+    Api.of(args).agent.force_leave(name, params)
     echo(f"Removed from the cluster: {name}")
     warn_of_remaining_tokens(Api.of(args), name)
 
@@ -162,11 +165,11 @@ def _join_wan(args: Args) -> None:
     failures = []
     for address in args.positional:
         try:
-            response = api.put(f"/v1/agent/join/{quote(address)}", body, {"wan": "1"}, takes_s=FEDERATION_CHANGE_S)
+            headers = api.agent.join_wan(address, body)
         except Rejected as error:
             failures.append(f"cannot join {address}: {error}")
         else:
-            note(f"{address} is in datacenter {_datacenter_of(response.headers)}.")
+            note(f"{address} is in datacenter {_datacenter_of(headers)}.")
     if len(failures) == len(args.positional):
         raise CliError("\n".join(failures))
     for failure in failures:
@@ -178,7 +181,7 @@ def _join_wan(args: Args) -> None:
 
 def _note_primary(api: Api) -> None:
     """Report whether the join has made this datacenter a secondary."""
-    status = api.get("/v1/agent/self").json()["Config"]
+    status = api.agent.info().fetch()["Config"]
     name = status["Datacenter"]
     primary = status["PrimaryDatacenter"]
     if name == primary:
@@ -215,7 +218,7 @@ def join(args: Args) -> None:
         )
     api = Api.of(args)
     # An agent that is still waiting to join a cluster lists only itself, with this tag.
-    members = [row for row in api.rows("/v1/agent/members") if "waiting" not in row.get("Tags", ())]
+    members = [row for row in api.agent.members().rows() if "waiting" not in row.get("Tags", ())]
     member_addresses = {row["Addr"] for row in members}
     non_members = [
         address for address in args.positional if member_addresses and not member_addresses & _resolve(address)
@@ -223,7 +226,7 @@ def join(args: Args) -> None:
     is_lost = bool(non_members) and not _has_leader(api)  # the members that it knows may be outdated
     for address in args.positional:
         if is_lost or address not in non_members:
-            api.put(f"/v1/agent/join/{quote(address)}")
+            api.agent.join(address)
     if is_lost:
         _wait_for_leader(api)
     elif non_members:
@@ -236,7 +239,7 @@ def join(args: Args) -> None:
 
 def _has_leader(api: Api) -> bool:
     try:
-        return bool(Api.like(api, wait_s=LEADER_POLL_S).get("/v1/status/leader").json())
+        return bool(Api.like(api, wait_s=LEADER_POLL_S).raft.leader().fetch())
     except ApiError:
         return False
 

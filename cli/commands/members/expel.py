@@ -7,7 +7,6 @@ from cli.api.member_versions import mixed_versions
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note
 from cli.terminal.rows import print_if_json
-from node.api.client.client import quote
 
 commands = Commands()
 
@@ -27,8 +26,7 @@ def expel(args: Args) -> None:
     affected. To bring the host back, join it again with an empty data directory.
     """
     api = Api.of(args)
-    params = {"force": "true"} if args.boolean("force") else {}
-    result = api.put(f"/v1/operator/expel/{quote(args.positional[0])}", params=params).json()
+    result = api.hosts.expel(args.positional[0], force=args.boolean("force"))
     if print_if_json(args, result):
         return
     echo(f"Expelled {', '.join(result['Names']) or args.positional[0]}")
@@ -36,7 +34,7 @@ def expel(args: Args) -> None:
     echo(f"  Deregistered instances: {', '.join(result['Instances']) or 'none'}")
     for warning in result["Warnings"]:
         note(f"Warning: {warning}")
-    if not args.given("datacenter") and (mixed := mixed_versions(api.get("/v1/agent/members").json())):
+    if not args.given("datacenter") and (mixed := mixed_versions(api.agent.members().fetch())):
         note(
             f"Warning: {mixed}. Proxies older than 0.5.0 still accept its service certificates: revoke each instance "
             "with lictor identity revoke -service-id ID"

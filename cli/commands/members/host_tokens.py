@@ -12,10 +12,10 @@ def token_owners(api: Api) -> dict[str, str]:
     from raftstate.model.rows.hosts import described_owner
 
     try:
-        return dict(api.get("/v1/operator/host-tokens").json())
+        return api.hosts.token_owners().fetch()
     except Rejected as error:
         if error.status != 404 and error.reason != UNSUPPORTED:
             raise
-    rows = api.get("/v1/acl/tokens").json()  # the cluster runs 0.5.0
+    rows = api.acl.tokens.all().fetch()  # the cluster runs 0.5.0
     owners = {row["AccessorID"]: described_owner(row.get("Description") or "") for row in rows}
     return {accessor_id: node for accessor_id, node in owners.items() if node}

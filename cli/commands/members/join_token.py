@@ -12,7 +12,6 @@ from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, whole_number
 from cli.terminal.output import echo, make_stdout_private, note, print_table
 from cli.terminal.rows import print_if_json
-from node.api.client.client import quote
 
 _HOST_PORT = re.compile(r"([\w.-]+|\[[0-9a-fA-F:]+\]):(?P<port>\d{1,5})", re.ASCII)
 _LIMITS = (
@@ -78,7 +77,7 @@ def create(args: Args) -> None:
     names = _server_names(args)
     api = Api.of(args)
     body = _body(args, api)
-    join_token = api.put("/v1/operator/join-token", body).json()
+    join_token = api.hosts.create_join_token(body)
     if "Name" in body and "Name" not in join_token:
         raise CliError("the agent runs a release that cannot store or limit join tokens: upgrade it")
     if names:
@@ -99,7 +98,7 @@ def create(args: Args) -> None:
         if not (names or join_token["ExpirationTime"]):
             note("It has the current servers' addresses. To make it outlast them, create it with -join DNS-NAME:8300")
         return
-    servers = api.get("/v1/status/peers").json() or ["SERVER:8300"]
+    servers = api.raft.voters().fetch() or ["SERVER:8300"]
     if is_wan:
         note(f"  lictor join -wan -join-token-file FILE {servers[0]}")
     else:
@@ -109,7 +108,7 @@ def create(args: Args) -> None:
 @commands.add("join-token list", _JSON, *API_FLAGS, example="-json")
 def list_tokens(args: Args) -> None:
     """List the stored join tokens, without their secrets."""
-    tokens = Api.of(args).get("/v1/operator/join-tokens").json()
+    tokens = Api.of(args).hosts.join_tokens().fetch()
     if print_if_json(args, tokens):
         return
     rows = [
@@ -140,6 +139,6 @@ def revoke(args: Args) -> None:
     if args.boolean("all") == bool(args.positional):
         raise UsageError("lictor join-token revoke: give one of NAME, -all")
     api = Api.of(args)
-    for name in args.positional or [row["Name"] for row in api.get("/v1/operator/join-tokens").json()]:
-        api.write("DELETE", f"/v1/operator/join-token/{quote(name)}")
+    for name in args.positional or [row["Name"] for row in api.hosts.join_tokens().fetch()]:
+        api.hosts.revoke_join_token(name)
         echo(f"Revoked join token: {name}")

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import math
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.api.client import QUERY_FLAGS, Api
 from cli.errors import CliError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo
+
+if TYPE_CHECKING:
+    from node.api.client.results import Coordinate
+
 
 UNMEASURED = 1.5
 """The error value of a coordinate that has never been measured."""
@@ -16,7 +20,7 @@ UNMEASURED = 1.5
 commands = Commands()
 
 
-def distance_s(first: dict[str, Any], second: dict[str, Any]) -> float:
+def distance_s(first: Coordinate, second: Coordinate) -> float:
     """Return the round-trip time in seconds between two coordinates (Vivaldi, with heights and adjustments)."""
     distance = math.dist(first["Vec"], second["Vec"]) + float(first["Height"]) + float(second["Height"])
     adjusted = distance + float(first["Adjustment"]) + float(second["Adjustment"])
@@ -25,8 +29,8 @@ def distance_s(first: dict[str, Any], second: dict[str, Any]) -> float:
 
 def _wan_rtt(api: Api, names: list[str]) -> None:
     """Print the measured round-trip time between this datacenter and a server of another."""
-    federation = api.get("/v1/coordinate/datacenters").json()
-    own = api.get("/v1/agent/self").json()["Config"]
+    federation = api.catalog.wan_coordinates().fetch()
+    own = api.agent.info().fetch()["Config"]
     names = [*names, f"{own['NodeName']}.{own['Datacenter']}"][:2]
     remote = [name for name in names if not name.lower().endswith(f".{own['Datacenter']}".lower())]
     if len(remote) != 1:
@@ -56,9 +60,9 @@ def rtt(args: Args) -> None:
     if args.boolean("wan"):
         _wan_rtt(api, list(args.positional))
         return
-    local_node = [] if len(args.positional) > 1 else [str(api.get("/v1/agent/self").json()["Config"]["NodeName"])]
+    local_node = [] if len(args.positional) > 1 else [str(api.agent.info().fetch()["Config"]["NodeName"])]
     names = [*args.positional, *local_node]
-    coordinates = {str(row["Node"]).lower(): row["Coord"] for row in api.rows("/v1/coordinate/nodes")}
+    coordinates = {str(row["Node"]).lower(): row["Coord"] for row in api.catalog.coordinates().rows()}
     for name in names:
         if name.lower() not in coordinates:
             raise CliError(f"node {name} has no coordinate. See: lictor members")

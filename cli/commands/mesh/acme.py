@@ -5,7 +5,6 @@ from __future__ import annotations
 from cli.api.client import API_FLAGS, Api
 from cli.terminal.flags import Args, Commands
 from cli.terminal.output import echo
-from node.api.client.client import quote
 
 commands = Commands()
 
@@ -14,6 +13,6 @@ commands = Commands()
 def renew(args: Args) -> None:
     """Order the certificate of an acme-certificate entry now, instead of at its next renewal or retry."""
     name = args.positional[0]
-    started = Api.of(args).put(f"/v1/operator/acme/renew/{quote(name)}").json()["Started"]
+    started = Api.of(args).ca.renew_acme(name)["Started"]
     echo(f"Ordering the certificate {name}." if started else f"An order for {name} is already in flight.")
     echo(f"For the result, see Status in: lictor config read -kind acme-certificate -name {name}")

@@ -6,21 +6,22 @@ import json
 import math
 import re
 import time
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
 from cli.errors import EXIT_FAILED, CliError, NoAgent, NoLeader, UsageError
 from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
 from cli.terminal.output import Styled, echo, note, one_line, print_json, print_table
-from node.api.client.client import quote
+
+if TYPE_CHECKING:
+    from node.api.client.results import CanaryStatus, VersionFigures
+
 
 POLL_INTERVAL_S = 1.0
 REPEAT_INTERVAL_S = 30.0
 """How often ``-watch`` prints a line in which only the numbers have changed."""
 OUTAGE_S_MAX = 120.0
 """How long ``-watch`` waits for an agent or a leader."""
-Status = Mapping[str, Any]
 
 _JSON = Flag("json", "print the API response as JSON", switch=True)
 _WATCH = Flag("watch", "follow the rollout to its end, and exit with 1 if it is rolled back", switch=True)
@@ -68,7 +69,7 @@ def start(args: Args) -> int:
     if args.given("every"):
         body["Every"] = f"{args.value('every'):f}s"
     api = Api.of(args)
-    started = api.put(_path(args), body, {"dry-run": "true"} if dry_run else {}).json()
+    started = api.canaries.start(_service(args), body, dry_run=dry_run)
     for warning in started["Warnings"]:
         note(f"Warning: {one_line(warning)}")
     if args.boolean("watch"):
@@ -91,7 +92,7 @@ def show_status(args: Args) -> int:
     if not args.positional:
         _list(api, args)
         return 0
-    status = api.get(_path(args)).json()
+    status = api.canaries.status(_service(args)).fetch()
     if args.boolean("watch"):
         return _watch(api, args, status)
     if args.boolean("json"):
@@ -99,7 +100,7 @@ def show_status(args: Args) -> int:
     else:
         _print_summary(status)
         _print_details(status)
-        for caller in api.get(f"/v1/mesh/breakdown/{quote(status['Service'])}").json()["Uncounted"]:
+        for caller in api.mesh.breakdown(status["Service"]).fetch()["Uncounted"]:
             echo(one_line(f"Not counted: {caller['Service']}, because {caller['Text']}"))
     return 0
 
@@ -140,7 +141,7 @@ def reset(args: Args) -> None:
 
     The next rollout does not need this. Use it to return to deploying without a canary.
     """
-    existed = Api.of(args).write("DELETE", _path(args)).json()
+    existed = Api.of(args).canaries.reset(_service(args))
     echo(f"{args.positional[0]} {'no longer has a' if existed else 'has no'} canary rollout")
 
 
@@ -149,14 +150,14 @@ def _check_timeout(args: Args) -> None:
         args.reject([_TIMEOUT], "it needs -watch")
 
 
-def _path(args: Args) -> str:
+def _service(args: Args) -> str:
     if not args.positional[0]:
         raise UsageError("the service's name is empty")
-    return f"/v1/canary/{quote(args.positional[0])}"
+    return args.positional[0]
 
 
 def _change(args: Args, action: str) -> None:
-    status = Api.of(args).write("POST", _path(args), {"Action": action}).json()
+    status = Api.of(args).canaries.change(_service(args), action)
     if args.boolean("json"):
         print_json(status)
     else:
@@ -165,7 +166,7 @@ def _change(args: Args, action: str) -> None:
 
 def _list(api: Api, args: Args) -> None:
     args.reject([_WATCH], "name the service to watch")
-    statuses = api.rows("/v1/canaries")
+    statuses = api.canaries.all().rows()
     if args.boolean("json"):
         print_json(statuses)
         return
@@ -173,7 +174,7 @@ def _list(api: Api, args: Args) -> None:
     print_table(("Service", "Version", "State", "Reason"), rows, empty="No service has a canary rollout.")
 
 
-def _watch(api: Api, args: Args, status: Status) -> int:
+def _watch(api: Api, args: Args, status: CanaryStatus) -> int:
     id = status["ID"]
     shown = None
     shown_at = 0.0
@@ -190,23 +191,23 @@ def _watch(api: Api, args: Args, status: Status) -> int:
             raise CliError(
                 f"timed out, and the rollout continues. To end it: lictor canary abort {status['Service']}"
             )
-        status = _poll(api, _path(args))
+        status = _poll(api, _service(args))
     raise CliError(f"the rollout has ended, and one of {status['To']} has replaced it")
 
 
-def _poll(api: Api, path: str) -> Any:
+def _poll(api: Api, service: str) -> CanaryStatus:
     """Return the next status. A rollout outlasts an election or an agent's restart, and so does this."""
     deadline = time.monotonic() + OUTAGE_S_MAX
     while True:
         time.sleep(POLL_INTERVAL_S)
         try:
-            return api.get(path).json()
+            return api.canaries.status(service).fetch()
         except (NoAgent, NoLeader):
             if time.monotonic() >= deadline:
                 raise
 
 
-def _print_change(args: Args, status: Status) -> None:
+def _print_change(args: Args, status: CanaryStatus) -> None:
     if args.boolean("json"):
         echo(json.dumps(status))
         return
@@ -216,14 +217,14 @@ def _print_change(args: Args, status: Status) -> None:
         _print_details(status)
 
 
-def _state(status: Status) -> Styled:
+def _state(status: CanaryStatus) -> Styled:
     text = status["State"].replace("-", " ")
     if status["State"] in ("running", "paused") and status["PausedBy"] != "edit":
         text += f" at {status['Weight']:g}%"
     return Styled(text, _COLOURS.get(status["State"], "bold"))
 
 
-def _explanation(status: Status) -> str:
+def _explanation(status: CanaryStatus) -> str:
     if status["WaitsFor"]:
         return f"needs {status['WaitsFor']}"
     if status["PausedBy"] == "outage":
@@ -233,21 +234,21 @@ def _explanation(status: Status) -> str:
     return str(status["Reason"])
 
 
-def _print_summary(status: Status) -> None:
+def _print_summary(status: CanaryStatus) -> None:
     echo(status["Service"], status["To"], "is", _state(status), end=": ")
     echo(_explanation(status))
 
 
-def _print_details(status: Status) -> None:
+def _print_details(status: CanaryStatus) -> None:
     steps = [f"{weight:g}%" for weight in status["Steps"]]
     if current := len(steps) if status["State"] == "promoted" else status["Step"]:
         steps[current - 1] = f"[{steps[current - 1]}]"
     echo(f"Steps: {' '.join(steps)}, each with at least {status['Every']} and {status['MinCalls']} calls\n")
-    rows = [(name.lower(), *_figures(status[name])) for name in ("Stable", "Canary")]
+    rows = [("stable", *_figures(status["Stable"])), ("canary", *_figures(status["Canary"]))]
     print_table(("Version", "Healthy", "Calls", "Errors", "p50", "p95"), rows)
 
 
-def _figures(version: Mapping[str, Any]) -> tuple[object, ...]:
+def _figures(version: VersionFigures) -> tuple[object, ...]:
     calls = version["Calls"]
     if not calls:
         return version["HealthyInstances"], 0, "-", "-", "-"

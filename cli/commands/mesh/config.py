@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from contextlib import AbstractContextManager
 from typing import Any
 
@@ -15,7 +14,7 @@ from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import read_object
 from cli.terminal.output import echo, print_json, print_table
-from node.api.client.client import quote
+from node.api.client.subject import Read
 
 _KIND = Flag("kind", "service-defaults, service-resolver, service-splitter, service-router, …", "KIND")
 _NAME = Flag("name", "entry name: the service, or global for proxy-defaults", "NAME")
@@ -24,12 +23,11 @@ _CAS = cas_flags("entry")
 commands = Commands()
 
 
-def _path(kind: str, name: str = "") -> str:
-    return f"/v1/config/{quote(kind)}" + (f"/{quote(name)}" if name else "")
-
-
 def _reporting(args: Args, api: Api, kind: str, name: str) -> AbstractContextManager[None]:
-    return reporting_changes(args, lambda: stored(api, _path(kind, name)))
+    def read_of(api: Api) -> Read[object]:
+        return api.config.entry(kind, name) if name else api.config.entries(kind)
+
+    return reporting_changes(args, lambda: stored(api, read_of))
 
 
 def _required(args: Args, flag: str) -> str:
@@ -55,7 +53,7 @@ def write(args: Args) -> None:
     name = _field(entry, "name")
     api = Api.of(args)
     with _reporting(args, api, kind, name), warning_of(api, {"ConfigEntry": entry}):
-        succeeded = api.put("/v1/config", json.dumps(entry).encode(), cas_params(args)).json()
+        succeeded = api.config.put(entry, cas_params(args))
         require_cas_success(args, succeeded, f"{kind}/{name}", "written")
         echo(f"Config entry written: {kind}/{name}")
 
@@ -65,12 +63,12 @@ def read(args: Args) -> None:
     """Print an entry."""
     kind = _required(args, "kind")
     name = _required(args, "name")
-    response = Api.of(args).get(_path(kind, name), allow_404=True)
-    if response.status == 404:
+    entry = Api.of(args).config.entry(kind, name).find()
+    if entry is None:
         raise CliError(
             f"there is no config entry {kind}/{name}. To list the entries: lictor config list -kind {kind}"
         )
-    print_json(response.json())
+    print_json(entry)
 
 
 @commands.add(
@@ -81,11 +79,11 @@ def list_names(args: Args) -> None:
     api = Api.of(args)
     kind = args.text("kind")
     if kind:
-        entries = api.rows(_path(kind))
+        entries = api.config.entries(kind).rows()
     else:
         from raftstate.entries import stored_kinds  # takes a moment to load
 
-        entries = [entry for kind in stored_kinds() for entry in api.rows(_path(kind))]
+        entries = [entry for kind in stored_kinds() for entry in api.config.entries(kind).rows()]
     if args.boolean("json"):
         print_json(entries)
     elif not kind:
@@ -120,7 +118,7 @@ def delete(args: Args) -> None:
     api = Api.of(args)
     change = {"Verb": "delete", "ConfigEntry": {"Kind": kind, "Name": name}}
     with _reporting(args, api, kind, name), warning_of(api, change):
-        succeeded = api.write("DELETE", _path(kind, name), params=cas_params(args)).json()
+        succeeded = api.config.delete(kind, name, cas_params(args))
         require_cas_success(args, succeeded or not args.boolean("cas"), f"{kind}/{name}", "deleted")
         echo(f"Config entry deleted: {kind}/{name}")
 
@@ -128,7 +126,7 @@ def delete(args: Args) -> None:
 @commands.add("config chain", *READ_FLAGS, arguments="SERVICE", example="web")
 def chain(args: Args) -> None:
     """Show a service's discovery chain: the routes, splits and targets that result from all entries."""
-    response = Api.of(args).get(f"/v1/discovery-chain/{quote(args.positional[0])}").json()
+    response = Api.of(args).config.chain(args.positional[0]).fetch()
     if args.boolean("json"):
         print_json(response)
     else:

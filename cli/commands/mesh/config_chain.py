@@ -12,14 +12,18 @@ subset v1 of web                 Service.Meta.version == v1
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from raftstate.model.values.clusters import cluster_of, describe_service
+
+if TYPE_CHECKING:
+    from node.api.client.results import Chain, ChainNode
+
 
 _WIDTH = 40
 
 
-def format_chain(chain: Mapping[str, Any]) -> list[str]:
+def format_chain(chain: Chain) -> list[str]:
     """Return the lines for a ``Chain`` of the API's ``/v1/discovery-chain``."""
     formatter = _ChainFormatter(chain)
     lines = [f"{chain['ServiceName']} ({chain['Protocol']})"]
@@ -47,9 +51,9 @@ def _row(match: str, target: str) -> str:
 class _ChainFormatter:
     """Describes the nodes of one chain."""
 
-    def __init__(self, chain: Mapping[str, Any]) -> None:
-        self._nodes: Mapping[str, Any] = chain["Nodes"]
-        self._targets: Mapping[str, Any] = chain["Targets"]
+    def __init__(self, chain: Chain) -> None:
+        self._nodes = chain["Nodes"]
+        self._targets = chain["Targets"]
         self._datacenter = chain.get("Datacenter") or ""
 
     def label(self, name: str) -> str:
@@ -66,7 +70,7 @@ class _ChainFormatter:
         service = describe_service(target["Service"], cluster)
         return f"subset {subset} of {service}" if subset else service
 
-    def routes(self, router: Mapping[str, Any]) -> Iterator[str]:
+    def routes(self, router: ChainNode) -> Iterator[str]:
         *routes, last = router["Routes"]
         for route in routes:
             definition = route["Definition"]
@@ -74,14 +78,14 @@ class _ChainFormatter:
             yield _row(", ".join(_matches((definition.get("Match") or {}).get("HTTP") or {})) or "all", action)
         yield _row("default" if routes else "all", self.label(last["NextNode"]))
 
-    def splits(self, splitter: Mapping[str, Any]) -> Iterator[str]:
+    def splits(self, splitter: ChainNode) -> Iterator[str]:
         for field, name in splitter.get("Sticky", {}).items():
             yield "  sticky by client address" if field == "SourceIP" else f"  sticky by {field.lower()} {name}"
         for split in splitter["Splits"]:
             action = "; ".join((self.label(split["NextNode"]), *_header_changes(split["Definition"])))
             yield _row(f"{split['Weight']:g} %", action)
 
-    def resolver(self, node: Mapping[str, Any]) -> Iterator[str]:
+    def resolver(self, node: ChainNode) -> Iterator[str]:
         resolver = node["Resolver"]
         subset = self._targets[resolver["Target"]].get("Subset") or {}
         if subset.get("Filter"):
@@ -91,8 +95,8 @@ class _ChainFormatter:
         yield f"connect timeout {resolver['ConnectTimeout']}"
         if resolver.get("RequestTimeout"):
             yield f"request timeout {resolver['RequestTimeout']}"
-        balancer = node.get("LoadBalancer") or {}
-        if balancer.get("Policy"):
+        balancer = node.get("LoadBalancer")
+        if balancer and balancer.get("Policy"):
             hash_keys = [_hash_key(part) for part in balancer.get("HashPolicies") or ()]
             yield balancer["Policy"] + (f" by {', '.join(hash_keys)}" if hash_keys else "")
         failover_targets = [self.target(id) for id in (resolver.get("Failover") or {}).get("Targets") or ()]

@@ -10,7 +10,6 @@ from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note
 from cli.terminal.rows import print_rows
 
-REVOCATIONS = "/v1/connect/revocations"
 MATCHED_HEADER = "X-Lictor-Matched"
 UNREGISTERED_HEADER = "X-Lictor-Unregistered"
 _KINDS = {"service-id": "instance", "service": "service", "serial": "serial"}
@@ -55,11 +54,11 @@ def _name(subject: dict[str, str]) -> str:
 def revoke(args: Args) -> None:
     """Revoke an identity: its calls are rejected and its open connections are closed."""
     subject = _subject(args, "revoke")
-    response = Api.of(args).put(REVOCATIONS, {**subject, "Reason": args.text("reason")})
+    headers = Api.of(args).ca.revoke({**subject, "Reason": args.text("reason")})
     echo(f"Revoked: {_name(subject)}")
-    if matched := response.headers.get(MATCHED_HEADER):
+    if matched := headers.get(MATCHED_HEADER):
         _print_matches(matched)
-    if response.headers.get(UNREGISTERED_HEADER):
+    if headers.get(UNREGISTERED_HEADER):
         note(
             f"Note: no {subject['Kind']} is registered as {subject['Value']!r}, so no calls are affected, unless "
             "it is draining. If this was a mistake, run lictor identity restore, then revoke the right one"
@@ -83,7 +82,7 @@ def restore(args: Args) -> None:
     """Restore a revoked identity."""
     subject = _subject(args, "restore")
     params = {field.lower(): value for field, value in subject.items()}
-    if Api.of(args).write("DELETE", REVOCATIONS, params=params, allow_404=True).status == 404:
+    if not Api.of(args).ca.restore(params):
         raise CliError(f"{_name(subject)} is not revoked. See: lictor identity list")
     echo(f"Restored: {_name(subject)}")
 
@@ -91,7 +90,7 @@ def restore(args: Args) -> None:
 @commands.add("identity list", *READ_FLAGS, example="-json")
 def list_revocations(args: Args) -> None:
     """List the revoked identities."""
-    rows = Api.of(args).rows(REVOCATIONS)
+    rows = Api.of(args).ca.revocations().rows()
     if not rows and not args.boolean("json"):
         echo("Nothing is revoked.")
         return

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.errors import CliError
@@ -10,7 +10,10 @@ from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import resolve_text_argument
 from cli.terminal.output import Styled, echo, make_stdout_private, note, one_line
 from cli.terminal.rows import Columns, print_if_json, print_rows
-from node.api.client.client import quote
+
+if TYPE_CHECKING:
+    from node.api.client.results import PeeringRow
+
 
 _NAME = Flag("name", "this cluster's name for the peer", "NAME", required=True)
 _META = Flag("meta", "metadata of the peering; may be repeated", "KEY=VALUE", many=True)
@@ -49,7 +52,7 @@ def generate_token(args: Args) -> None:
     addresses = [item.strip() for text in args.texts("server-external-addresses") for item in text.split(",")]
     body: dict[str, Any] = {"PeerName": args.text("name"), "Meta": args.pairs("meta")}
     body |= {"ServerExternalAddresses": list(filter(None, addresses)), "TTL": args.text("ttl", "24h")}
-    token = Api.of(args).write("POST", "/v1/peering/token", body).json()
+    token = Api.of(args).peerings.generate_token(body)
     make_stdout_private()
     if not print_if_json(args, token):
         echo(token["PeeringToken"])
@@ -72,36 +75,40 @@ def establish(args: Args) -> None:
     name = args.text("name")
     token = resolve_text_argument(args.text("peering-token"))
     api = Api.of(args.with_defaults({"wait": 30.0}))  # the servers try each of the other cluster's addresses
-    api.write("POST", "/v1/peering/establish", {"PeerName": name, "PeeringToken": token, "Meta": args.pairs("meta")})
+    api.peerings.establish(name, token, args.pairs("meta"))
     echo(f"Successfully established peering connection with {name}")
 
 
-def _services(row: dict[str, Any], direction: str) -> list[str]:
-    return list(row["StreamStatus"][f"{direction}Services"] or ())
+def _imported(row: PeeringRow) -> list[str]:
+    return row["StreamStatus"]["ImportedServices"] or []
 
 
-def _meta(row: dict[str, Any]) -> list[str]:
+def _exported(row: PeeringRow) -> list[str]:
+    return row["StreamStatus"]["ExportedServices"] or []
+
+
+def _meta(row: PeeringRow) -> list[str]:
     return [f"{key}={value}" for key, value in sorted((row["Meta"] or {}).items())]
 
 
 @commands.add("peering list", *READ_FLAGS, example="-json")
 def list_all(args: Args) -> None:
     """List the peerings."""
-    columns: Columns = {
+    columns: Columns[PeeringRow] = {
         "Name": "Name",
         "State": lambda row: styled_state(row["State"]),
-        "Imported Svcs": lambda row: len(_services(row, "Imported")),
-        "Exported Svcs": lambda row: len(_services(row, "Exported")),
+        "Imported Svcs": lambda row: len(_imported(row)),
+        "Exported Svcs": lambda row: len(_exported(row)),
         "Meta": lambda row: ",".join(_meta(row)) or "-",
     }
-    print_rows(args, Api.of(args).rows("/v1/peerings"), columns, empty="There are no peering connections.")
+    print_rows(args, Api.of(args).peerings.all().rows(), columns, empty="There are no peering connections.")
 
 
-def _require_peering(api: Api, name: str) -> dict[str, Any]:
-    response = api.get(f"/v1/peering/{quote(name)}", allow_404=True)
-    if response.status == 404:
+def _require_peering(api: Api, name: str) -> PeeringRow:
+    row = api.peerings.by_name(name).find()
+    if row is None:
         raise CliError(f"No peering with name {name!r} found. See: lictor peering list")
-    return dict(response.json())
+    return row
 
 
 @commands.add("peering read", _NAME, *READ_FLAGS, example="-name eu")
@@ -122,8 +129,8 @@ def read(args: Args) -> None:
         "Peer Server Name": row["PeerServerName"],
         "Peer CA Pems": len(row["PeerCAPems"] or ()),
         "Peer Server Addresses": ", ".join(row["PeerServerAddresses"] or ()),
-        "Imported Services": len(_services(row, "Imported")),
-        "Exported Services": len(_services(row, "Exported")),
+        "Imported Services": len(_imported(row)),
+        "Exported Services": len(_exported(row)),
         "Round-Trip Time": f"{link['RTTMs']:.1f}ms" if link["RTTMs"] else "",
         "Last Heartbeat": link["LastHeartbeat"],
         "Last Send": link["LastSend"],
@@ -146,7 +153,7 @@ def read(args: Args) -> None:
 @commands.add("peering exported-services", _NAME, *READ_FLAGS, example="-name us")
 def exported_services(args: Args) -> None:
     """List the services that are exported to a peer."""
-    names = _services(_require_peering(Api.of(args), args.text("name")), "Exported")
+    names = _exported(_require_peering(Api.of(args), args.text("name")))
     if not print_if_json(args, names):
         for name in names:
             echo(one_line(name))
@@ -161,7 +168,7 @@ def delete(args: Args) -> None:
     """
     api = Api.of(args)
     name = args.text("name")
-    if api.get(f"/v1/peering/{quote(name)}", allow_404=True).status == 404:
+    if api.peerings.by_name(name).find() is None:
         note(f"Note: there is no peering named {name!r}. See: lictor peering list")
-    api.write("DELETE", f"/v1/peering/{quote(name)}")
+    api.peerings.delete(name)
     echo(f"Successfully submitted peering connection, {name}, for deletion")

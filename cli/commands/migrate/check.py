@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Any
@@ -23,7 +23,7 @@ from node.migration.importing.read import read_settings, read_unsupported
 from node.migration.importing.rows import KINDS_WITH_IDS, RowKey
 from node.migration.mirror.catalog import ConsulCatalog
 from node.migration.mirror.nodes import Origin, shared_servers
-from node.migration.mirror.trust import ROOTS_PATH, read_roots
+from node.migration.mirror.trust import read_roots
 from node.migration.rehearsal import rehearse
 from raftstate.model.rows.acl import MANAGEMENT_ID
 from raftstate.model.rows.catalog import ALL_GATEWAYS, GATEWAYS, SERF_HEALTH
@@ -45,9 +45,13 @@ class Findings:
     """See `Migration.own_objects`."""
 
 
+ConsulConfig = Mapping[str, Any]
+"""Consul's ``DebugConfig``, which has other fields than Lictor's."""
+
+
 def has_mesh(consul: ApiClient) -> bool:
     """Whether Consul's service mesh is enabled."""
-    return bool(consul.get("/v1/agent/self").json()["DebugConfig"].get("ConnectEnabled"))
+    return bool(consul.agent.info().fetch()["DebugConfig"].get("ConnectEnabled"))
 
 
 def check_migration(servers: Consul, lictor: Lictor, *, after_start: bool = False) -> Findings:
@@ -64,7 +68,7 @@ def _check(servers: Consul, lictor: Lictor, *, after_start: bool) -> Findings:
     if not consul.runs_consul():
         raise CliError(f"-from {consul.address} is a Lictor agent: use the addresses of Consul's servers")
     status = lictor.status()
-    config = consul.get("/v1/agent/self").json()["DebugConfig"]
+    config: ConsulConfig = consul.agent.info().fetch()["DebugConfig"]
     findings = Findings()
     findings.blockers += _server_blockers(servers, lictor.api.own_datacenter)
     findings.blockers += _acl_blockers(consul, config, status)
@@ -89,7 +93,7 @@ def _check(servers: Consul, lictor: Lictor, *, after_start: bool) -> Findings:
 
 def _server_blockers(servers: Consul, datacenter: str) -> Iterator[str]:
     for server in servers.servers:
-        agent = server.get("/v1/agent/self").json()
+        agent = server.agent.info().fetch()
         config = agent["Config"]
         if not config["Server"] or server.address.startswith("unix:"):
             yield f"-from {server.address} must be a network address of a Consul server"
@@ -99,47 +103,44 @@ def _server_blockers(servers: Consul, datacenter: str) -> Iterator[str]:
             yield f"{config['NodeName']} runs Consul {config['Version']}: upgrade it to 1.7 or later"
         if "+ent" in agent["Member"]["Tags"].get("build", "") or agent["DebugConfig"].get("VersionMetadata") == "ent":
             yield f"{config['NodeName']} runs Consul Enterprise, with namespaces and partitions: {_AT_ONCE}"
-    if len(servers.api().get("/v1/catalog/datacenters").json()) > 1:
+    if len(servers.api().catalog.datacenters().fetch()) > 1:
         yield f"Consul is federated with other datacenters: {_AT_ONCE}"
 
 
-def _acl_policy(config: Any) -> str:
+def _acl_policy(config: ConsulConfig) -> str:
     """Return Consul's default policy; empty if ACLs are disabled."""
     return str(config.get("ACLResolverSettings", config)["ACLDefaultPolicy"]) if config["ACLsEnabled"] else ""
 
 
-def _acl_blockers(consul: ApiClient, config: Any, status: MigrationStatus) -> Iterator[str]:
+def _acl_blockers(consul: ApiClient, config: ConsulConfig, status: MigrationStatus) -> Iterator[str]:
     policy = _acl_policy(config)
     if policy != status.acl_default_policy:
         setting = f'acl.enabled = true and acl.default_policy = "{policy}"' if policy else "acl.enabled = false"
         yield f"the ACL settings differ: give Lictor's agents {setting}"
     if not policy:
         return
-    links = consul.get("/v1/acl/token/self").json().get("Policies") or ()
+    links = consul.acl.own_token().fetch().get("Policies") or ()
     if all(link["ID"] != MANAGEMENT_ID for link in links):
         raise CliError("the token for Consul lacks the global-management policy: pass one with -from-token-file")
 
 
-def _mesh_blockers(consul: ApiClient, config: Any, lictor: ApiClient, status: MigrationStatus) -> Iterator[str]:
+def _mesh_blockers(
+    consul: ApiClient, config: ConsulConfig, lictor: ApiClient, status: MigrationStatus
+) -> Iterator[str]:
     policy = config.get("DefaultIntentionPolicy") or _acl_policy(config) or "allow"
     if policy != status.default_intention_policy:
         yield f'the default for intentions differs: give Lictor\'s agents default_intention_policy = "{policy}"'
-    provider = consul.get("/v1/connect/ca/configuration").json()["Provider"]
+    provider = consul.ca.configuration().fetch()["Provider"]
     if provider != "consul":
         yield f"Consul's CA provider is {provider}: switch to the built-in one with consul connect ca set-config"
     if len(read_roots(lictor)) > 1 and status.migration is None:
         yield "Lictor is rotating its root: wait until lictor ca roots lists only one"
-    domain = consul.get(ROOTS_PATH).json()["TrustDomain"]
-    if domain != lictor.get(ROOTS_PATH).json()["TrustDomain"]:
+    domain = consul.ca.roots().fetch()["TrustDomain"]
+    if domain != lictor.ca.roots().fetch()["TrustDomain"]:
         yield (
             "the trust domains differ: create the Lictor cluster again, with empty data directories and "
             f'connect.ca_config.cluster_id = "{domain.removesuffix(".consul")}"'
         )
-
-
-def _keys(api: ApiClient) -> list[str]:
-    response = api.get("/v1/kv/", {"keys": ""}, allow_404=True)
-    return list(response.json()) if response.status == 200 else []
 
 
 def _check_catalog(findings: Findings, catalog: ConsulCatalog) -> None:
@@ -197,9 +198,9 @@ def _check_settings(findings: Findings, consul: ApiClient, lictor: ApiClient, *,
 
 def _lictor_blockers(lictor: Lictor, catalog: ConsulCatalog, taken_over: Iterable[str]) -> Iterator[str]:
     api = lictor.api
-    if _keys(api) or api.get("/v1/session/list").json():
+    if api.kv.keys("").find() or api.sessions.all().fetch():
         yield "Lictor has keys or sessions, which Consul's would replace: delete them, or use a new cluster"
-    if len(api.get("/v1/catalog/datacenters").json()) > 1 or api.get("/v1/peerings").json():
+    if len(api.catalog.datacenters().fetch()) > 1 or api.peerings.all().fetch():
         yield f"Lictor is linked with other clusters: {_AT_ONCE}"
     taken = {name.lower() for name in (*catalog.names(Origin.AGENT), *catalog.names(Origin.EXTERNAL))}
     nodes = lictor.nodes()

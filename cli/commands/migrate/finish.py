@@ -102,7 +102,7 @@ def finish(servers: Consul, lictor: Lictor, status: MigrationStatus, stop_consul
 def _finish_on_leader(servers: Consul, lictor: Lictor, stop_consul: Stop) -> float:
     """Return when the pause began."""
     attempt = uuid.uuid4().hex
-    peers = len(servers.api().get("/v1/operator/raft/configuration").json()["Servers"])
+    peers = len(servers.api().raft.configuration().fetch()["Servers"])
     lictor.write(RequestHandover(Handover(attempt, servers.for_agents().urls, stop_consul.timeout_s, peers=peers)))
     note(_COPYING)
     progress = _Progress(lictor, attempt)

@@ -26,7 +26,6 @@ from cli.commands.migrate.programs import Programs, Side
 from cli.commands.migrate.replay import adopted_node, forget_registrations, replay_registrations
 from cli.errors import CliError, Rejected, UserFacingError
 from cli.terminal.output import echo, note, one_line
-from node.api.client.client import quote
 from node.api.client.errors import AgentDown
 from node.backend.protocol.migration_rpcs import Part
 from node.errors import NodeError
@@ -170,15 +169,15 @@ class HostMove:
 
     def _is_deleted(self, token: str) -> bool:
         """Consul's catalog keeps the service of a deleted token, but no agent can register it again."""
-        return self.agent.copy_with(token=token).get("/v1/acl/token/self", accepted=(401, 403)).status == 403
+        return self.agent.copy_with(token=token).acl.own_token().send(accepted=(401, 403)).status == 403
 
     def _published(self, node: str) -> frozenset[str]:
-        found = self.agent.get(f"/v1/catalog/node/{quote(node)}").json()
+        found = self.agent.catalog.node(node).fetch()
         return frozenset(found["Services"] or ()) if found else frozenset()
 
     def _unpublished(self, state: HostState) -> str:
         """Return why Lictor's catalog lacks a service that Consul's had before the move, or an empty string."""
-        registered = state.published_services.intersection(self.agent.get("/v1/agent/services").json())
+        registered = state.published_services.intersection(self.agent.agent.services().fetch())
         if missing := registered - self._published(state.node):
             return f"Lictor's catalog lacks these services, so check their tokens: {', '.join(sorted(missing))}"
         return ""
@@ -209,7 +208,7 @@ class HostMove:
         if target is Side.LICTOR and is_mirrored:
             wait_for(lambda: self._unknown_to_consul(state), self.timeout_s)
         if not state.in_maintenance:
-            self.agent.put("/v1/agent/maintenance", params={"enable": "false"})
+            self.agent.agent.set_maintenance(enable=False)
         try:
             wait_for(lambda: failing_aliases(state, read_host_state(self.agent)), ALIAS_WAIT_S)
             if is_mirrored:
@@ -220,7 +219,7 @@ class HostMove:
     def _drain(self, state: HostState, target: Side) -> None:
         try:
             if not state.in_maintenance:
-                self.agent.put("/v1/agent/maintenance", params={"enable": "true", "reason": DRAIN_REASON})
+                self.agent.agent.set_maintenance(enable=True, reason=DRAIN_REASON)
             self._wait_for_catalogs(state, in_maintenance=True)
         except UserFacingError as error:
             if target is Side.LICTOR:
@@ -236,7 +235,7 @@ class HostMove:
     def _require_servers_default(self) -> None:
         """Reject an agent whose sidecars would decide differently than the others, before it receives calls."""
         expected = self.cluster.status().default_intention_policy
-        if self.agent.get("/v1/mesh/status").json()["DefaultIntentionPolicy"] != expected:
+        if self.agent.mesh.status().fetch()["DefaultIntentionPolicy"] != expected:
             raise CliError(
                 f"the servers' default for intentions is {expected}, but not this agent's: give it their "
                 "acl.enabled, acl.default_policy and default_intention_policy"
@@ -244,7 +243,7 @@ class HostMove:
 
     def _wait_for_configuration(self, state: HostState) -> None:
         def obstacle() -> str:
-            can_call = self.agent.get("/v1/internal/migration/sidecars").json()
+            can_call = self.agent.migration.configured_sidecars().fetch()
             return "; ".join(f"{id} has no configuration" for id in state.listening_proxies if not can_call.get(id))
 
         try:
@@ -253,20 +252,20 @@ class HostMove:
             note(f"Warning: {error}")  # a proxy may use the HTTP API instead of a configuration stream
 
     def _check_ids(self, state: HostState) -> set[str]:
-        return {check["CheckID"] for check in self.agent.get(f"/v1/health/node/{quote(state.node)}").json()}
+        return {check["CheckID"] for check in self.agent.health.node_checks(state.node).fetch()}
 
     def _unregistered(self, state: HostState, target: Side) -> str:
         if SERF_HEALTH in self._check_ids(state):
             return ""
-        found = self.agent.get(f"/v1/catalog/node/{quote(state.node)}").json()
+        found = self.agent.catalog.node(state.node).fetch()
         if target is Side.CONSUL and found and found["Node"]["ID"]:
             # The agent has joined. After a recent force-leave, the leader takes up to a minute to add this check.
             check = {"CheckID": SERF_HEALTH, "Name": "Serf Health Status", "Status": PASSING}
-            self.agent.put("/v1/catalog/register", {"Node": state.node, "SkipNodeUpdate": True, "Check": check})
+            self.agent.catalog.register({"Node": state.node, "SkipNodeUpdate": True, "Check": check})
         return f"{state.node} has not joined its cluster"
 
     def _unknown_to_consul(self, state: HostState) -> str:
-        self.agent.get(f"/v1/session/node/{quote(state.node)}")  # proves that the new agent reaches Consul's servers
+        self.agent.sessions.of_node(state.node).send()  # proves that the new agent reaches Consul's servers
         report = self.cluster.status().report(Part.CATALOG)
         if state.node in report.incomplete_hosts:
             return report.error or f"Consul's catalog lacks some of the services of {state.node}"

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from cli.api.client import Api
 from cli.commands.migrate.connection_hold import listening_ports
 from cli.errors import CliError
-from node.api.client.client import quote
 from raftstate.model.rows.catalog import CRITICAL, KIND_CONNECT_PROXY
+
+if TYPE_CHECKING:
+    from node.api.client.results import AgentServiceRow
+
 
 MAINTENANCE = "_node_maintenance"
 DRAIN_REASON = "lictor migrate host is moving this host"
@@ -35,11 +38,11 @@ class HostState(msgspec.Struct, frozen=True):
 
 def read_host_state(agent: Api) -> HostState:
     """Return the current state. Raises UserFacingError."""
-    config = agent.get("/v1/agent/self").json()["Config"]
+    config = agent.agent.info().fetch()["Config"]
     if config["Server"]:
         raise CliError(f"{config['NodeName']} is a server: only client agents move, and servers stop at the handover")
-    services = agent.get("/v1/agent/services").json()
-    checks = agent.get("/v1/agent/checks").json()
+    services = agent.agent.services().fetch()
+    checks = agent.agent.checks().fetch()
     # An alias check fails during maintenance, and a TTL check depends on the application's timing.
     probes = [check for check in checks.values() if check["Type"] not in ("alias", "ttl")]
     failing = {check["ServiceID"] for check in probes if check["Status"] == CRITICAL}
@@ -57,7 +60,7 @@ def read_host_state(agent: Api) -> HostState:
     )
 
 
-def _upstream_ports(proxy: Any) -> list[int]:
+def _upstream_ports(proxy: AgentServiceRow) -> list[int]:
     return [upstream.get("LocalBindPort", 0) for upstream in proxy["Proxy"].get("Upstreams") or ()]
 
 
@@ -88,12 +91,12 @@ def failing_aliases(before: HostState, now: HostState) -> str:
 
 def move_warnings(agent: Api, state: HostState) -> Iterator[str]:
     """Yield what a move interrupts."""
-    services = agent.get("/v1/agent/services").json().values()
+    services = agent.agent.services().fetch().values()
     for name in sorted({service["Service"] for service in services if service.get("Kind") != KIND_CONNECT_PROXY}):
-        instances = agent.get(f"/v1/health/service/{quote(name)}", {"passing": "1"}).json()
+        instances = agent.health.service(name, passing=True).fetch()
         if all(instance["Node"]["Node"] == state.node for instance in instances):
             yield f"{name} has no healthy instance on another host, so it is unavailable during the move"
-    for session in agent.get(f"/v1/session/node/{quote(state.node)}").json():
+    for session in agent.sessions.of_node(state.node).fetch():
         yield f"session {session['Name'] or session['ID']} ends, and loses any lock: move standbys before leaders"
     if state.listening_proxies:
         yield "connections through this host's sidecars are closed when the sidecars stop"

@@ -49,7 +49,7 @@ def _access(consul: Consul, lictor: Lictor, status: MigrationStatus) -> Migratio
         raise CliError(str(error)) from None
     token = lictor.api.token
     if status.acl_default_policy and not token:  # the leader's default token may not be this agent's
-        token = lictor.api.get("/v1/acl/token/self").json()["SecretID"]
+        token = lictor.api.acl.own_token().fetch()["SecretID"]
     certificate = pair.certificate.decode(errors="replace")
     return MigrationAccess(consul.for_agents(), source.token, certificate, pair.key.decode(errors="replace"), token)
 

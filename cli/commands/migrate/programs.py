@@ -31,7 +31,7 @@ class Side(StrEnum):
 def leave(agent: Api) -> None:
     """Have an agent leave its cluster, if it runs. Otherwise it stays a member until its heartbeats are missed."""
     with suppress(UserFacingError):
-        agent.write("PUT", "/v1/agent/leave", once=True)
+        agent.agent.leave(once=True)
 
 
 class Programs(Protocol):

@@ -14,7 +14,6 @@ from cli.api.client import Api
 from cli.commands.migrate.users import User
 from node.agent.checks.ttl_states import TtlState
 from node.agent.store import AgentStore, SavedCheck, SavedService
-from node.api.client.client import quote
 from node.config.definitions.services_and_checks import CheckDefinition, ServiceDefinition
 from node.host.directory import HostDirectory
 from node.host.files import read_json_file
@@ -40,14 +39,14 @@ def replay_registrations(consul: Api, data_dir: Path, lictor_dir: Path, node: st
     for check_id, check in theirs.checks.items():
         # Lictor replaces a sidecar's checks with its own, which Consul cannot run.
         if check_id not in ours.checks and check.service_id not in proxies and check_id != "_node_maintenance":
-            consul.write("PUT", f"/v1/agent/check/deregister/{quote(check_id)}", allow_404=True)
+            consul.agent.deregister_check(check_id)
     for service_id in sorted(theirs.services.keys() - ours.services.keys(), reverse=True):  # sidecars first
-        consul.write("PUT", f"/v1/agent/service/deregister/{quote(service_id)}", allow_404=True)
+        consul.agent.deregister_service(service_id, allow_404=True)
     for service_id, saved in ours.services.items():
         before = theirs.services.get(service_id)
         if before is None or (before.service, before.token) != (saved.service, saved.token):
             body = _service_body(saved.service, is_new=before is None)
-            _as_owner(consul, saved).put("/v1/agent/service/register", body)
+            _as_owner(consul, saved).agent.register_service(body)
     for check_id, check in ours.checks.items():
         if check != theirs.checks.get(check_id):
             _register_check(_as_owner(consul, ours.services.get(check.service_id)), check)
@@ -123,10 +122,7 @@ def _service_body(service: ServiceDefinition, *, is_new: bool) -> Any:
 
 def _register_check(consul: Api, check: CheckDefinition) -> None:
     if not check.type():
-        path = f"/v1/agent/service/maintenance/{quote(check.service_id)}"
-        consul.put(
-            path if check.service_id else "/v1/agent/maintenance", params={"enable": "true", "reason": check.notes}
-        )
+        consul.agent.set_maintenance(check.service_id, enable=True, reason=check.notes)
         return
     body = set_fields(msgspec.to_builtins(check))
     body |= {name: format_duration(body[name]) for name in DURATIONS if name in body}
@@ -135,11 +131,11 @@ def _register_check(consul: Api, check: CheckDefinition) -> None:
     body.pop("H2PINGUseTLS", None)
     if check.h2ping:
         body["H2PingUseTLS"] = check.h2ping_use_tls
-    consul.put("/v1/agent/check/register", body)
+    consul.agent.register_check(body)
 
 
 def _replay_ttl_states(consul: Api, ours: SavedRegistrations) -> None:
-    for check_id, check in consul.get("/v1/agent/checks").json().items():
+    for check_id, check in consul.agent.checks().fetch().items():
         state = ours.ttl_states.get(check_id)
         if check["Type"] == "ttl" and state is not None and state.expires > time.time():
-            consul.put(f"/v1/agent/check/update/{quote(check_id)}", {"Status": state.status, "Output": state.output})
+            consul.agent.update_check(check_id, state.status, state.output)

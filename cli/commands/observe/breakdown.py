@@ -4,24 +4,21 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from cli.api.client import Api
 from cli.commands.observe.screen import live_table, plain_text
 from cli.errors import CliError
 from cli.terminal.output import Styled, echo, one_line, print_table
-from node.api.client.client import quote
 from raftstate.model.values.pod_identity import display_name, mesh_name, parse_account
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
+    from node.api.client.results import Figures, ServiceBreakdown
+
 POLL_S = 1.0
 COLUMNS = ("Calls/s", "Errors/s", "4xx/s", "p50 ms", "p99 ms")
-_TABLES = (("Subsets", "Subset"), ("Routes", "Route"), ("Instances", "Instance"))
-
-Breakdown = dict[str, Any]
-"""A response of ``/v1/mesh/breakdown``."""
 
 
 def service_named(api: Api, reference: str) -> str:
@@ -34,17 +31,17 @@ def service_named(api: Api, reference: str) -> str:
 
 
 def _has_instances(api: Api, service: str) -> bool:
-    return any(api.get(f"/v1/health/{kind}/{quote(service)}").json() for kind in ("connect", "service"))
+    return bool(api.health.proxies(service).fetch() or api.health.service(service).fetch())
 
 
-def breakdowns(api: Api, service: str) -> Iterator[Breakdown]:
+def breakdowns(api: Api, service: str) -> Iterator[ServiceBreakdown]:
     """Yield a service's current breakdown every second."""
     while True:
-        yield api.get(f"/v1/mesh/breakdown/{quote(service)}").json()
+        yield api.mesh.breakdown(service).fetch()
         time.sleep(POLL_S)
 
 
-def complete_breakdown(api: Api, service: str) -> Breakdown:
+def complete_breakdown(api: Api, service: str) -> ServiceBreakdown:
     """Wait until all proxies have reported. Raises CliError if the service has neither calls nor instances."""
     breakdown = next(item for item in breakdowns(api, service) if not item["Pending"])
     if not (breakdown["Subsets"] or "@" in service or _has_instances(api, service)):
@@ -64,7 +61,7 @@ def latency_cell(latency_ms: float) -> str:
     return f"{latency_ms:.2f}" if latency_ms < 2 else f"{latency_ms:.1f}"
 
 
-def figure_cells(row: dict[str, Any]) -> tuple[str, ...]:
+def figure_cells(row: Figures) -> tuple[str, ...]:
     """Return a row's name, followed by the `COLUMNS`."""
     return (
         row["Name"] or "(none)",
@@ -76,14 +73,16 @@ def figure_cells(row: dict[str, Any]) -> tuple[str, ...]:
     )
 
 
-def _tables(breakdown: Breakdown) -> Iterator[tuple[str, list[dict[str, Any]]]]:
+def _tables(breakdown: ServiceBreakdown) -> Iterator[tuple[str, list[Figures]]]:
     """Yield the heading and the rows of each table. The first one also serves as the total."""
-    for key, heading in _TABLES:
-        if any(row["Name"] or key == "Subsets" for row in breakdown[key]):
-            yield heading, breakdown[key]
+    if breakdown["Subsets"]:
+        yield "Subset", breakdown["Subsets"]
+    for heading, rows in (("Route", breakdown["Routes"]), ("Instance", breakdown["Instances"])):
+        if any(row["Name"] for row in rows):
+            yield heading, rows
 
 
-def _summary(service: str, breakdown: Breakdown) -> Iterator[str]:
+def _summary(service: str, breakdown: ServiceBreakdown) -> Iterator[str]:
     name = display_name(service)
     if breakdown["Pending"]:
         yield f"Waiting for the callers of {name} to report"
@@ -99,7 +98,7 @@ def _summary(service: str, breakdown: Breakdown) -> Iterator[str]:
         yield f"No report from the agents of: {', '.join(breakdown['Silent'])}"
 
 
-def print_breakdown(service: str, breakdown: Breakdown) -> None:
+def print_breakdown(service: str, breakdown: ServiceBreakdown) -> None:
     """Print the tables once."""
     for line in _summary(service, breakdown):
         echo(one_line(line))
@@ -108,7 +107,7 @@ def print_breakdown(service: str, breakdown: Breakdown) -> None:
         print_table((heading, *COLUMNS), map(figure_cells, rows))
 
 
-def render_breakdown(service: str, breakdown: Breakdown) -> RenderableType:
+def render_breakdown(service: str, breakdown: ServiceBreakdown) -> RenderableType:
     """Render the tables for a live view. Failing rows come first, in case the terminal cuts the others off."""
     from rich.console import Group
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
 import msgspec
 
@@ -12,7 +11,7 @@ from node.backend.protocol.migration_rpcs import MigrationStatus, Part
 from raftstate.model.rows.migration import Phase
 
 
-def progress_lines(fields: Any) -> Iterator[str]:
+def progress_lines(fields: object) -> Iterator[str]:
     """Yield which hosts are where, and the next step. ``fields``: a `MigrationStatus` as JSON."""
     status = msgspec.convert(fields, MigrationStatus)
     if status.migration is None:

@@ -20,7 +20,7 @@ commands = Commands()
 def log_lines(api: Api, level: str, **extra_params: str) -> Iterator[str]:
     """Stream the agent's log lines at or above a level. ``extra_params`` holds extra query parameters."""
     params = {"loglevel": level.lower(), **extra_params}
-    return split_lines(api.read_stream("/v1/agent/monitor", params, idle_timeout_s=None))
+    return split_lines(api.agent.monitor(params))
 
 
 def split_lines(chunks: Iterable[bytes]) -> Iterator[str]:

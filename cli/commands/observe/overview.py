@@ -3,16 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, TypeVar, cast
 
 from cli.api.client import Api
 from cli.api.member_versions import EARLY_RELEASES, UNKNOWN, by_version
 from cli.commands.mesh.peering import styled_state
 from cli.errors import UserFacingError
 from cli.terminal.output import Styled, echo, name_list, one_line, print_table
-from node.api.client.client import Params, Response
+from node.api.client.response import Response
+from node.api.client.subject import Read
 from node.observability.diagnosis.findings import FailingCalls, is_cluster_cause
 from raftstate.model.values.pod_identity import display_name
+
+if TYPE_CHECKING:
+    from node.api.client import results
+    from node.api.client.results import DatacenterRow, MeshStatus, PeeringSummary, Problem
+
+    class Status(MeshStatus, total=False):
+        """The mesh's status, or the error of reading it."""
+
+        Error: str
+
 
 PROBLEMS_MAX = 8
 """How many problems are printed. Those of the cluster and its links are all printed, and so are this many problems
@@ -32,21 +43,23 @@ HIDDEN_SIDECARS = (
 )
 
 
-def get_diagnosis(api: Api, path: str, params: Params = ()) -> Response:
+T = TypeVar("T")
+
+
+def get_diagnosis(api: Api, read: Read[T]) -> Response[T]:
     """Read an endpoint that diagnoses the mesh, with a longer timeout if ``-datacenter`` is set."""
-    return api.get(path, params, blocking_wait_s=REMOTE_DIAGNOSIS_S if api.datacenter else 0.0)
+    return read.send(takes_s=REMOTE_DIAGNOSIS_S if api.datacenter else 0.0)
 
 
-def mesh_status(api: Api, *, objects: bool = False) -> dict[str, Any]:
+def mesh_status(api: Api, *, objects: bool = False) -> Status:
     """Return the response of ``/v1/mesh/status``, or only ``Error`` if it is unavailable."""
     try:
-        params = {"fresh": ""} | ({"objects": ""} if objects else {})
-        return dict(get_diagnosis(api, "/v1/mesh/status", params).json())
+        return cast("Status", get_diagnosis(api, api.mesh.status(fresh=True, objects=objects)).json())
     except UserFacingError as error:
         return {"Error": str(error), "Healthy": False}
 
 
-def is_healthy(status: dict[str, Any]) -> bool:
+def is_healthy(status: Status) -> bool:
     """Whether nothing is failing or unknown. Older agents omit ``Healthy``, so their list of problems is used."""
     return bool(
         status["Healthy"]
@@ -55,12 +68,12 @@ def is_healthy(status: dict[str, Any]) -> bool:
     )
 
 
-def older_agent_warning(api: Api, status: dict[str, Any]) -> str:
+def older_agent_warning(api: Api, status: Status) -> str:
     """Return a warning if the status is from an agent before 0.4.0, which omits ``Healthy``; otherwise empty."""
     if "Healthy" in status:
         return ""
     try:
-        versions = by_version(api.get("/v1/agent/members").json())
+        versions = by_version(api.agent.members().fetch())
     except UserFacingError:
         versions = {}
     upgraded = sorted(
@@ -73,7 +86,7 @@ def older_agent_warning(api: Api, status: dict[str, Any]) -> str:
     )
 
 
-def status_lines(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
+def status_lines(status: Status) -> Iterator[tuple[str, str]]:
     """Yield (line, colour) pairs for the result of `mesh_status`."""
     if "Error" in status:
         yield f"Cannot get the status of services and calls: {status['Error']}", "yellow"
@@ -100,12 +113,12 @@ def status_lines(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
         yield f"Note: {one_line(text)}", ""
 
 
-def print_datacenters(rows: Sequence[dict[str, Any]]) -> None:
+def print_datacenters(rows: Sequence[DatacenterRow]) -> None:
     """Print the table of datacenters. The first is the one that the status is for."""
     print_table(("Datacenter", "Link", "RTT", "Servers", "Replication", "Lag"), list(map(_datacenter_cells, rows)))
 
 
-def _datacenter_cells(row: dict[str, Any]) -> tuple[str, ...]:
+def _datacenter_cells(row: DatacenterRow) -> tuple[str, ...]:
     link = row["Link"]
     replication = row["Replication"] or "unknown"
     if row["Primary"] not in ("", row["Name"]):
@@ -120,13 +133,13 @@ def _datacenter_cells(row: dict[str, Any]) -> tuple[str, ...]:
     )
 
 
-def print_peerings(rows: Sequence[dict[str, Any]]) -> None:
+def print_peerings(rows: Sequence[PeeringSummary]) -> None:
     """Print the table of peerings."""
     columns = ("Peer", "State", "RTT", "Imported", "Exported")
     print_table(columns, list(map(_peering_cells, rows)))
 
 
-def _peering_cells(row: dict[str, Any]) -> tuple[object, ...]:
+def _peering_cells(row: PeeringSummary) -> tuple[object, ...]:
     round_trip = "-" if row["RoundTripMs"] is None else f"{row['RoundTripMs']:.1f}ms"
     return row["Name"], styled_state(row["State"]), round_trip, len(row["Imported"]), len(row["Exported"])
 
@@ -137,7 +150,7 @@ def print_datacenter_note(api: Api) -> None:
         echo(f"Note: this report is for {name}. Run the suggested commands against an agent there.")
 
 
-def problem_lines(rows: Sequence[dict[str, Any]]) -> Iterator[tuple[str, str]]:
+def problem_lines(rows: Sequence[Problem]) -> Iterator[tuple[str, str]]:
     """Yield (line, colour) pairs for each problem and its fix."""
     others = 0
     with_failing_calls = 0
@@ -160,7 +173,7 @@ def problem_lines(rows: Sequence[dict[str, Any]]) -> Iterator[tuple[str, str]]:
         yield f"… and {omitted} more: lictor status -json, or lictor ui", ""
 
 
-def _calls_text(rows: Sequence[dict[str, str]]) -> str:
+def _calls_text(rows: Sequence[results.FailingCalls]) -> str:
     texts = [
         FailingCalls(display_name(row["Source"]), display_name(row["Service"]), row["Port"], row["Hop"]).text
         for row in rows
@@ -168,13 +181,13 @@ def _calls_text(rows: Sequence[dict[str, str]]) -> str:
     return "; ".join(texts if len(texts) <= CALLS_MAX else [*texts[:CALLS_MAX], "and more"])
 
 
-def _counts(status: dict[str, Any]) -> Iterator[str]:
-    for key, item in (
-        ("Servers", "server"),
-        ("Agents", "client agent"),
-        ("Services", "service"),
-        ("Sidecars", "sidecar"),
+def _counts(status: Status) -> Iterator[str]:
+    for count, item in (
+        (status["Servers"], "server"),
+        (status["Agents"], "client agent"),
+        (status["Services"], "service"),
+        (status["Sidecars"], "sidecar"),
     ):
-        yield f"{status[key]} {item}{'' if status[key] == 1 else 's'}"
+        yield f"{count} {item}{'' if count == 1 else 's'}"
     if external := status.get("ExternalNodes", 0):  # agents of older releases do not count them
         yield f"{external} external node{'' if external == 1 else 's'}"

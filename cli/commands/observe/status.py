@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.commands.observe.overview import (
@@ -22,6 +22,10 @@ from cli.terminal.output import Styled, as_text, called_as_consul, echo, note, o
 from cli.terminal.rows import Columns, print_if_json, print_rows
 from raftstate.model.values.clusters import describe_cluster
 
+if TYPE_CHECKING:
+    from node.api.client.results import SidecarState
+
+
 commands = Commands()
 
 
@@ -36,8 +40,8 @@ commands = Commands()
 def status(args: Args) -> int:
     """Show the Raft leader and peers, the cluster's problems (worst first), and the links to other datacenters."""
     api = Api.of(args)
-    leader = api.get("/v1/status/leader").json()
-    peers = api.get("/v1/status/peers").json()
+    leader = api.raft.leader().fetch()
+    peers = api.raft.voters().fetch()
     is_checked = args.boolean("check") or args.boolean("strict")
     wants_mesh = is_checked or args.boolean("all") or not called_as_consul()
     if not args.boolean("json"):
@@ -46,7 +50,7 @@ def status(args: Args) -> int:
     mesh = mesh_status(api, objects=args.boolean("all")) if wants_mesh else {}
     if args.boolean("json"):
         verdict = {"Healthy": is_healthy(mesh)} if wants_mesh else {}
-        print_json({"Leader": leader, "Peers": peers} | mesh | verdict)
+        print_json({"Leader": leader, "Peers": peers, **mesh, **verdict})
     elif wants_mesh:
         for line, colour in status_lines(mesh):
             echo(Styled(line, colour) if colour else line)
@@ -87,7 +91,7 @@ def _rollback_window(remaining_s: int) -> str:
     )
 
 
-def _is_healthy(sidecar: dict[str, Any]) -> bool:
+def _is_healthy(sidecar: SidecarState) -> bool:
     return sidecar["Ready"] and not sidecar["Trouble"] and sidecar["Configuration"] != "old"
 
 
@@ -95,13 +99,13 @@ _CONFIGURATION_STATES = {"present": Styled("present", "green"), "old": Styled("o
 """``present`` means that a sidecar's configuration is up to date. Sidecars of older releases do not report this."""
 
 
-def _relay_problem(sidecar: dict[str, Any]) -> str:
+def _relay_problem(sidecar: SidecarState) -> str:
     """Return the clusters that a mesh gateway is cut off from."""
     clusters = ((sidecar.get("Observations") or {}).get("Relay") or {}).get("Clusters", ())
     return "; ".join(f"{describe_cluster(row['Cluster'])}: {row['Problem']}" for row in clusters if row["Problem"])
 
 
-_SIDECAR_COLUMNS: Columns = {
+_SIDECAR_COLUMNS: Columns[SidecarState] = {
     **{name: name for name in ("Service", "Instance", "Node")},
     "State": lambda sidecar: Styled("ready", "green") if sidecar["Ready"] else Styled("down", "red"),
     "Configuration": lambda sidecar: _CONFIGURATION_STATES.get(sidecar["Configuration"], "-"),
@@ -111,7 +115,7 @@ _SIDECAR_COLUMNS: Columns = {
 }
 
 
-def _mark_older_agents(api: Api, sidecars: list[dict[str, Any]]) -> None:
+def _mark_older_agents(api: Api, sidecars: list[SidecarState]) -> None:
     """If other clusters are linked, add a problem to the sidecars whose agent is too old to know about them."""
     # Only an older agent reports no connection state. An older server omits the field, and has no links.
     older = [item for item in sidecars if item.get("Connected", True) is None and not item["Trouble"]]
@@ -128,8 +132,8 @@ def sidecars(args: Args) -> None:
     The Configuration column shows whether the sidecar has applied the latest changes.
     """
     api = Api.of(args)
-    response = api.get("/v1/mesh/traffic")
-    rows: list[dict[str, Any]] = response.json()["Sidecars"]
+    response = api.mesh.traffic().send()
+    rows = response.json()["Sidecars"]
     _mark_older_agents(api, rows)
     rows.sort(key=lambda item: (_is_healthy(item), item["Service"], item["Instance"]))
     print_rows(args, rows, _SIDECAR_COLUMNS, empty="No sidecar is visible." if response.is_filtered else NO_SIDECARS)
@@ -140,7 +144,7 @@ def sidecars(args: Args) -> None:
 @commands.add("info", *READ_FLAGS, example="-json")
 def info(args: Args) -> None:
     """Show the agent's settings and statistics."""
-    agent_self: dict[str, Any] = Api.of(args).get("/v1/agent/self").json()
+    agent_self = Api.of(args).agent.info().fetch()
     if print_if_json(args, agent_self):
         return
     config = agent_self.get("Config", {})
@@ -155,7 +159,7 @@ def info(args: Args) -> None:
 @commands.add("reload", *API_FLAGS, example="-token-file operator.token")
 def reload(args: Args) -> None:
     """Reload the agent's configuration."""
-    headers = Api.of(args).put("/v1/agent/reload").headers
+    headers = Api.of(args).agent.reload()
     echo(f"Configuration reloaded. Changed: {headers.get('X-Lictor-Applied') or 'nothing'}")
     if need_restart := headers.get("X-Lictor-Need-Restart"):
         echo(f"These changes need a restart of the agent: {need_restart}")

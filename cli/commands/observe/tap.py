@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import json
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
 from cli.commands.observe.monitor import split_lines
 from cli.errors import CliError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import Styled, echo, note, one_line
-from node.api.client.client import quote
+
+if TYPE_CHECKING:
+    from node.api.client.results import TappedCall
+
 
 commands = Commands()
 
@@ -30,19 +33,19 @@ def tap(args: Args) -> int:
     """Stream live calls to a service, or through a gateway, from all its instances until Ctrl-C."""
     api = Api.of(args)
     service = args.positional[0]
-    if not api.get(f"/v1/health/connect/{quote(service)}").json():
+    if not api.health.proxies(service).fetch():
         raise CliError(
             f"no instance of {service!r} has a sidecar, so there is nothing to tap. See: lictor catalog services"
         )
     params = {name: args.text(flag) for flag, name in _FILTERS.items() if args.given(flag)}
     # The stream starts once the sidecars are notified. While idle, it sends an empty line several times a second.
-    for line in split_lines(api.read_stream(f"/v1/mesh/tap/{quote(service)}", params)):
+    for line in split_lines(api.mesh.tap(service, params)):
         if not line:
             continue
         if args.boolean("json"):
             echo(line)
             continue
-        call = json.loads(line)
+        call: TappedCall = json.loads(line)
         if call["Missed"]:
             note(
                 f"({call['Missed']} calls were dropped because there are too many. Filter with -from, -path, "
@@ -55,7 +58,7 @@ def tap(args: Args) -> int:
 _FILTERS = {"from": "source", "path": "path", "method": "method", "status": "status"}
 
 
-def format_call(call: dict[str, Any]) -> list[object]:
+def format_call(call: TappedCall) -> list[object]:
     """Return the fields of the output line for one call."""
     source = call["Source"] + (f" ({call['SourceInstance']})" if call["SourceInstance"] else "")
     target = call["Instance"]

@@ -23,6 +23,8 @@ from raftstate.model.values.pod_identity import display_name, with_display_names
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
+    from node.api.client.results import EgressRow, Figures, MeshTraffic, PairTraffic
+
 REPORT_WAIT_S = 3.0
 """How long to wait for fresh reports. Sidecars report every 2 s while traffic is being watched."""
 WAIT_S = 5.0
@@ -39,21 +41,21 @@ class View:
 
     leader: str
     services: list[dict[str, Any]]
-    denied: list[dict[str, Any]]
+    denied: list[PairTraffic]
     """Source and destination pairs that were denied, or would have been without audit mode; most recent first."""
     unreported: list[str]
     """The nodes whose agents sent no report."""
-    egress: Sequence[dict[str, Any]] = ()
+    egress: Sequence[EgressRow] = ()
     """The connections that leave the mesh, most recent first."""
     permissive: Sequence[dict[str, Any]] = ()
     """The services with permissive mTLS, and their plaintext callers."""
     is_filtered: bool = False
     """Whether ACLs may have removed sidecars or calls."""
-    kubernetes_services: Sequence[dict[str, Any]] = ()
+    kubernetes_services: Sequence[Figures] = ()
     """The calls to Kubernetes Services, which ``services`` has by the identities of their pods."""
 
 
-def build_view(traffic: dict[str, Any], leader: str) -> View:
+def build_view(traffic: MeshTraffic, leader: str) -> View:
     """Build a view from a ``/v1/mesh/traffic`` response: services with problems first, then the busiest."""
     by_service: dict[str, dict[str, Any]] = {}
 
@@ -81,8 +83,8 @@ def build_view(traffic: dict[str, Any], leader: str) -> View:
             service["Callers"] = len(callers[receiver])
         for name in ("CallsPerSecond", "ErrorsPerSecond", "RefusalsPerSecond", "Active"):
             service[name] = round(service[name] + pair[name], 3)
-        for name in ("P50Ms", "P99Ms"):
-            service[name] = max(service[name], pair[name])
+        for quantile in ("P50Ms", "P99Ms"):
+            service[quantile] = max(service[quantile], pair[quantile])
     for merged in traffic.get("Latencies", ()):  # servers up to 0.6.0 have only those of each caller
         if merged["Service"] in by_service:
             by_service[merged["Service"]].update(merged)
@@ -102,20 +104,25 @@ def build_view(traffic: dict[str, Any], leader: str) -> View:
     )
 
 
-def _last_egress(row: dict[str, Any]) -> str:
+def _last_egress(row: EgressRow) -> str:
     return max(str(row["LastConnection"]), str(row["LastBlocked"]))
 
 
-def egress_line(row: dict[str, Any]) -> str:
+def egress_line(row: EgressRow) -> str:
     """Return the line for a service's connections to one destination outside the mesh."""
     destination = (host_port(row["Host"], row["Port"]) if row["Port"] else row["Host"]) or "other destinations"
-    counts = (("Connections", "passed through"), ("Failed", "failed"), ("Active", "open"), ("Blocked", "blocked"))
-    summary = ", ".join(f"{row[name]} {label}" for name, label in counts if row[name])
+    counts = {
+        "passed through": row["Connections"],
+        "failed": row["Failed"],
+        "open": row["Active"],
+        "blocked": row["Blocked"],
+    }
+    summary = ", ".join(f"{count} {label}" for label, count in counts.items() if count)
     reason = f": {row['BlockedText']}" if row["LastBlocked"] > row["LastConnection"] else ""
     return one_line(f"{_last_egress(row)[11:19]}  {row['Source']} => {destination}  {summary}{reason}")
 
 
-def _receivers(traffic: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
+def _receivers(traffic: MeshTraffic) -> Iterator[tuple[str, PairTraffic]]:
     """Yield (service, pair) for each service that receives a pair's calls: the destination and any gateway."""
     ingress = {sidecar["Service"] for sidecar in traffic["Sidecars"] if sidecar.get("Kind") in GATEWAYS}
     terminating: dict[str, set[str]] = {}
@@ -132,7 +139,7 @@ def has_problems(service: dict[str, Any]) -> bool:
     return bool(service["Ready"] < service["Sidecars"] or service["ErrorsPerSecond"] or service["RefusalsPerSecond"])
 
 
-def last_denial(pair: dict[str, Any]) -> str:
+def last_denial(pair: PairTraffic) -> str:
     """Return when intentions last denied a pair's call, including denials that audit mode let through."""
     return max(str(pair["LastRefusal"]), str(pair["LastAudited"]))
 
@@ -157,11 +164,11 @@ def cells(service: dict[str, Any]) -> tuple[object, ...]:
     )
 
 
-def _is_undelivered(pair: dict[str, Any]) -> bool:
+def _is_undelivered(pair: PairTraffic) -> bool:
     return bool(pair["LastRefusal"] >= pair["LastAudited"] and pair["RefusedBy"].get("Reason") == "unavailable")
 
 
-def denial_sections(pairs: Iterable[dict[str, Any]]) -> dict[str, list[str]]:
+def denial_sections(pairs: Iterable[PairTraffic]) -> dict[str, list[str]]:
     """Return the lines for rejected pairs by heading: those that policy denied, and those without a route."""
     sections: dict[str, list[str]] = {}
     for pair in sorted(pairs, key=_is_undelivered):
@@ -171,7 +178,7 @@ def denial_sections(pairs: Iterable[dict[str, Any]]) -> dict[str, list[str]]:
     return sections
 
 
-def denial_line(pair: dict[str, Any]) -> str:
+def denial_line(pair: PairTraffic) -> str:
     """Return the line for a denied pair."""
     audited = pair["LastAudited"] > pair["LastRefusal"]
     count, cause = (pair["Audited"], pair["AuditedBy"]) if audited else (pair["Refusals"], pair["RefusedBy"])
@@ -261,15 +268,15 @@ def _views(api: Api, wait_s: float) -> Iterator[View]:
     index = "0"
     while True:
         blocking_params = {"index": index, "wait": f"{wait_s:.0f}s"} if index != "0" else {}
-        response = api.get("/v1/mesh/traffic", blocking_params, blocking_wait_s=wait_s if blocking_params else 0.0)
+        response = api.mesh.traffic().send(blocking_params, takes_s=wait_s if blocking_params else 0.0)
         index = response.headers.get("X-Consul-Index", "0")
         yield replace(build_view(response.json(), _leader(api)), is_filtered=response.is_filtered)
 
 
 def _leader(api: Api) -> str:
     """Return the leader's node name, or its address if the token may not read nodes."""
-    address = str(api.get("/v1/status/leader").json())
-    for row in api.get("/v1/catalog/service/consul").json() if address else ():
+    address = str(api.raft.leader().fetch())
+    for row in api.catalog.service("consul").fetch() if address else ():
         if address == host_port(row["Address"], row["ServicePort"]):
             return str(row["Node"])
     return address

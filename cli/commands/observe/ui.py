@@ -26,7 +26,7 @@ def ui(args: Args) -> None:
         raise UsageError(
             "a browser cannot connect to a Unix socket: set the agent's address with -http-addr HOST:PORT"
         )
-    api.get("/v1/status/leader")  # fails with a clear error if the agent is unreachable
+    api.raft.leader().send()  # fails with a clear error if the agent is unreachable
     address = f"http://{agent_address()}/ui/" if is_own else f"{api.endpoint.url}/ui/"
     echo(address)
     if args.boolean("print"):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 import textwrap
 from collections.abc import Iterable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
 from cli.commands.observe.overview import get_diagnosis, print_datacenter_note
@@ -13,9 +13,12 @@ from cli.errors import UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import Styled, echo, one_line, print_table
 from cli.terminal.rows import print_if_json
-from node.api.client.client import quote
 from node.observability.diagnosis.findings import CAUSES, NOTHING
 from raftstate.model.rows.catalog import GATEWAYS
+
+if TYPE_CHECKING:
+    from node.api.client.results import IngressRouteStatus, ObjectState
+
 
 _CODES = textwrap.fill(
     "The exit code identifies the cause: " + "; ".join(f"{code} {cause}" for cause, code in CAUSES.items()) + ".", 100
@@ -60,7 +63,8 @@ def _explain(args: Args) -> int:
         raise UsageError("lictor why: -path must begin with /")
     params = dict(zip(("url",) if is_url else ("source", "destination"), args.positional, strict=True))
     params |= {name: args.text(name) for name in ("method", "path", "port") if args.text(name)}
-    result = get_diagnosis(Api.of(args), "/v1/mesh/why", params).json()
+    api = Api.of(args)
+    result = get_diagnosis(api, api.mesh.why(params)).json()
     if print_if_json(args, result):
         return int(result["Status"])
     for step in result.get("Steps", ()):
@@ -88,8 +92,8 @@ def _explain_ingress(args: Args, service: str) -> int:
             f"lictor why: -{flag} needs a source too, such as the gateway: lictor why GATEWAY {shlex.quote(service)}"
         )
     api = Api.of(args)
-    response = get_diagnosis(api, f"/v1/mesh/outside/{quote(service)}")
-    routes: list[dict[str, Any]] = response.json()
+    response = get_diagnosis(api, api.mesh.ingress_routes(service))
+    routes = response.json()
     is_hidden = not routes and response.is_filtered
     codes = [int(route["Status"]) for route in routes]
     if routes:
@@ -111,10 +115,10 @@ def _explain_ingress(args: Args, service: str) -> int:
             if item["Remedy"]:
                 echo(f"To fix it: {one_line(item['Remedy'])}")
         return CAUSES.get(failing[0]["Cause"], status)
-    rows = [] if routes else api.get(f"/v1/catalog/service/{quote(service)}").json()
-    if any(row["ServiceKind"] in GATEWAYS for row in rows):
+    instances = [] if routes else api.catalog.service(service).fetch()
+    if any(row["ServiceKind"] in GATEWAYS for row in instances):
         raise UsageError(f"lictor why: {service} is a gateway: name a service behind it")
-    if not routes and not rows and (code := _explain_certificate(api, service, only_failed=False)) is not None:
+    if not routes and not instances and (code := _explain_certificate(api, service, only_failed=False)) is not None:
         return code
     if not routes:
         echo(Styled(f"external clients cannot reach {service}: no gateway routes to it", "red"))
@@ -150,8 +154,7 @@ def _explain_certificate(api: Api, name: str, *, only_failed: bool) -> int | Non
 
     Return the exit code, or None if nothing is shown.
     """
-    response = api.get(f"/v1/config/acme-certificate/{quote(name)}", accepted=(400, 403, 404))
-    entry = response.json() if response.status == 200 else {}
+    entry = api.config.entry("acme-certificate", name).find(absent=(400, 403, 404)) or {}
     for condition in entry.get("Status", {}).get("Conditions", ()):
         text = one_line(f"the certificate {name}: {condition['Message']}")
         if condition["Reason"] == "OrderFailed":
@@ -166,9 +169,9 @@ def _explain_certificate(api: Api, name: str, *, only_failed: bool) -> int | Non
     return None
 
 
-def _failing_objects(api: Api, name: str) -> list[dict[str, Any]]:
+def _failing_objects(api: Api, name: str) -> list[ObjectState]:
     """Return the failing certificates with this name, and the unattached routes to the service with this name."""
-    objects = get_diagnosis(api, "/v1/mesh/status", {"objects": ""}).json().get("Objects", ())
+    objects = get_diagnosis(api, api.mesh.status(objects=True)).json().get("Objects", ())
     return [
         item
         for item in objects
@@ -187,7 +190,7 @@ def _reachability_cell(cause: str, gates: Sequence[str]) -> Styled:
     return Styled(f"{'partly' if cause == 'limited' else 'no'}: {cause}", "red")
 
 
-def url_of(route: dict[str, Any]) -> str:
+def url_of(route: IngressRouteStatus) -> str:
     """Return the URL that clients use; ``*`` means any host."""
     port = "" if (route["Protocol"], route["Port"]) in (("http", 80), ("https", 443)) else f":{route['Port']}"
     return f"{route['Protocol']}://{route['Host'] or '*'}{port}{route['Path']}"

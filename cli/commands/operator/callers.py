@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from cli.api.client import READ_FLAGS, Api
 from cli.terminal.flags import Args, Commands, Flag, whole_number
 from cli.terminal.output import note
 from cli.terminal.rows import Columns, print_if_json, print_rows
 
-_COLUMNS: Columns = {
+if TYPE_CHECKING:
+    from node.api.client.results import CallerLoad
+
+
+_COLUMNS: Columns[CallerLoad] = {
     "Node": "Node",
     "Token accessor": "AccessorID",
     "Query": "Query",
@@ -32,7 +38,7 @@ commands = Commands()
 )
 def callers(args: Args) -> None:
     """List the costliest callers of the servers and of this agent, in the last 5 to 10 minutes."""
-    load = Api.of(args).get("/v1/operator/callers", params={"limit": str(args.number("limit", 20))}).json()
+    load = Api.of(args).operator.callers(args.number("limit", 20)).fetch()
     if print_if_json(args, load):
         return
     print_rows(args, load["Callers"], _COLUMNS, empty="There were no requests.")

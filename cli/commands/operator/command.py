@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from cli.api.changes import JSON_FLAG, reporting_changes, stored
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
@@ -17,9 +17,9 @@ from cli.terminal.output import echo, note, one_line, print_json, print_table
 from cli.terminal.rows import Columns, print_if_json, print_rows
 
 if TYPE_CHECKING:
+    from node.api.client.results import AutopilotServer, AutopilotStateServer, RaftServer
     from node.config.settings import ClusterConfig, NodeConfig
 
-_AUTOPILOT = "/v1/operator/autopilot/configuration"
 RECOVER_DETAILS = """
 Run this on the server's host, as the user that runs the server, while the server is stopped and the other
 servers have a leader. The damaged data is kept under another name. After the restart, the server stays out of
@@ -39,21 +39,21 @@ def _lower(value: bool) -> str:
     return str(value).lower()
 
 
-def _role(server: dict[str, Any]) -> str:
+def _role(server: RaftServer | AutopilotServer) -> str:
     return "leader" if server["Leader"] else "follower"
 
 
-def _healthy(server: dict[str, Any]) -> str:
+def _healthy(server: AutopilotServer | AutopilotStateServer) -> str:
     return _lower(server["Healthy"])
 
 
 @commands.add("operator raft list-peers", *READ_FLAGS, example="-stale")
 def list_peers(args: Args) -> None:
     """List the servers."""
-    response = Api.of(args).get("/v1/operator/raft/configuration").json()
+    response = Api.of(args).raft.configuration().fetch()
     if print_if_json(args, response):
         return
-    columns: Columns = {
+    columns: Columns[RaftServer] = {
         **{name: name for name in ("Node", "ID", "Address")},
         "State": _role,
         "Voter": lambda row: _lower(row["Voter"]),
@@ -76,7 +76,7 @@ def remove_peer(args: Args) -> None:
     if len(params) != 1:
         raise UsageError("lictor operator raft remove-peer: give one of -id ID, -address HOST:PORT")
     force = {"force": "true"} if args.boolean("force") else {}
-    Api.of(args).write("DELETE", "/v1/operator/raft/peer", params=params | force)
+    Api.of(args).raft.remove_peer(params | force)
     (key, value), *_ = params.items()
     echo(f'Removed peer with {key} "{value}"')
     warn_of_remaining_tokens(Api.of(args), args.text("id"))
@@ -94,9 +94,9 @@ def add_peer(args: Args) -> None:
 
     Send this command to a server (-http-addr). A server with join = true in cluster.toml joins automatically.
     """
-    params = {"id": args.text("id"), "address": args.text("address")}
-    Api.of(args).write("PUT", "/v1/operator/raft/peer", params=params)
-    echo(f'Added peer with id "{params["id"]}": it is a voter')
+    id = args.text("id")
+    Api.of(args).raft.add_peer(id, args.text("address"))
+    echo(f'Added peer with id "{id}": it is a voter')
 
 
 @commands.add(
@@ -154,21 +154,20 @@ def _force_members(config: ClusterConfig, node: NodeConfig, peers: str) -> None:
 )
 def transfer(args: Args) -> None:
     """Transfer leadership to another server."""
-    params = {"id": args.text("id")} if args.text("id") else {}
-    Api.of(args).write("POST", "/v1/operator/raft/transfer-leader", params=params, once=not params)
+    Api.of(args).raft.transfer_leader(args.text("id"))
     echo("Success" + (f": {args.text('id')} is now the leader" if args.text("id") else ""))
 
 
 @commands.add("operator autopilot health", *READ_FLAGS, example="-json")
 def autopilot(args: Args) -> int:
     """Show server health and failure tolerance (exit code 1 if a server is unhealthy or does not vote yet)."""
-    response = Api.of(args).get("/v1/operator/autopilot/health", accepted=(429,)).json()
+    response = Api.of(args).raft.health().fetch(accepted=(429,))
     if args.boolean("json"):
         print_json(response)
     else:
         echo(f"Healthy:           {_lower(response['Healthy'])}")
         echo(f"Failure tolerance: {response['FailureTolerance']}")
-        columns: Columns = {
+        columns: Columns[AutopilotServer] = {
             "Node": "Name",
             "Address": "Address",
             "State": _role,
@@ -187,7 +186,7 @@ def autopilot(args: Args) -> int:
 @commands.add("operator autopilot state", *READ_FLAGS, example="-json")
 def state(args: Args) -> None:
     """Show the leader, the voters, and how long each server has been stable."""
-    response = Api.of(args).get("/v1/operator/autopilot/state").json()
+    response = Api.of(args).raft.autopilot_state().fetch()
     if print_if_json(args, response):
         return
     echo(f"Healthy:           {_lower(response['Healthy'])}")
@@ -195,7 +194,12 @@ def state(args: Args) -> None:
     names = {id_: row["Name"] for id_, row in response["Servers"].items()}
     echo(f"Leader:            {names.get(response['Leader'], response['Leader'])}")
     echo(f"Voters:            {', '.join(names.get(voter, voter) for voter in response['Voters'])}")
-    columns: Columns = {"Node": "Name", "Address": "Address", "Status": "Status", "Node Status": "NodeStatus"}
+    columns: Columns[AutopilotStateServer] = {
+        "Node": "Name",
+        "Address": "Address",
+        "Status": "Status",
+        "Node Status": "NodeStatus",
+    }
     print_rows(
         args, list(response["Servers"].values()), {**columns, "Healthy": _healthy, "Stable Since": "StableSince"}
     )
@@ -204,7 +208,7 @@ def state(args: Args) -> None:
 @commands.add("operator autopilot get-config", *READ_FLAGS, example="-json")
 def get_config(args: Args) -> None:
     """Show the autopilot configuration."""
-    configuration = Api.of(args).get(_AUTOPILOT).json()
+    configuration = Api.of(args).raft.autopilot_settings().fetch()
     if print_if_json(args, configuration):
         return
     for name, value in configuration.items():
@@ -243,9 +247,9 @@ def set_config(args: Args) -> None:
     if not settings:
         raise UsageError("lictor operator autopilot set-config: specify at least one setting; see -help")
     api = Api.of(args)
-    configuration = api.get(_AUTOPILOT).json()
-    with reporting_changes(args, lambda: stored(api, _AUTOPILOT)):
-        if not api.put(_AUTOPILOT, {**configuration, **settings}, {"cas": str(configuration["ModifyIndex"])}).json():
+    configuration = api.raft.autopilot_settings().fetch()
+    with reporting_changes(args, lambda: stored(api, lambda api: api.raft.autopilot_settings())):
+        if not api.raft.configure_autopilot({**configuration, **settings}, configuration["ModifyIndex"]):
             raise CliError("the configuration was changed concurrently: review it and try again")
         echo("Configuration updated!")
 
@@ -253,7 +257,7 @@ def set_config(args: Args) -> None:
 @commands.add("operator usage", *READ_FLAGS, example="-json")
 def usage(args: Args) -> None:
     """Show the number of nodes and services."""
-    response = Api.of(args).get("/v1/operator/usage").json()
+    response = Api.of(args).operator.usage().fetch()
     if args.boolean("json"):
         print_json(response)
     else:

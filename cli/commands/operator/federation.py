@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
 from cli.errors import CliError, Rejected, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note, one_line, print_table
 from cli.terminal.rows import Columns, print_if_json, print_rows
-from node.api.client.client import FEDERATION_CHANGE_S
 from node.backend.protocol.replication_rpcs import BLOCKED, FAILING, ReplicationStatus
 from raftstate.model.reason_codes import PROMOTION_PENDING
 
-_PATH = "/v1/operator/federation"
+if TYPE_CHECKING:
+    from node.api.client.results import DiscardedRow, LinkStatus, Promotion
+
+
 _FLAGS = (Flag("json", "print the API response as JSON", switch=True), *API_FLAGS)
 PROMOTE_DETAILS = """
 Run this against an agent of the secondary that is to become the primary. If the current primary is reachable, it
@@ -32,13 +34,13 @@ commands = Commands()
 @commands.add("operator federation status", *_FLAGS, example="-json")
 def status(args: Args) -> None:
     """Show the primary datacenter, the state and lag of replication, and the links to other datacenters."""
-    response = Api.of(args).get(_PATH).json()
+    response = Api.of(args).federation.status().fetch()
     if print_if_json(args, response):
         return
     if (replication := response.get("Replication")) is not None:
         _print_replication(response["Datacenter"], replication)
         echo()
-    columns: Columns = {
+    columns: Columns[LinkStatus] = {
         "Link": "Datacenter",
         "State": "State",
         "RTT": lambda link: f"{link['RTTMs']:.1f}ms" if link["State"] == "up" else "-",
@@ -48,7 +50,7 @@ def status(args: Args) -> None:
     print_rows(args, response["Links"], columns, empty="This datacenter has no links to others.")
 
 
-def _link_error(link: dict[str, Any]) -> str:
+def _link_error(link: LinkStatus) -> str:
     if link["State"] != "up":
         return str(link["LastError"])
     return f"it cannot connect to this datacenter: {link['ReturnError']}" if link["ReturnError"] else "-"
@@ -108,11 +110,11 @@ def promote(args: Args) -> None:
         echo(f"They cannot replicate from {name} until their links to it are up. For the cause, run: lictor status")
 
 
-def _promotion(api: Api) -> Any:
+def _promotion(api: Api) -> Promotion:
     """Start a promotion, and return its result once it has finished."""
     while True:
         try:
-            return api.put(f"{_PATH}/promote", takes_s=FEDERATION_CHANGE_S).json()
+            return api.federation.promote()
         except Rejected as error:
             if error.reason != PROMOTION_PENDING:
                 raise
@@ -128,15 +130,14 @@ def _promotion(api: Api) -> Any:
 )
 def replicate(args: Args) -> None:
     """Retry replication from the primary datacenter now."""
-    params = {"replace": "true"} if args.boolean("replace") else {}
     api = Api.of(args)
-    result = api.put(f"{_PATH}/replicate", params=params, takes_s=FEDERATION_CHANGE_S).json()
+    result = api.federation.replicate(replace=args.boolean("replace"))
     primary = result["PrimaryDatacenter"]
     as_json = print_if_json(args, result)
     if result["State"] == FAILING:
         raise CliError(f"cannot replicate from {primary}: {result['LastErrorMessage']}")
     if result["State"] == BLOCKED:
-        raise CliError(f"replication is blocked: {_conflicts(api.get(_PATH).json()['Datacenter'], result)}")
+        raise CliError(f"replication is blocked: {_conflicts(api.federation.status().fetch()['Datacenter'], result)}")
     if not as_json:
         echo(f"{'Replicating from' if result['State'] == 'replicating' else 'Still synchronizing with'} {primary}.")
         if count := result["DiscardedChanges"]:
@@ -153,22 +154,22 @@ def discarded(args: Args) -> None:
     """List the changes that this datacenter had accepted and that replication overwrote; -json adds their content."""
     api = Api.of(args)
     if args.boolean("clear"):
-        count = api.write("DELETE", f"{_PATH}/discarded").json()
+        count = api.federation.clear_discarded()
         if not print_if_json(args, count):
             echo(f"Cleared {count} discarded change(s).")
         return
-    columns: Columns = {"Object": "Object", "Change": "Change", "Discarded": "DiscardedAt"}
-    print_rows(args, api.get(f"{_PATH}/discarded").json(), columns, empty="Replication has discarded no changes.")
+    columns: Columns[DiscardedRow] = {"Object": "Object", "Change": "Change", "Discarded": "DiscardedAt"}
+    print_rows(args, api.federation.discarded().fetch(), columns, empty="Replication has discarded no changes.")
 
 
 def replication_source(api: Api) -> str | None:
     """Return the datacenter that this one replicates from: empty if there is none, and None if that is unknown."""
     try:
-        return str(api.get("/v1/acl/replication").json()["SourceDatacenter"])
+        return str(api.acl.replication().fetch()["SourceDatacenter"])
     except UserFacingError:
         pass  # ACLs are disabled, so the operator endpoint needs no token
     try:
-        status = api.get(_PATH).json().get("Replication")
+        status = api.federation.status().fetch().get("Replication")
     except UserFacingError:
         return None
     return "" if status is None or status["State"] == "primary" else str(status["PrimaryDatacenter"])

@@ -421,14 +421,14 @@ def _start_agent(
         lockout.reject_copy(directory)
         try:
             name = _catalog_name(api, directory, node) if has_run else node.name
-            checks = api.get(f"/v1/health/node/{name}").json()
+            checks = api.health.node_checks(name).fetch()
         except Rejected as error:
             if has_joined and error.reason == TOKEN_NOT_FOUND:
                 raise LockedOut(lockout.TOKEN_DELETED) from None
             raise
         if not any(check["CheckID"] == "serfHealth" and check["Status"] == "passing" for check in checks):
             return "the cluster does not list it as alive"
-        is_member = not node.is_server or node.rpc_endpoint in api.get("/v1/status/peers").json()
+        is_member = not node.is_server or node.rpc_endpoint in api.raft.voters().fetch()
         return "" if is_member else "it is not a voter yet"
 
     await_ready(supervisor, unit, problem)
@@ -439,7 +439,7 @@ def _catalog_name(api: Api, directory: Path, node: NodeConfig) -> str:
     """Return the name under which the cluster lists this host. It may be about to follow a new hostname."""
     with as_owner(directory):
         ids = [file.read_text().strip() for file in directory.glob("data/*/agent/node-id")]
-    rows = api.get("/v1/catalog/nodes").json()
+    rows = api.catalog.nodes().fetch()
     return next((str(row["Node"]) for row in rows if row["ID"] in ids), node.name)
 
 
@@ -459,12 +459,12 @@ def _finish(api: Api, supervisor: Supervisor, directory: Path, node: NodeConfig)
     if node.is_server:
         if api.token and not valid_host_token(api, directory, DNS):
             secret = create_host_token(api, directory, DNS, {"TemplatedPolicies": [{"TemplateName": "builtin/dns"}]})
-            api.put("/v1/agent/token/dns", {"Token": secret})
+            api.agent.set_token("dns", secret)
         backups.schedule_backups(api, supervisor, directory)
     for instance, unit in sidecar_units(directory).items():
         supervisor.start(unit)
         echo(f"The sidecar of {instance} is started. Its log: {supervisor.log_of(unit)}")
-    if node.is_server and (count := len(api.get("/v1/status/peers").json())) < SERVERS_MIN:
+    if node.is_server and (count := len(api.raft.voters().fetch())) < SERVERS_MIN:
         note(
             f"Warning: the cluster has {count} of the {SERVERS_MIN} servers that it needs to survive the loss of one"
         )

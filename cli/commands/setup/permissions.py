@@ -43,7 +43,7 @@ def disallow(args: Args) -> None:
     node = args.text("node")
     _, existing = _tokens_of(api, node, service)
     for accessor_id in existing:
-        api.write("DELETE", f"/v1/acl/token/{accessor_id}")
+        api.acl.tokens.delete(accessor_id)
     _report(args, f"{node} has no token for {service}", bool(existing))
 
 
@@ -52,7 +52,7 @@ def _tokens_of(api: Api, node: str, service: str) -> tuple[str, list[str]]:
     if problem := file_name_problem(service):
         raise UsageError(problem)
     owners = token_owners(api)
-    rows = [row for row in api.get("/v1/acl/tokens").json() if owners.get(row["AccessorID"]) == node]
+    rows = [row for row in api.acl.tokens.all().fetch() if owners.get(row["AccessorID"]) == node]
     if not rows:
         raise CliError(f"no host called {node} was set up with `lictor setup`. See: lictor members")
     matching = (row for row in rows if is_described_as(row.get("Description") or "", service_token(service)))

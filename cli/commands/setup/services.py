@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from cli.api.changes import JSON_FLAG, AlreadyAbsent, reporting, reporting_changes
 from cli.api.client import API_FLAGS, Api
@@ -26,7 +26,6 @@ from cli.commands.setup.units import StartFailed, Systemd, Unit, await_ready, is
 from cli.errors import CliError, Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag, duration, port
 from cli.terminal.output import echo, note
-from node.api.client.client import quote
 from node.host.directory import HostDirectory
 from node.host.files import update_private
 from node.host.host_tokens import MANAGEMENT, file_name_problem, instance_token, read_token, service_token, token_path
@@ -34,6 +33,8 @@ from raftstate.model.reason_codes import ACLS_DISABLED, PERMISSION_DENIED
 
 if TYPE_CHECKING:
     from cli.commands.setup.definition import Definition
+    from node.api.client import results
+    from node.api.client.results import AgentServiceRow, UpstreamRow
 
 SIDECAR_PORTS = range(20000, 21000)
 SHARED_UNIT = "lictor-shared-proxy"
@@ -163,7 +164,8 @@ def _add(args: Args, definition: Definition) -> None:
     instance = definition.app.service_id()
     sidecar_id = f"{instance}-sidecar-proxy"
     directory, api = _host(args, name, instance)
-    merge(as_proxy_service({"ID": instance, "Proxy": {"Upstreams": definition.upstreams()}}).upstreams)  # validates
+    upstreams = cast("list[UpstreamRow]", definition.upstreams())
+    merge(as_proxy_service({"ID": instance, "Proxy": {"Upstreams": upstreams}}).upstreams)  # validates
     api = api.copy_with(token=_service_token(api, directory, name))
     shared = _is_shared(args, directory, instance)
     supervisor = supervisor_of(directory)
@@ -175,9 +177,7 @@ def _add(args: Args, definition: Definition) -> None:
     # Before the registration: a running shared proxy leaves an instance alone if it has a token file.
     record = _shared_file(directory, instance) if shared else token_path(directory, instance_token(instance))
     with _recorded(directory, record, name if shared else api.token) as is_new_record:
-        api.put(
-            "/v1/agent/service/register", definition.registration(sidecar_port), {"replace-existing-checks": "true"}
-        )
+        api.agent.register_service(definition.registration(sidecar_port), replace_checks=True)
     if shared or is_new_record:
         supervisor.start(unit, restart=not shared)  # a shared proxy follows the registration
     elif _settings(before) != _settings(fetch_registration(api, sidecar_id)):
@@ -210,7 +210,7 @@ def _choose_ports(api: Api, definition: Definition, sidecar_port: int, held: set
     return sidecar_port
 
 
-def _print_upstream(service: str, upstream: dict[str, Any]) -> None:
+def _print_upstream(service: str, upstream: UpstreamRow) -> None:
     destination = upstream["DestinationName"]
     address = f"{upstream.get('LocalBindAddress') or '127.0.0.1'}:{upstream.get('LocalBindPort')}"
     if peer := upstream.get("DestinationPeer"):
@@ -254,7 +254,7 @@ def _remove(args: Args, instance: str) -> None:
     if not service:
         supervisor.stop(Unit(sidecar_unit_name(instance)))
     if registration is not None:
-        api.put(f"/v1/agent/service/deregister/{quote(instance)}")
+        api.agent.deregister_service(instance)
     with as_owner(directory):
         (shared_file if service else token_file).unlink(missing_ok=True)
     echo(f"Removed service: {instance}")
@@ -275,14 +275,14 @@ def _remove_unused_token(args: Args, directory: Path, service: str, *, is_draini
     with as_owner(directory):
         secret, management = (read_token(directory, name) for name in (service_token(service), MANAGEMENT))
     api = _host(args)[1]
-    if not secret or any(row["Service"] == service for row in api.get("/v1/agent/services").json().values()):
+    if not secret or any(row["Service"] == service for row in api.agent.services().fetch().values()):
         return
     if is_draining or not management:
         advice = f"lictor services disallow {service} -node {node_name(directory)}"
         note(f"Note: this host keeps its token for {service}. To delete it, run on a server: {advice}")
         return
-    accessor_id = api.copy_with(token=secret).get("/v1/acl/token/self").json()["AccessorID"]
-    api.copy_with(token=management).write("DELETE", f"/v1/acl/token/{accessor_id}")
+    accessor_id = api.copy_with(token=secret).acl.own_token().fetch()["AccessorID"]
+    api.copy_with(token=management).acl.tokens.delete(accessor_id)
     with as_owner(directory):
         token_path(directory, service_token(service)).unlink()
     echo(f"Deleted this host's token for {service}")
@@ -368,11 +368,11 @@ def _service_token(api: Api, directory: Path, service: str) -> str:
         ) from None
 
 
-def _upstreams_of(sidecar: dict[str, Any] | None) -> list[dict[str, Any]]:
+def _upstreams_of(sidecar: AgentServiceRow | None) -> list[UpstreamRow]:
     return list(((sidecar or {}).get("Proxy") or {}).get("Upstreams") or ())
 
 
-def _listeners(sidecar_port: int, upstreams: list[dict[str, Any]]) -> list[tuple[str, int]]:
+def _listeners(sidecar_port: int, upstreams: Sequence[Mapping[str, Any]]) -> list[tuple[str, int]]:
     fixed = [item for item in upstreams if item.get("LocalBindPort")]
     return [
         ("", sidecar_port),
@@ -399,14 +399,14 @@ def _require_free(listeners: list[tuple[str, int]], app: tuple[str, int], held: 
 
 def _free_port(api: Api, taken: set[int]) -> int:
 
-    taken = taken | {row["Port"] for row in api.get("/v1/agent/services").json().values()}
+    taken = taken | {row["Port"] for row in api.agent.services().fetch().values()}
     for number in SIDECAR_PORTS:
         if number not in taken and not _bind_problem("", number):
             return number
     raise CliError("no port from 20000 to 20999 is free for the sidecar: choose one with -sidecar-port")
 
 
-def _settings(sidecar: dict[str, Any] | None) -> object:
+def _settings(sidecar: AgentServiceRow | None) -> object:
     """Return the part of a sidecar's registration that it reads only when it starts."""
     from node.processes.sidecar.registered import as_proxy_service
 
@@ -418,7 +418,7 @@ def _settings(sidecar: dict[str, Any] | None) -> object:
 
 def _sidecar_problem(api: Api, sidecar_id: str) -> str:
     """Return why a sidecar cannot serve yet. The app's health does not count: it may be drained, or start later."""
-    checks = api.get("/v1/agent/checks").json().values()
+    checks = api.agent.checks().fetch().values()
     own = [
         check
         for check in checks
@@ -431,7 +431,7 @@ def _sidecar_problem(api: Api, sidecar_id: str) -> str:
     return problem
 
 
-def _reports_failed_start(row: dict[str, Any]) -> bool:
+def _reports_failed_start(row: results.Check) -> bool:
     from node.observability.traffic import older  # imported late: the other subcommands do not need the stored types
     from raftstate.model.proxy.sidecar_facts import DownReason, facts_in
     from raftstate.model.rows.catalog import Check

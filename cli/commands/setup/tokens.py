@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cli.api.client import Api
 from cli.commands.members.host_tokens import token_owners
@@ -15,6 +15,10 @@ from node.host.host_tokens import DNS, MANAGEMENT, read_token, save_tokens, serv
 from raftstate.model.rows.acl import MANAGEMENT_ID
 from raftstate.model.rows.hosts import accessor_id_for, host_id_in, token_description
 
+if TYPE_CHECKING:
+    from node.api.client.results import TokenRow
+
+
 _MANAGEMENT_GRANT = {"Policies": [{"ID": MANAGEMENT_ID}]}
 
 
@@ -22,7 +26,7 @@ def valid_host_token(api: Api, directory: Path, name: str) -> str:
     """Return the secret of one of this host's tokens; empty if it has none, or the token was deleted."""
     with as_owner(directory):
         secret = file.read_text().strip() if (file := token_path(directory, name)).exists() else ""
-    is_valid = secret and api.copy_with(token=secret).get("/v1/acl/token/self", accepted=(403,)).status == 200
+    is_valid = secret and api.copy_with(token=secret).acl.own_token().send(accepted=(403,)).status == 200
     return secret if is_valid else ""
 
 
@@ -55,7 +59,7 @@ def create_host_token(api: Api, directory: Path, name: str, grant: dict[str, Any
 def issue_token(api: Api, host_id: str, node: str, name: str, grant: dict[str, Any]) -> str:
     """Create a token for any host, and return its secret. Raises UserFacingError."""
     token = {"AccessorID": accessor_id_for(host_id, os.urandom(8)), "Description": token_description(node, name)}
-    return str(api.put("/v1/acl/token", {**token, "Local": True, **grant}).json()["SecretID"])
+    return str(api.acl.tokens.create({**token, "Local": True, **grant})["SecretID"])
 
 
 def service_grant(service: str) -> dict[str, Any]:
@@ -66,11 +70,11 @@ def service_grant(service: str) -> dict[str, Any]:
 def fetch_service_token(api: Api, directory: Path, service: str) -> str:
     """Save and return the token that `lictor services allow` has issued to this host; empty if there is none."""
     with as_owner(directory):
-        body = {"Service": service, "HostToken": read_token(directory, DNS)}
-    if not body["HostToken"]:
+        host_token = read_token(directory, DNS)
+    if not host_token:
         return ""
     try:
-        secret = str(api.put("/v1/agent/service-token", body).json()["SecretID"])
+        secret = str(api.hosts.request_service_token(service, host_token)["SecretID"])
     except Rejected:  # an older release, or a token that may not operate this host
         return ""
     if secret:
@@ -87,7 +91,7 @@ def create_management_token(api: Api, directory: Path) -> str:
 def replace_management_token(api: Api, directory: Path) -> None:
     """Give this host a new management token, and delete the one in use and all others that it was issued."""
     host_id = _identity(directory)[0]
-    rows = api.get("/v1/acl/tokens").json()
+    rows = api.acl.tokens.all().fetch()
     own = [row for row in rows if _is_server_token(row) and host_id_in(row["AccessorID"]) == host_id]
     old = own + [row for row in rows if row.get("SecretID") == api.token and row not in own]
     _delete(api.copy_with(token=create_management_token(api, directory)), old)
@@ -96,17 +100,17 @@ def replace_management_token(api: Api, directory: Path) -> None:
 def delete_tokens_of_other_servers(api: Api, directory: Path) -> None:
     """Delete all tokens that were issued to servers other than this one."""
     owners = token_owners(api)
-    rows = [row for row in api.get("/v1/acl/tokens").json() if row["AccessorID"] in owners]
+    rows = [row for row in api.acl.tokens.all().fetch() if row["AccessorID"] in owners]
     ids = {host_id_in(row["AccessorID"]) for row in rows if _is_server_token(row)} - {_identity(directory)[0]}
     _delete(api, sorted((row for row in rows if host_id_in(row["AccessorID"]) in ids), key=_is_server_token))
 
 
-def _is_server_token(row: dict[str, Any]) -> bool:
+def _is_server_token(row: TokenRow) -> bool:
     """Whether a host's token is a server's management token. The others are for DNS or for a service."""
     policies = {policy["ID"] for policy in row.get("Policies") or ()}
     return MANAGEMENT_ID in policies and not (row.get("TemplatedPolicies") or row.get("ServiceIdentities"))
 
 
-def _delete(api: Api, rows: list[dict[str, Any]]) -> None:
+def _delete(api: Api, rows: list[TokenRow]) -> None:
     for row in rows:
-        api.write("DELETE", f"/v1/acl/token/{row['AccessorID']}")
+        api.acl.tokens.delete(row["AccessorID"])

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from cli.api.client import Api
-from cli.commands.certificates.ca import EXTERNAL, ROOTS
 from cli.errors import UserFacingError
 from raftstate.model.rows.certificates import CARoot, ExternalCaState
 from raftstate.model.rows.external_signer import external_signer, restore_warning
@@ -16,12 +15,12 @@ def external_ca_warning(api: Api, saved: list[CARoot | ExternalCaState]) -> str:
     after = external_signer(provider, chain)
     try:
         chain = next(
-            (row.get("ExternalChain") or "" for row in api.get(ROOTS).json().get("Roots") or () if row["Active"]), ""
+            (row.get("ExternalChain") or "" for row in api.ca.roots().fetch().get("Roots") or () if row["Active"]), ""
         )
     except UserFacingError:
         return ""  # a new cluster has no CA yet
     try:
-        provider = api.get(EXTERNAL).json().get("Provider", "")
+        provider = api.ca.external().fetch().get("Provider", "")
     except UserFacingError:  # it needs operator:read, which a restore does not
         provider = (provider or "unknown") if chain else ""
     return restore_warning(external_signer(provider, chain), after)

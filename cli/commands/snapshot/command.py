@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
 from cli.commands.keys.recovery import (
-    STATUS_PATH,
     escrowed_keys,
     extract_keys,
     import_missing_keys,
@@ -34,6 +33,7 @@ from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
 from cli.terminal.input.snapshot_files import read_snapshot, snapshot_blocks, write_snapshot
 from cli.terminal.output import called_as_consul, echo, note, print_json, print_table
 from cli.terminal.progress import Progress
+from node.api.client.client import ROUTES
 from node.host.pipes import rereadable
 from proxy.logs.serving_output import serving_output
 from raftstate.model.reason_codes import UNSUPPORTED
@@ -185,6 +185,7 @@ def agent(args: Args) -> None:
     interval_s = args.seconds("interval", INTERVAL_S)
     if not directory.is_dir():
         raise UsageError(f"lictor snapshot agent: -local-path {directory} is not a directory")
+    ROUTES.load_subjects()
     stopped = threading.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: stopped.set())
@@ -230,14 +231,14 @@ def _recording_failure(api: Api) -> Iterator[None]:
         yield
     except UserFacingError:
         with suppress(UserFacingError):
-            api.write("PUT", "/v1/snapshot/failure")
+            api.snapshots.record_failure()
         raise
 
 
 def _record(api: Api, interval_s: float, *, encrypted: bool) -> None:
     """Tell the cluster of a success. The backup is good even if this fails."""
     try:
-        api.write("PUT", STATUS_PATH, {"IntervalSeconds": interval_s, "Encrypted": encrypted}, allow_404=True)
+        api.snapshots.record_backup(interval_s, encrypted=encrypted)
     except UserFacingError as error:
         if error.reason != UNSUPPORTED:  # up to 0.4.0, an agent responds with 404, and a server with this
             note(f"Warning: lictor status will not show this backup: {error}")

@@ -28,6 +28,6 @@ def warn_after_restore(api: Api, source_before: str | None, *, has_links: bool) 
 
 def _has_no_links(api: Api) -> bool:
     try:
-        return len(api.get("/v1/catalog/datacenters").json()) < 2
+        return len(api.catalog.datacenters().fetch()) < 2
     except UserFacingError:
         return True

@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 
 from cli.api.client import Api
-from cli.commands.keys.recovery import STATUS_PATH
 from cli.errors import UserFacingError
 
 _REMEDY = (
@@ -24,7 +23,7 @@ _MAY_NEED_KEYS = (
 def requirement_of_cluster(api: Api, *, encrypted: bool) -> str:
     """Return the message for a running cluster; empty if the snapshot and the servers' configuration are enough."""
     try:
-        status = api.get(STATUS_PATH).json()
+        status = api.snapshots.status().fetch()
     except UserFacingError:
         return _MAY_NEED_KEYS  # the snapshot is saved all the same
     is_derived = status.get("KeyFromEncrypt")  # servers up to 0.5.0 omit it

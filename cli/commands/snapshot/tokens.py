@@ -14,6 +14,7 @@ from cli.errors import UserFacingError
 from cli.terminal.output import note, one_line
 
 if TYPE_CHECKING:
+    from node.api.client.results import TokenRow, TokenUser
     from raftstate.model.rows.acl import Token
 
 _EFFECTS = {
@@ -35,7 +36,8 @@ def warn_of_lost_tokens(api: Api, saved: Collection[Token]) -> None:
     from raftstate.model.rows.acl import ANONYMOUS_ID
 
     try:
-        current = msgspec.convert(api.get("/v1/acl/tokens").json(), list[dict[str, Any]])
+        current = api.acl.tokens.all().fetch()
+        msgspec.convert(current, list[dict[str, Any]])  # any other JSON must not prevent the restore
         of_hosts = token_owners(api)
     except (UserFacingError, msgspec.ValidationError):
         return  # ACLs are disabled, or the restore will fail too
@@ -51,12 +53,12 @@ def warn_of_lost_tokens(api: Api, saved: Collection[Token]) -> None:
     if not lost:
         return
     try:
-        usage = api.get("/v1/mesh/tokens").json()
+        usage = api.mesh.token_users().fetch()
     except UserFacingError:
         usage = {"Users": [], "Unknown": ["this cluster"]}  # an older release
     own_id = _own_accessor_id(api)
     note(f"Warning: the snapshot lacks {len(lost)} of the current ACL tokens, so the restore deletes them:")
-    for line in _lines(lost, [{"AccessorID": own_id, "Kind": "command"}, *usage["Users"]]):
+    for line in _lines(lost, [{"AccessorID": own_id, "Kind": "command", "Node": "", "Name": ""}, *usage["Users"]]):
         note(f"  {one_line(line)}")
     if usage["Unknown"]:
         note(f"Sidecars, gateways and agents of {one_line(', '.join(usage['Unknown']))} may use them too.")
@@ -67,12 +69,12 @@ def warn_of_lost_tokens(api: Api, saved: Collection[Token]) -> None:
 
 def _own_accessor_id(api: Api) -> str:
     try:
-        return str(api.get("/v1/acl/token/self").json()["AccessorID"])
+        return str(api.acl.own_token().fetch()["AccessorID"])
     except UserFacingError:
         return ""
 
 
-def _lines(lost: dict[str, dict[str, Any]], users: Iterable[dict[str, str]]) -> Iterator[str]:
+def _lines(lost: dict[str, TokenRow], users: Iterable[TokenUser]) -> Iterator[str]:
     """Yield a line for each user of a lost token, and then for each token that has no known user."""
     unused = dict(lost)
     for user in users:

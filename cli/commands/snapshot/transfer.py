@@ -19,7 +19,8 @@ from cli.api.client import Api
 from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown, UserFacingError
 from cli.terminal.output import note
 from cli.terminal.progress import Progress
-from node.api.client.client import Response, error_for
+from node.api.client.client import error_for
+from node.api.client.response import Response
 from raftstate.model.reason_codes import NO_PATH, OUTCOME_HEADER, REASON_HEADER
 from raftstate.model.values.transfer_limit import TRANSFER_LIMIT_S
 
@@ -57,7 +58,7 @@ def download(api: Api, progress: Progress) -> Iterator[bytes]:
     progress.step = f"Waiting for the agent to fetch the snapshot from {api.datacenter or 'the leader'}"
     with _Watchdog(api) as watchdog:
         try:
-            for chunk in api.read_stream("/v1/snapshot", idle_timeout_s=IDLE_TIMEOUT_S, on_connect=watchdog.watch):
+            for chunk in api.snapshots.download(idle_timeout_s=IDLE_TIMEOUT_S, on_connect=watchdog.watch):
                 watchdog.transferred += len(chunk)
                 progress.step = f"Receiving the snapshot: {_size(watchdog.transferred)}"
                 yield chunk
@@ -96,10 +97,11 @@ def upload(api: Api, progress: Progress, content: Iterable[bytes], size: int, *,
         is_sent = True  # the body's last chunk follows, and the leader changes nothing without it
         progress.step = f"Sent {_size(size)}; waiting for the servers to receive and apply the snapshot"
 
-    path = "/v1/snapshot" + ("?foreign=true" if foreign else "")
     with _Watchdog(api) as watchdog:
         try:
-            response = api.put_stream(path, blocks(), idle_timeout_s=IDLE_TIMEOUT_S, on_connect=watchdog.watch)
+            response = api.snapshots.restore(
+                blocks(), foreign=foreign, idle_timeout_s=IDLE_TIMEOUT_S, on_connect=watchdog.watch
+            )
         except KeyboardInterrupt:
             if is_sent:
                 raise OutcomeUnknown(f"interrupted after the snapshot was sent. {MAYBE_RESTORED}") from None
@@ -125,7 +127,7 @@ def upload(api: Api, progress: Progress, content: Iterable[bytes], size: int, *,
         raise _restore_error(response, is_sent=is_sent)
 
 
-def _restore_error(response: Response, *, is_sent: bool) -> UserFacingError:
+def _restore_error(response: Response[object], *, is_sent: bool) -> UserFacingError:
     """Convert an error response. It has no outcome if it is from an older agent, or precedes the handler."""
     outcome = response.headers.get(OUTCOME_HEADER)
     error = error_for(response.status, response.body, response.headers.get(REASON_HEADER))

@@ -56,15 +56,15 @@ def _tokens_in_cookies(inventory: Inventory) -> Iterator[Affected]:
 
 
 def _negated_matches(inventory: Inventory) -> Iterator[Affected]:
-    for rule in inventory.read("/v1/acl/binding-rules") or ():
+    for rule in inventory.read(inventory.api.acl.binding_rules.all()) or ():
         if re.search(r"\bnot\b.*\bmatches\b", selector := rule.get("Selector") or "") and "list." in selector:
             change = "a negated `matches` on a list claim admits no login, instead of all"
             yield Affected("binding-rule", rule["ID"], change, "use `not in` for the list claim")
 
 
 def _datacenter_scopes(inventory: Inventory) -> Iterator[Affected]:
-    own = inventory.read("/v1/agent/self")["Config"]["Datacenter"]
-    for policy in inventory.read("/v1/acl/policies") or ():
+    own = inventory.agent["Config"]["Datacenter"]
+    for policy in inventory.read(inventory.api.acl.policies.all()) or ():
         scopes = policy.get("Datacenters") or ()
         if own not in scopes and own.lower() in map(str.lower, scopes):
             yield Affected("policy", policy["Name"], f"it applies in {own}, because Datacenters ignores case")

@@ -92,7 +92,7 @@ def _forwarded_hosts(inventory: Inventory) -> Iterator[Affected]:
 def _plaintext_names(inventory: Inventory) -> Iterator[Affected]:
     """Yield the transparent proxies whose apps have called a name that now goes through the mesh."""
     meshed = {proxy.destination_service_name.lower() for _, proxy in inventory.sidecars}
-    datacenter = inventory.read("/v1/agent/self")["Config"]["Datacenter"]
+    datacenter = inventory.agent["Config"]["Datacenter"]
     for row in inventory.traffic.get("Egress", ()):
         source = row["Source"]
         if (name := next(parse_in_any_domain(row["Host"], datacenter), None)) is None:
@@ -154,7 +154,7 @@ def _peer_protocols(inventory: Inventory) -> Iterator[Affected]:
 
 
 def _exported_protocols(inventory: Inventory) -> Iterator[Affected]:
-    for row in inventory.read("/v1/exported-services") or ():
+    for row in inventory.read(inventory.api.peerings.exported_services()) or ():
         if (protocol := declared_protocol(inventory.evidence.entries, row["Service"])) in HTTP_PROTOCOLS:
             change = f"once a peer is upgraded, it calls this service as {protocol}, and balances by request"
             yield Affected("service", row["Service"], change)
@@ -164,7 +164,7 @@ def _legacy_acl_keys(inventory: Inventory) -> Iterator[Affected]:
     """Yield the agents without ACLs. The API does not show the keys in their files."""
     change = "ACLs are off, and turn on if a Consul configuration file sets acl_datacenter"
     remedy = "search the agents' configuration files for that key, and give their clients tokens first"
-    own = inventory.read("/v1/agent/self")
+    own = inventory.agent
     if own["Member"]["Tags"].get("acls") == "0":
         yield Affected("datacenter", own["Config"]["Datacenter"], change, remedy)
     for row in inventory.traffic.get("DifferingSettings", ()):

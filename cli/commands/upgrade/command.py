@@ -7,7 +7,7 @@ import subprocess
 import time
 from collections.abc import Container, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
@@ -20,7 +20,6 @@ from cli.commands.upgrade.progress import ClusterIdentity, Progress
 from cli.errors import CliError, Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag, duration
 from cli.terminal.output import echo, note, one_line, print_json, print_table
-from node.api.client.client import quote
 from node.version import LICTOR_VERSION
 
 PROGRESS_FILE = "lictor-upgrade.json"
@@ -57,10 +56,8 @@ def upgrade_order(members: Sequence[Member]) -> list[Member]:
 
 def list_members(api: Api) -> tuple[list[Member], list[str]]:
     """Return the members, and the names of those that are not responding."""
-    rows = [row for row in api.rows("/v1/agent/members") if row["Status"] != 3]  # 3 means left
-    leader = next(
-        (s["Node"] for s in api.get("/v1/operator/raft/configuration").json()["Servers"] if s["Leader"]), ""
-    )
+    rows = [row for row in api.agent.members().rows() if row["Status"] != 3]  # 3 means left
+    leader = next((s["Node"] for s in api.raft.configuration().fetch()["Servers"] if s["Leader"]), "")
     members = []
     for row in rows:
         tags = row.get("Tags") or {}
@@ -72,14 +69,14 @@ def list_members(api: Api) -> tuple[list[Member], list[str]]:
 
 def identify_cluster(api: Api, members: Sequence[Member]) -> ClusterIdentity:
     """Return the identity of the agent's cluster."""
-    trust_domain = api.get("/v1/connect/ca/roots").json()["TrustDomain"]
+    trust_domain = api.ca.roots().fetch()["TrustDomain"]
     server_ids = frozenset(member.node_id for member in members if member.role == "server" and member.node_id)
     return ClusterIdentity(api.own_datacenter.lower(), trust_domain, server_ids)
 
 
 def failing_checks(api: Api, node: str) -> dict[str, str]:
     """Return a node's critical checks by id, each with its output."""
-    rows = api.get(f"/v1/health/node/{quote(node)}").json() or []
+    rows = api.health.node_checks(node).fetch() or []
     return {row["CheckID"]: str(row["Output"]) for row in rows if row["Status"] == "critical"}
 
 
@@ -91,7 +88,7 @@ def health_problem(api: Api, node: str, already_failing: dict[str, str]) -> str:
     members, unresponsive = list_members(api)
     if unresponsive:
         return f"{', '.join(unresponsive)} is not responding"
-    health: dict[str, Any] = api.get("/v1/operator/autopilot/health", accepted=(429,)).json()
+    health = api.raft.health().fetch(accepted=(429,))
     if unhealthy := [row["Name"] for row in health.get("Servers") or () if not row["Healthy"]]:
         return f"{', '.join(unhealthy)} {'is' if len(unhealthy) == 1 else 'are'} not healthy yet"
     if not health.get("Healthy"):
@@ -163,6 +160,7 @@ def upgrade(args: Args) -> int:
     if not (command or dry_run):
         raise UsageError("lictor upgrade: the command that upgrades a node is missing. See: lictor upgrade -help")
     api = Api.of(args)
+    api.load_subjects()  # the command may upgrade this host
     timeout_s = args.seconds("within", HEALTH_TIMEOUT_S)
     api.require_own_datacenter()
     members, _ = list_members(api)
@@ -196,7 +194,7 @@ def upgrade(args: Args) -> int:
         return EXIT_STOPPED
     progress.finish()
     echo(f"Done: {len(plan)} nodes")
-    if warning := mixed_versions(api.rows("/v1/agent/members")):
+    if warning := mixed_versions(api.agent.members().rows()):
         note(f"Warning: {warning}")
     return 0
 
@@ -204,10 +202,9 @@ def upgrade(args: Args) -> int:
 def _finalize(args: Args, command: Sequence[str]) -> None:
     if command or any(map(args.given, ("node", "dry-run", "from", "within", "progress", "shell"))):
         raise UsageError("lictor upgrade: -finalize takes no command and no other flag except -json")
-    response = Api.of(args).write("PUT", "/v1/operator/upgrade/finalize", allow_404=True)
-    if response.status == 404:
+    result = Api.of(args).operator.finalize_upgrade()
+    if result is None:
         raise CliError("this host's agent runs an older release: run this on an upgraded server")
-    result = response.json()
     if args.boolean("json"):
         print_json(result)
     elif result["Changed"]:

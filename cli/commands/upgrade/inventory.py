@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from functools import cached_property
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import msgspec
 
 from cli.api.client import Api
 from cli.errors import Rejected
 from cli.terminal.output import note
-from node.api.client.client import quote
+from node.api.client.subject import Read
 from node.observability.diagnosis.evidence import Evidence
 from node.observability.traffic.snapshot import decode_traffic
 from raftstate.entries import stored_kinds
@@ -19,25 +19,33 @@ from raftstate.model.rows.catalog import InstanceHealth, ServiceProxy
 from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.new_defaults import NewDefault, undecided
 
+if TYPE_CHECKING:
+    from node.api.client.results import AgentSelf, MeshTraffic
+
+
 _UNKNOWN_TO_RELEASE = (400, 401, 404, 405, 501)
 """The statuses for a kind or an endpoint that the release does not have, or for ACL objects if ACLs are disabled."""
 _QUICK_READS = 200
+
+
+T = TypeVar("T")
 
 
 class Inventory:
     """A cluster's objects. Each list is read once, when it is first needed. Reads raise UserFacingError."""
 
     def __init__(self, api: Api) -> None:
-        self._api = api
+        self.api = api
         self._responses: dict[str, Any] = {}
         self.is_filtered = False
         """Whether ACLs hid objects from a list that was read."""
 
-    def read(self, path: str) -> Any:
+    def read(self, read: Read[T]) -> T | None:
         """Return the body of a response; None if the cluster has no such objects."""
+        path = read.path
         if path not in self._responses:
             try:
-                response = self._api.get(path)
+                response = read.send()
             except Rejected as error:
                 if error.status not in _UNKNOWN_TO_RELEASE:
                     raise
@@ -45,23 +53,28 @@ class Inventory:
             else:
                 self.is_filtered |= response.is_filtered
                 self._responses[path] = response.json()
-        return self._responses[path]
+        return cast("T | None", self._responses[path])
+
+    @property
+    def agent(self) -> AgentSelf:
+        """The agent's configuration, which every release reports."""
+        return self.read(self.api.agent.info()) or {}
 
     def entries(self, kind: str) -> Iterator[tuple[str, Mapping[str, Any]]]:
         """Yield the configuration entries of a kind, with their names."""
-        return ((entry["Name"], entry) for entry in self.read(f"/v1/config/{kind}") or ())
+        return ((entry["Name"], entry) for entry in self.read(self.api.config.entries(kind)) or ())
 
     @property
     def services(self) -> list[str]:
         """The names of the services in the catalog."""
-        return sorted(self.read("/v1/catalog/services") or ())
+        return sorted(self.read(self.api.catalog.services()) or ())
 
     @cached_property
     def instances(self) -> list[InstanceHealth]:
         """All instances and proxies, with their nodes and checks."""
         if len(services := self.services) > _QUICK_READS:
             note(f"Reading the instances of {len(services):,} services")
-        rows = [row for name in services for row in self.read(f"/v1/health/service/{quote(name)}") or ()]
+        rows: list[Any] = [row for name in services for row in self.read(self.api.health.service(name)) or ()]
         for row in rows:
             row["Service"]["Node"] = row["Node"]["Node"]
             for upstream in (row["Service"].get("Proxy") or {}).get("Upstreams") or ():
@@ -79,13 +92,13 @@ class Inventory:
     @property
     def undecided_defaults(self) -> list[NewDefault]:
         """The defaults of new clusters that this one has neither adopted nor declined."""
-        in_effect = self.read("/v1/operator/new-defaults") or ()
+        in_effect = self.read(self.api.operator.new_defaults()) or ()
         return undecided(in_effect, dict(self.entries("mesh")).get("mesh"))
 
     @property
-    def traffic(self) -> Mapping[str, Any]:
+    def traffic(self) -> MeshTraffic:
         """The proxies that are running, and their recent calls."""
-        return self.read("/v1/mesh/traffic") or {"Sidecars": []}
+        return self.read(self.api.mesh.traffic()) or {"Sidecars": []}
 
     @cached_property
     def evidence(self) -> Evidence:
@@ -95,8 +108,8 @@ class Inventory:
             decode_traffic(self.traffic),
             entries,
             services=frozenset(self.services),
-            intentions=msgspec.convert(self.read("/v1/connect/intentions") or [], list[Intention]),
-            default_allow=self.read("/v1/agent/self")["DebugConfig"].get("DefaultIntentionPolicy") == "allow",
+            intentions=msgspec.convert(self.read(self.api.intentions.all()) or [], list[Intention]),
+            default_allow=self.agent["DebugConfig"].get("DefaultIntentionPolicy") == "allow",
         )
 
 

@@ -6,12 +6,19 @@ import asyncio
 import base64
 import time
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import aiohttp
 
 from cli.local.chaos.history import READ, Operation
 from cli.local.chaos.workload import Recorder, key_prefix
+from node.api.client.subjects.catalog import SERVICES_PATH
+from node.api.client.subjects.intentions import INTENTIONS_PATH
+from node.api.client.subjects.kv import key_path
+
+if TYPE_CHECKING:
+    from node.api.client.results import IntentionRow, KVEntry
+
 
 AUDIT_TIMEOUT_S = 20.0
 """How long a server is given to find a leader, and to replicate the intentions of the primary datacenter."""
@@ -90,9 +97,9 @@ async def _read(http: aiohttp.ClientSession, prefix: str) -> Contents:
         except (aiohttp.ClientError, TimeoutError) as error:
             raise Unavailable(f"GET {path}: {str(error) or 'no response'}") from None
 
-    services = await get("/v1/catalog/services?consistent")
-    intentions = await get("/v1/connect/intentions?consistent")
-    keys = await get(f"/v1/kv/{prefix}?recurse&consistent")
+    services = await get(f"{SERVICES_PATH}?consistent")
+    intentions: list[IntentionRow] = await get(f"{INTENTIONS_PATH}?consistent")
+    keys: list[KVEntry] = await get(f"{key_path(prefix)}?recurse&consistent")
     return Contents(
         set(services),
         {(row["SourceName"], row["DestinationName"]) for row in intentions},

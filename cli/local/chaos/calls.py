@@ -49,7 +49,7 @@ def routes_of(cluster: Supervisor, targets: Sequence[str]) -> list[Route]:
             for path in given:
                 add(f"{pair} /{path}", status.name, f"http://{address}/{path}")
             if not given:
-                is_http = api.get(f"/v1/discovery-chain/{upstream}").json()["Chain"]["Protocol"] == "http"
+                is_http = api.config.chain(upstream).fetch()["Chain"]["Protocol"] == "http"
                 add(pair, status.name, f"{'http' if is_http else 'tcp'}://{address}/", 500)  # it may have no /
     for name, path in paths:
         if any(name in status.upstreams for status in statuses):

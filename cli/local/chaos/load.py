@@ -11,6 +11,9 @@ from typing import Any
 
 import aiohttp
 
+from node.api.client.subjects.catalog import TXN_PATH
+from node.api.client.subjects.kv import key_path
+
 KEYS_PER_FOLDER = 64
 FOLDERS = 200
 READERS = 24
@@ -44,7 +47,7 @@ class Load:
         """Delete the tree while it is being read, and abandon the reads in flight."""
         async with self._http:
             try:
-                await self._send("DELETE", self._addresses[0], f"kv/{self._prefix}?recurse")
+                await self._send("DELETE", self._addresses[0], f"{key_path(self._prefix)}?recurse")
             finally:
                 for reader in self._readers:
                     reader.cancel()
@@ -53,17 +56,17 @@ class Load:
     async def _write(self, folder: int) -> None:
         keys = (f"{self._prefix}{folder}/{number}" for number in range(KEYS_PER_FOLDER))
         operations = [{"KV": {"Verb": "set", "Key": key, "Value": _VALUE}} for key in keys]
-        await self._send("PUT", self._addresses[0], "txn", operations)
+        await self._send("PUT", self._addresses[0], TXN_PATH, operations)
 
     async def _read(self, address: str, query: str) -> None:
         index = "0"
         while True:
-            index = await self._send("GET", address, f"kv/{self._prefix}?{query.format(index=index)}")
+            index = await self._send("GET", address, f"{key_path(self._prefix)}?{query.format(index=index)}")
 
     async def _send(self, method: str, address: str, path: str, body: Any = None) -> str:
         """Send a request and discard its response. Return its index, or "0" after an error."""
         with suppress(aiohttp.ClientError, TimeoutError):
-            async with self._http.request(method, f"http://{address}/v1/{path}", json=body) as response:
+            async with self._http.request(method, f"http://{address}{path}", json=body) as response:
                 while await response.content.readany():
                     pass
                 if response.ok:

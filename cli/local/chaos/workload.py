@@ -11,13 +11,20 @@ import random
 import time
 import uuid
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import aiohttp
 from msgspec.structs import replace
 
 from cli.local.chaos.history import CAS, FOREVER, READ, WRITE, Operation
 from node.api.client.client import REQUEST_ID_HEADER
+from node.api.client.subjects.catalog import REGISTER_PATH
+from node.api.client.subjects.intentions import EXACT_PATH
+from node.api.client.subjects.kv import key_path
+
+if TYPE_CHECKING:
+    from node.api.client.results import KVEntry
+
 
 MODES = ("default", "consistent", "stale")
 OPERATION_TIMEOUT_S = 8.0
@@ -150,7 +157,7 @@ class Client:
         invoked_s = self.recorder.now_s()
         # aiohttp resends a PUT if a keep-alive connection breaks, so without an id it could be applied twice.
         headers = {REQUEST_ID_HEADER: uuid.uuid4().hex}
-        response = await self._request(http, op, "PUT", f"/v1/kv/{op.key}", params, data=op.value, headers=headers)
+        response = await self._request(http, op, "PUT", key_path(op.key), params, data=op.value, headers=headers)
         # Even a refused connection proves nothing: it may have been the second attempt.
         completed = response is not None
         self.recorder.operations.append(
@@ -166,13 +173,11 @@ class Client:
     async def _read(self, http: aiohttp.ClientSession, op: Operation) -> tuple[str | None, int] | None:
         """Return (value, ModifyIndex) as read, or None without a response."""
         invoked_s = self.recorder.now_s()
-        result = await self._request(
-            http, op, "GET", f"/v1/kv/{op.key}", {} if op.mode == "default" else {op.mode: ""}
-        )
+        result = await self._request(http, op, "GET", key_path(op.key), {} if op.mode == "default" else {op.mode: ""})
         if result is None:
             return None
         response, text = result
-        row: dict[str, Any] = json.loads(text)[0] if response.status == 200 else {"Value": "", "ModifyIndex": 0}
+        row: KVEntry = json.loads(text)[0] if response.status == 200 else {"Value": "", "ModifyIndex": 0}
         value = base64.b64decode(row["Value"] or "").decode() if response.status == 200 else None
         index = int(response.headers.get("X-Consul-Index", "0"))
         if op.is_remote and op.mode == "default" and response.headers.get("X-Consul-KnownLeader") == "false":
@@ -191,12 +196,11 @@ class Client:
             "Service": {"ID": name, "Service": name, "Port": 9},
         }
         self.recorder.destinations[name] = call.datacenter
-        if await self._request(http, call, "PUT", "/v1/catalog/register", {}, json=service) is None:
+        if await self._request(http, call, "PUT", REGISTER_PATH, {}, json=service) is None:
             return False
         self.recorder.services.add(name)
-        path = "/v1/connect/intentions/exact"
         pair = {"source": name, "destination": f"{name}-db"}
-        if await self._request(http, call, "PUT", path, pair, json={"Action": "allow"}) is None:
+        if await self._request(http, call, "PUT", EXACT_PATH, pair, json={"Action": "allow"}) is None:
             return False
         self.recorder.intentions.add((name, f"{name}-db"))
         return True

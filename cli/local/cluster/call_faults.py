@@ -148,7 +148,7 @@ class CallFaults:
             )
         api = self._cluster.api(nodes[0], _API_WAIT_S)
         entries = entries_of(faults, self._instances)
-        stored = {entry["Name"]: entry for entry in api.get(f"/v1/config/{_KIND}").json()}
+        stored = {entry["Name"]: entry for entry in api.config.entries(_KIND).fetch()}
         ours = {name for name, entry in stored.items() if entry.get("Meta") == _META}
         if foreign := entries.keys() & (stored.keys() - ours):
             name = min(foreign)
@@ -156,6 +156,6 @@ class CallFaults:
                 f"{name} has its own {_KIND} entry. Delete it: lictor config delete -kind {_KIND} -name {name}"
             )
         for entry in entries.values():
-            api.put("/v1/config", entry)
+            api.config.put(entry)
         for name in ours - entries.keys():
-            api.write("DELETE", f"/v1/config/{_KIND}/{name}")
+            api.config.delete(_KIND, name)

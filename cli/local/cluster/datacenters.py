@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.errors import CliError, UsageError, UserFacingError
 from cli.local.cluster.layout import FEDERATION_KEY, RPC_PORT, Layout, Plan, write_plan
@@ -16,6 +16,10 @@ from cli.local.cluster.ownership import remove
 from cli.local.cluster.processes import DEAD, RUNNING
 from cli.local.cluster.supervisor import READY_TIMEOUT_S, Supervisor
 from raftstate.model.values.address import host_port
+
+if TYPE_CHECKING:
+    from node.api.client.results import LinkStatus
+
 
 DATACENTERS_MAX = 5
 PORT_STEP = 1000
@@ -99,14 +103,14 @@ class Datacenters:
             names += [datacenter] if is_fully_partitioned else [full_name((supervisor, node)) for node in nodes]
         return names
 
-    def links(self) -> dict[str, list[dict[str, Any]]]:
+    def links(self) -> dict[str, list[LinkStatus]]:
         """Return each datacenter's links, according to the first of its servers that responds."""
-        links: dict[str, list[dict[str, Any]]] = {}
+        links: dict[str, list[LinkStatus]] = {}
         for name, supervisor in self.supervisors.items():
             for server in supervisor.servers:
                 if name not in links and supervisor.state(server) == RUNNING:
                     with suppress(UserFacingError):
-                        links[name] = supervisor.api(server, 0.0).get("/v1/operator/federation").json()["Links"]
+                        links[name] = supervisor.api(server, 0.0).federation.status().fetch()["Links"]
         return links
 
     def wait_for_links(self) -> None:

@@ -25,14 +25,12 @@ from cli.local.cluster.processes import DEAD, RUNNING, descendants, kill_all, sp
 from cli.local.cluster.record import write_record
 from cli.local.cluster.supervisor import READY_TIMEOUT_S, Supervisor
 from cli.local.cluster.workloads import GATEWAY, PROXY, SERVICE, Workload, workloads_of
-from node.api.client.client import quote
 from node.host.files import write_private
 from node.host.free_ports import is_free
 from node.host.host_tokens import service_token
 from node.processes.sidecar.app_checks import app_check
 from node.processes.sidecar.ready_line import READY, ready_lines
 from node.processes.sidecar.upstreams import environment
-from raftstate.model.proxy.local_sidecars import LOCAL_SIDECARS_PATH
 from raftstate.model.rows.ports import ports_from_pairs
 from raftstate.model.values.address import LOOPBACK, host_port
 
@@ -179,13 +177,13 @@ class Mesh:
         return Api(self._cluster.http_addr(workload.node), wait_s=wait_s, token=self._cluster.token)
 
     def _health(self, workload: Workload, wait_s: float) -> str:
-        checks = self._api(workload, wait_s).get("/v1/agent/checks").json().values()
+        checks = self._api(workload, wait_s).agent.checks().fetch().values()
         service_ids = (workload.name, f"{workload.name}-sidecar-proxy")
         statuses = {check["Status"] for check in checks if check["ServiceID"] in service_ids}
         return next((status for status in ("critical", "warning", "passing") if status in statuses), "-")
 
     def _upstreams(self, workload: Workload) -> dict[str, str]:
-        services = self._api(workload, 0.0).get("/v1/agent/services").json()
+        services = self._api(workload, 0.0).agent.services().fetch()
         proxy = services.get(f"{workload.name}-sidecar-proxy", {}).get("Proxy") or {}
         return {
             upstream.get("UpstreamName") or upstream["DestinationName"]: host_port(
@@ -200,7 +198,7 @@ class Mesh:
         """Register a service instance, or also its sidecar, unless it is registered. A gateway registers itself."""
         api = self._api(workload)
         service_id = f"{workload.name}-sidecar-proxy" if with_sidecar else workload.name
-        if workload.role != SERVICE or service_id in api.get("/v1/agent/services").json():
+        if workload.role != SERVICE or service_id in api.agent.services().fetch():
             return
         definition: dict[str, Any] = {"Name": workload.service, "ID": workload.name, "Port": workload.port}
         if workload.port:
@@ -214,7 +212,7 @@ class Mesh:
             upstreams = [spec.registration(port) for spec, port in workload.upstream_ports()]
             sidecar = {"Port": workload.sidecar_port or self._free_sidecar_port(), "Proxy": {"Upstreams": upstreams}}
             definition["Connect"] = {"SidecarService": sidecar}
-        api.put("/v1/agent/service/register", definition)
+        api.agent.register_service(definition)
 
     def _set_protocols(self, workloads: Sequence[Workload]) -> None:
         by_service = {workload.service: workload for workload in workloads}
@@ -222,15 +220,15 @@ class Mesh:
             if not service.protocol or service.name not in by_service:
                 continue
             api = self._api(by_service[service.name])
-            stored = api.get(f"/v1/config/service-defaults/{service.name}", allow_404=True)
-            entry = stored.json() if stored.status == 200 else {"Kind": "service-defaults", "Name": service.name}
+            stored = api.config.entry("service-defaults", service.name).find()
+            entry = stored or {"Kind": "service-defaults", "Name": service.name}
             if entry.get("Protocol") != service.protocol:
-                api.put("/v1/config", entry | {"Protocol": service.protocol})
+                api.config.put(entry | {"Protocol": service.protocol})
 
     def _free_sidecar_port(self) -> int:
         """Return a port that no agent has registered. An agent's own choice would ignore the others on this host."""
         running = [name for name in self._cluster.names if self._cluster.state(name) == RUNNING]
-        listings = [self._cluster.api(name, _API_WAIT_S).get("/v1/agent/services").json() for name in running]
+        listings = [self._cluster.api(name, _API_WAIT_S).agent.services().fetch() for name in running]
         taken = {row["Port"] for listing in listings for row in listing.values()}
         for port in _SHARED_PORTS:
             if port not in taken and is_free(LOOPBACK, port):
@@ -241,7 +239,7 @@ class Mesh:
         if workload.role == PROXY or workload.node not in self._cluster.names:
             return  # nothing is registered, or its node was removed from the file too
         try:
-            self._api(workload).put(f"/v1/agent/service/deregister/{quote(workload.name)}")
+            self._api(workload).agent.deregister_service(workload.name)
         except Rejected as error:
             if error.status != 404:
                 raise
@@ -315,7 +313,7 @@ class Mesh:
         deadline = time.monotonic() + READY_TIMEOUT_S
         log = self._layout.log(workload.proxy)
         while wait:
-            rows = self._api(workload).get(LOCAL_SIDECARS_PATH).json()
+            rows = self._api(workload).agent.sidecars().fetch()
             pid = next((row["Pid"] for row in rows if row["Instance"] == workload.name), "")
             if pid and f"({workload.name}) {READY}, pid {pid}" in log.read_text(errors="replace"):
                 return
@@ -339,7 +337,7 @@ class Mesh:
                 "Description": f"{workload.name}, started by lictor cluster up",
                 "ServiceIdentities": [{"ServiceName": workload.service}],
             }
-            write_private(path, self._api(workload).put("/v1/acl/token", body).json()["SecretID"].encode())
+            write_private(path, self._api(workload).acl.tokens.create(body)["SecretID"].encode())
         return path
 
     def _wait_ready(self, workload: Workload, log_offset: int, started_at: float) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -12,7 +12,11 @@ from cli.errors import CliError, UserFacingError
 from cli.local.cluster.processes import RUNNING
 from cli.local.cluster.supervisor import READY_TIMEOUT_S, Supervisor
 from cli.local.cluster.workloads import SERVICE, Workload
-from raftstate.model.proxy.applied_config import APPLIED_PATH, AppliedConfig
+from raftstate.model.proxy.applied_config import AppliedConfig
+
+if TYPE_CHECKING:
+    from node.api.client.results import Check, IntentionRow
+
 
 _POLL_S = 0.05
 _API_WAIT_S = 10.0
@@ -48,14 +52,14 @@ def _pending(cluster: Supervisor, health: bool) -> Iterator[str]:
     if not instances:
         return
     api = cluster.api(nodes[0], _API_WAIT_S)
-    intentions = api.get("/v1/connect/intentions").json()
-    entries = api.get(f"/v1/config/{REQUEST_TESTS.name}").json()
+    intentions = api.intentions.all().fetch()
+    entries = api.config.entries(REQUEST_TESTS.name).fetch()
     tests = {entry["Name"]: (tests_of(entry["Name"], msgspec.convert(entry, TestsEntry)),) for entry in entries}
-    checks = api.get("/v1/health/state/critical").json()
+    checks = api.health.checks("critical").fetch()
     serving = [item for item in instances if item.command and item.port and not _in_maintenance(item, checks)]
     for instance in instances:
-        response = cluster.api(instance.node, _API_WAIT_S).get(f"{APPLIED_PATH}/{instance.name}")
-        applied = msgspec.convert(response.json(), AppliedConfig)
+        fields = cluster.api(instance.node, _API_WAIT_S).agent.applied_config(instance.name).fetch()
+        applied = msgspec.convert(fields, AppliedConfig)
         if not _has_intentions(instance, applied, intentions):
             yield f"{instance.name} has outdated intentions"
         if applied.tests != tests.get(instance.service, ()):
@@ -70,12 +74,12 @@ def _has_sidecar(cluster: Supervisor, workload: Workload) -> bool:
     return workload.role == SERVICE and all(cluster.state(name) == RUNNING for name in processes)
 
 
-def _in_maintenance(instance: Workload, checks: list[dict[str, Any]]) -> bool:
+def _in_maintenance(instance: Workload, checks: list[Check]) -> bool:
     ids = ("_node_maintenance", f"_service_maintenance:{instance.name}")
     return any(check["Node"] == instance.node and check["CheckID"] in ids for check in checks)
 
 
-def _has_intentions(instance: Workload, applied: AppliedConfig, rows: list[dict[str, Any]]) -> bool:
+def _has_intentions(instance: Workload, applied: AppliedConfig, rows: list[IntentionRow]) -> bool:
     names = (instance.service, instance.name, "*")
     stored = {(row["SourceName"], row["ModifyIndex"]) for row in rows if row["DestinationName"] in names}
     return stored == {

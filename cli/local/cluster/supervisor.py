@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from cli.api.client import Api
 from cli.api.local_nodes import DEFAULT_DIR
@@ -286,8 +286,7 @@ class Supervisor:
         deadline = time.monotonic() + LISTEN_TIMEOUT_S
         while True:
             try:
-                body = {"Peers": list(peers), "OneWay": one_way}
-                self.api(name, 3.0).put("/v1/operator/debug/partition", body)
+                self.api(name, 3.0).operator.partition(peers, one_way=one_way)
                 pending.unlink(missing_ok=True)
                 return
             except NoAgent:
@@ -314,15 +313,15 @@ class Supervisor:
         process = self.process(name)
         state = process.state() if process else DEAD
         pid = process.pid if process and state != DEAD else 0
-        raft: dict[str, Any] = {}
+        raft: dict[str, str] = {}
         leader = ""
         error = ""
         denied = False
         if state == RUNNING:
             api = self.api(name, PROBE_WAIT_S)
             try:
-                leader = api.get("/v1/status/leader").json()  # needs no token
-                raft = (api.get("/v1/agent/self").json().get("Stats") or {}).get("raft") or {}
+                leader = api.raft.leader().fetch()  # needs no token
+                raft = (api.agent.info().fetch().get("Stats") or {}).get("raft") or {}
             except UserFacingError as failure:
                 error = str(failure)
                 denied = isinstance(failure, Rejected) and failure.status == 403
@@ -347,10 +346,10 @@ class Supervisor:
         """Whether a node responds, and knows the leader."""
         api = self.api(name, 0.0)
         try:
-            if not api.get("/v1/status/leader").json():
+            if not api.raft.leader().fetch():
                 return False
             # That was a server's view. A client agent learns of the leader with its next heartbeat.
-            return api.get("/v1/agent/self").headers.get("X-Lictor-Known-Leader") != "false"
+            return api.agent.info().send().headers.get("X-Lictor-Known-Leader") != "false"
         except Rejected:
             return True  # ACLs are enabled: the node is up and checks tokens
         except UserFacingError:

@@ -11,7 +11,7 @@ import os
 import socket
 import time
 import urllib.parse
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cached_property
 from typing import Any, NamedTuple, Self, TypedDict, Unpack
@@ -22,17 +22,21 @@ from node.api.client.errors import (
     CONNECTION_LIMIT_RESPONSE,
     AgentDown,
     ApiError,
+    Busy,
     NoAgent,
     NoLeader,
     OutcomeUnknown,
     Rejected,
+    TimedOut,
 )
-from node.api.client.exchange import Headers, ResponseStream, send_request
+from node.api.client.exchange import ResponseStream, send_request
 from node.api.client.idle_connections import IdleConnections
+from node.api.client.response import Response
+from node.api.client.retries import Retries
+from node.api.client.subject import OnConnect, Params
+from node.api.client.subjects import Subjects
 from node.api.client.tls_settings import TlsSettings
 from node.multicluster.consul_fallback import FORWARDED_HEADER
-from proxy.logs.console import note
-from raftstate.backoff import Backoff
 from raftstate.model import reason_codes as reasons
 from raftstate.model.reason_codes import REASON_HEADER
 from raftstate.model.values.address import without_password
@@ -41,10 +45,6 @@ from raftstate.user_errors import UsageError, UserFacingError
 
 DEFAULT_WAIT_S = 10.0
 TIMED_OUT = "timed out"
-FEDERATION_CHANGE_S = 30.0
-"""How long a join, a promotion or the start of replication may wait for other datacenters."""
-IDENTITY_PROVIDER_S = 30.0
-"""How long a login, or the validation of an auth method, may wait for the identity provider."""
 GRACE_S = 2.0
 """Extra time beyond our own deadline. The agent waits for a leader too, and its error is more useful than a timeout.
 """
@@ -58,48 +58,11 @@ UNREACHABLE_ADVICE = (
     "-http-addr or LICTOR_HTTP_ADDR"
 )
 
-Params = Mapping[str, str] | Sequence[tuple[str, str]]
-"""Query parameters; a sequence of pairs if a name can repeat."""
-OnConnect = Callable[[socket.socket], None] | None
-"""Receives a request's socket before the request is sent."""
 Connect = Callable[[float], socket.socket]
 """Returns a connection with a timeout in seconds. Raises OSError."""
-FILTERED_HEADER = "X-Consul-Results-Filtered-By-ACLs"
-RESTRICTED_HEADER = "X-Lictor-Results-Restricted"
-"""Replaces `FILTERED_HEADER` if the request has no token.
-
-Its value is ``all`` if ACLs would hide every result, or ``some`` if they may hide a part.
-"""
-
 LOCAL_PATHS = ("/v1/agent/", "/v1/event/list")
 """The endpoints that ignore ``?dc=``."""
 VERSION_PATH = "/v1/agent/version"
-
-
-class Response(NamedTuple):
-    """A response: its status (200, unless the caller allows others), headers and body."""
-
-    status: int
-    headers: Headers
-    """Case-insensitive, because a proxy in front of the agent may change the case of names."""
-    body: bytes
-
-    def json(self) -> Any:
-        """Return the decoded body."""
-        try:
-            return json.loads(self.body)
-        except (ValueError, RecursionError):
-            raise ApiError(f"the agent's response is not JSON: {self.body[:80]!r}. Is this a Lictor agent?") from None
-
-    @property
-    def is_filtered(self) -> bool:
-        """Whether ACLs hide, or may hide, some of the results."""
-        return self.headers.get(FILTERED_HEADER, "").lower() == "true" or RESTRICTED_HEADER in self.headers
-
-    @property
-    def text(self) -> str:
-        """Return the body as text."""
-        return self.body.decode("utf-8", "replace").strip()
 
 
 class Request(NamedTuple):
@@ -138,8 +101,8 @@ class ClientSettings(ClientOptions, total=False):
     tls: TlsSettings | None
 
 
-class ApiClient:
-    """One agent's HTTP API."""
+class ApiClient(Subjects):
+    """One agent's HTTP API. `Subjects` has its routes; this class sends the requests."""
 
     def __init__(
         self,
@@ -226,7 +189,7 @@ class ApiClient:
         allow_404: bool = False,
         accepted: tuple[int, ...] = (),
         blocking_wait_s: float = 0.0,
-    ) -> Response:
+    ) -> Response[Any]:
         """Send a GET. A status other than 200 is an error unless ``allow_404`` or ``accepted`` permits it.
 
         ``blocking_wait_s`` is the wait time of a blocking query, which is added to the timeout.
@@ -234,7 +197,7 @@ class ApiClient:
         statuses = (200, *accepted, *([404] if allow_404 else ()))
         return self._request_with_retries(Request("GET", path, params), statuses, blocking_wait_s=blocking_wait_s)
 
-    def put(self, path: str, body: Any = None, params: Params = (), *, takes_s: float = 0.0) -> Response:
+    def put(self, path: str, body: Any = None, params: Params = (), *, takes_s: float = 0.0) -> Response[Any]:
         """Write with PUT; ``body`` is sent as JSON unless it is bytes. See `write` for ``takes_s``."""
         return self.write("PUT", path, body, params, takes_s=takes_s)
 
@@ -248,7 +211,7 @@ class ApiClient:
         allow_404: bool = False,
         once: bool = False,
         takes_s: float = 0.0,
-    ) -> Response:
+    ) -> Response[Any]:
         """Send a write, retrying until it is confirmed or the deadline passes. The request id makes retries safe.
 
         Set `once` if a second attempt would undo the first: the write is then not retried if it may have been
@@ -275,7 +238,7 @@ class ApiClient:
 
     def put_stream(
         self, path: str, blocks: Iterator[bytes], *, idle_timeout_s: float = 120.0, on_connect: OnConnect = None
-    ) -> Response:
+    ) -> Response[Any]:
         """PUT a body in chunks, without retries. Return the response even if it is an error; see :func:`error_for`.
 
         Raises :class:`OutcomeUnknown`, with the reason as its cause, if the connection is lost.
@@ -289,60 +252,38 @@ class ApiClient:
 
     def _request_with_retries(
         self, request: Request, accepted: tuple[int, ...], *, once: bool = False, blocking_wait_s: float = 0.0
-    ) -> Response:
-        is_write = request.method != "GET"
-        deadline = time.monotonic() + self.wait_s
-        backoff = Backoff(0.05, 0.5, factor=1.6)
-        attempt_s_min = 0.5
-        maybe_applied = False
-        has_warned = False
-        unconfirmed: ApiError | None = None
+    ) -> Response[Any]:
+        retries = Retries(self.wait_s, is_write=request.method != "GET", once=once)
         while True:
-            started_at = time.monotonic()
-            remaining_s = max(deadline - started_at, attempt_s_min)
-            problem: ApiError
+            timeout_s = retries.start_attempt() + blocking_wait_s + GRACE_S
             try:
-                if unconfirmed is not None and not self._is_lictor:
-                    raise unconfirmed
-                if is_write and self.before_write is not None:
-                    self.before_write()
-                with self._exchange(request, timeout_s=remaining_s + blocking_wait_s + GRACE_S) as response:
-                    content = response.read()
+                response = self._attempt(request, timeout_s, retries.unconfirmed)
             except NoAgent as error:
-                if not maybe_applied:
-                    raise
-                problem = OutcomeUnknown(f"{error}; an earlier attempt of this write may have been applied")
+                problem = retries.after_no_agent(error)
             except _ConnectionLost as error:
-                maybe_applied = maybe_applied or is_write
-                problem = unconfirmed or self._connection_lost_error(request.method, str(error))
+                retries.count_lost_connection()
+                problem = retries.unconfirmed or self._connection_lost_error(request.method, str(error))
             else:
                 if response.status in accepted:
-                    return Response(response.status, response.headers, content)
-                problem = error_for(response.status, content, response.headers.get(REASON_HEADER))
-                once = once or problem.reason == reasons.RETRY_UNSAFE
-                if isinstance(problem, Rejected):
-                    problem.address = self.address
-                if unconfirmed is not None and problem.reason in reasons.NO_PATH:
-                    raise unconfirmed
-                if isinstance(problem, _TimedOut) and is_write:
-                    problem = OutcomeUnknown(f"{problem}; the write may or may not have been applied")
-                if not isinstance(problem, NoLeader | OutcomeUnknown | _Busy):
-                    raise problem
-                if isinstance(problem, _Busy):  # a shorter retry would turn this error into a timeout
-                    attempt_s_min = max(attempt_s_min, time.monotonic() - started_at)
-                if not has_warned and problem.reason == reasons.LOST_QUORUM:
-                    has_warned = True
-                    note(f"{problem}. Retrying until -wait expires")
-                maybe_applied = maybe_applied or isinstance(problem, OutcomeUnknown)
-            delay_s = backoff.next_s()
-            if time.monotonic() + delay_s >= deadline or (once and maybe_applied):
-                if maybe_applied and not isinstance(problem, OutcomeUnknown):
-                    problem = OutcomeUnknown(f"{problem} (an earlier attempt may have been applied)")
-                raise problem
-            if is_write and maybe_applied and unconfirmed is None:
-                unconfirmed = problem
-                request = request._replace(may_be_applied=True)
-            time.sleep(delay_s)
+                    return response
+                problem = retries.after_error_response(self._response_error(response))
+            time.sleep(retries.delay_s_after(problem))
+            request = request._replace(may_be_applied=retries.unconfirmed is not None)
+
+    def _attempt(self, request: Request, timeout_s: float, unconfirmed: ApiError | None) -> Response[Any]:
+        """Send a request once. Raises ``unconfirmed`` instead of repeating a write that Consul may have applied."""
+        if unconfirmed is not None and not self._is_lictor:
+            raise unconfirmed
+        if request.method != "GET" and self.before_write is not None:
+            self.before_write()
+        with self._exchange(request, timeout_s=timeout_s) as response:
+            return Response(response.status, response.headers, response.read())
+
+    def _response_error(self, response: Response[Any]) -> ApiError:
+        error = error_for(response.status, response.body, response.headers.get(REASON_HEADER))
+        if isinstance(error, Rejected):
+            error.address = self.address
+        return error
 
     @cached_property
     def _is_lictor(self) -> bool:
@@ -384,9 +325,9 @@ class ApiClient:
         """The agent's own datacenter."""
         local = self.copy_with(datacenter="", query={})
         try:
-            return str(local.get("/v1/catalog/datacenters").json()[0])
+            return str(local.catalog.datacenters().fetch()[0])
         except (NoLeader, Rejected):  # that endpoint needs a server, and this one a token
-            return str(local.get("/v1/agent/self").json()["Config"]["Datacenter"])
+            return str(local.agent.info().fetch()["Config"]["Datacenter"])
 
     def require_own_datacenter(self) -> None:
         """Raise :class:`UsageError` if ``-datacenter`` is not the agent's own."""
@@ -545,26 +486,16 @@ class _ConnectionLost(Exception):
     """The connection failed after it was established."""
 
 
-class _Busy(ApiError):
-    """The agent asked the client to retry later."""
+def _refuse_to_connect(_timeout_s: float) -> socket.socket:
+    raise AssertionError("ROUTES sends no requests")
 
 
-class _TimedOut(NoLeader):
-    """The agent timed out waiting for the servers."""
+ROUTES: Subjects = ApiClient(connect=_refuse_to_connect)
+"""Has the `Read.path` of each route, for code that sends it by other means or looks it up in a file."""
 
 
 def _new_request_id() -> str:
     return os.urandom(16).hex()
-
-
-def quote(part: str) -> str:
-    """Encode one segment of a path; ids may hold any character."""
-    return urllib.parse.quote(part, safe="", errors="surrogateescape")
-
-
-def key_path(key: str) -> str:
-    """Return the API path of a key, keeping its slashes."""
-    return f"/v1/kv/{'/'.join(quote(part) for part in key.lstrip('/').split('/'))}"
 
 
 def _describe(error: BaseException) -> str:
@@ -610,11 +541,11 @@ def _error(status: int, reason: str, text: str) -> ApiError:
     if reason == reasons.UNREACHABLE:
         return NoLeader(text)
     if status == 504 or reason == reasons.TIMEOUT:
-        return _TimedOut(text)
+        return TimedOut(text)
     if status == 429 and CONNECTION_LIMIT_RESPONSE in text and CONNECTION_LIMIT_ADVICE not in text:
-        return _Busy(f"{text.rstrip('.')}. If this is a migration, {CONNECTION_LIMIT_ADVICE}")
+        return Busy(f"{text.rstrip('.')}. If this is a migration, {CONNECTION_LIMIT_ADVICE}")
     if status in (429, 503):
-        return _Busy(text)
+        return Busy(text)
     if reason == reasons.ACLS_DISABLED:
         text += (
             ". To enable ACLs, set acl_enabled = true in cluster.toml, then restart each agent (docs/tasks/acl.md)"

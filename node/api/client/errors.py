@@ -38,3 +38,11 @@ class NoLeader(ApiError):
 
 class OutcomeUnknown(ApiError):
     """A write may or may not have been applied."""
+
+
+class Busy(ApiError):
+    """The agent asked the client to retry later."""
+
+
+class TimedOut(NoLeader):
+    """The agent timed out waiting for the servers."""

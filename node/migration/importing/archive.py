@@ -16,7 +16,7 @@ from typing import Any
 
 import msgpack
 
-from node.api.client.client import quote
+from node.api.client.subject import quote
 from node.host.pipes import SNAPSHOT_BYTES_MAX, is_pipe, rereadable
 from raftstate.entries import INTENTIONS
 from raftstate.model.values.durations import format_duration

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum, auto
 from functools import cached_property
-from typing import Any, NamedTuple
+from typing import NamedTuple, TypeVar
 
-from node.api.client.client import ApiClient, key_path, quote
+from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
+from node.api.client.subject import Read
 from node.api.desired_state.rows import INTENTION, KEY
 from node.migration.importing.rows import NODE, QUERY, RowKey, Skipped, name_of
 from raftstate.entries import stored_kinds
@@ -22,7 +23,6 @@ ACLS_DISABLED = 401
 _DENIED = 403
 _NOT_FOUND = (301, 400, 404)
 """Consul redirects or rejects a path with a name that it does not accept, such as ``a//b``."""
-_MATCH = "/v1/connect/intentions/match"
 _PROBES = {
     KEY: (KEY, PROBE_NAME),
     INTENTION: (INTENTION, f"* => {PROBE_NAME}"),
@@ -30,6 +30,9 @@ _PROBES = {
     QUERY: (QUERY, PROBE_NAME),
     NODE: (NODE, PROBE_NAME),
 }
+
+
+T = TypeVar("T")
 
 
 class Presence(Enum):
@@ -75,17 +78,17 @@ class Visibility:
         if self._api is None or self._own_token.status == ACLS_DISABLED:
             return Presence.DELETED
         if kind == KEY:
-            return self._read(key_path(name), bool)
+            return self._read(self._api.kv.entries(name), bool)
         if kind in stored_kinds():  # Consul ignores the case of these names, and Lictor does not
-            return self._read(f"/v1/config/{kind}/{quote(name)}", lambda body: body["Name"] == name)
+            return self._read(self._api.config.entry(kind, name), lambda body: body["Name"] == name)
         if kind == INTENTION:
             destination = name.partition(" => ")[2].partition("/")[0]
-            params = {"by": "destination", "name": destination}
-            return self._read(_MATCH, lambda body: name in map(name_of, body.get(destination) or ()), params)
+            matching = self._api.intentions.matching("destination", destination)
+            return self._read(matching, lambda body: name in map(name_of, body.get(destination) or ()))
         if kind == QUERY and self._may_read("query", name):
-            return self._read(f"/v1/query/{quote(name)}/explain", lambda body: name_of(body["Query"]) == name)
+            return self._read(self._api.queries.explain(name), lambda body: name_of(body["Query"]) == name)
         if kind == NODE and self._may_read("node", name):
-            return self._read(f"/v1/catalog/node/{quote(name)}", lambda body: body and body["Node"]["Node"] == name)
+            return self._read(self._api.catalog.node(name), lambda body: body and body["Node"]["Node"] == name)
         return Presence.HIDDEN if kind in (QUERY, NODE) else Presence.DELETED
 
     def presence_of_instance(self, node: str, service: str, id: str) -> Presence:
@@ -94,22 +97,21 @@ class Visibility:
             return Presence.DELETED
         if not self._may_read("service", service):
             return Presence.HIDDEN
-        return self._read(f"/v1/catalog/node/{quote(node)}", lambda body: not body or id in (body["Services"] or ()))
+        return self._read(self._api.catalog.node(node), lambda body: not body or id in (body["Services"] or ()))
 
     @cached_property
     def _own_token(self) -> _OwnToken:
         assert self._api is not None
         try:
-            response = self._api.get("/v1/acl/token/self", allow_404=True)
+            response = self._api.acl.own_token().send(accepted=(404,))
         except Rejected as error:
             return _OwnToken(error.status)
         token = response.json() if response.status == 200 else {}
         policies = [policy["ID"] for policy in token.get("Policies") or ()]
         return _OwnToken(response.status, policies == [MANAGEMENT_ID] and not token.get("Roles"))
 
-    def _read(self, path: str, has_it: Callable[[Any], bool], params: Mapping[str, str] | None = None) -> Presence:
-        assert self._api is not None
-        response = self._api.get(path, params or {}, accepted=(_DENIED, *_NOT_FOUND))
+    def _read(self, read: Read[T], has_it: Callable[[T], object]) -> Presence:
+        response = read.send(accepted=(_DENIED, *_NOT_FOUND))
         if response.status == _DENIED:
             return Presence.HIDDEN
         return Presence.EXISTS if response.status == 200 and has_it(response.json()) else Presence.DELETED
@@ -122,11 +124,9 @@ class Visibility:
         assert self._api is not None
         if self._own_token.is_management:
             return True
-        question = [{"Resource": resource, "Segment": name, "Access": "read"}]
         try:
-            response = self._api.write("POST", "/v1/internal/acl/authorize", question)
+            return self._api.acl.may_read_in_consul(resource, name)
         except Rejected as error:
             if error.status not in (_DENIED, 404, 405, 501):
                 raise
             return error.status != _DENIED
-        return bool(response.json()[0]["Allow"])

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
-from node.api.client.client import ApiClient, quote
+from node.api.client.client import ROUTES, ApiClient
 from node.api.client.errors import Rejected
+from node.api.client.subject import Read
 from node.api.desired_state.rows import (
     INTENTION,
     KEY,
@@ -55,7 +56,7 @@ def read_content(source: Source) -> Content:
     """Return everything that can be imported, and what has to be skipped."""
     content = Content()
     reader = _Reader(source, content)
-    if (keys := reader.rows(KEY, "/v1/kv/?recurse")) is not None:
+    if (keys := reader.rows(KEY, reader.api.kv.entries("", recurse=True))) is not None:
         content.add_rows(KEY, keys, key_from_api)
         content.locked_keys = {row["Key"] for row in keys if row.get("Session")}
     _read_settings(reader, content, with_tokens=True)
@@ -71,11 +72,11 @@ def read_settings(source: Source) -> Content:
 
 
 def _read_settings(reader: _Reader, content: Content, *, with_tokens: bool) -> None:
-    reader.add_rows(INTENTION, "/v1/connect/intentions", intention_row)
+    reader.add_rows(INTENTION, reader.api.intentions.all(), intention_row)
     for kind in stored_kinds():
-        reader.add_rows(kind, f"/v1/config/{kind}", entry_row)
+        reader.add_rows(kind, reader.api.config.entries(kind), entry_row)
     _read_acls(reader, content, with_tokens=with_tokens)
-    reader.add_rows(QUERY, "/v1/query", query_row)
+    reader.add_rows(QUERY, reader.api.queries.all(), query_row)
 
 
 def read_unsupported_entries(source: Source) -> list[Skipped]:
@@ -85,7 +86,7 @@ def read_unsupported_entries(source: Source) -> list[Skipped]:
         Skipped(kind, name_of(row), reason)
         for kind, reason in UNSUPPORTED_KINDS.items()
         if reason
-        for row in reader.rows(kind, f"/v1/config/{kind}") or ()
+        for row in reader.rows(kind, reader.api.config.entries(kind)) or ()
     ]
 
 
@@ -95,13 +96,13 @@ def read_unsupported(source: Source) -> list[Skipped]:
     skipped = read_unsupported_entries(source)
     if isinstance(source, ApiClient):
         skipped += Visibility(source).hidden_kinds()
-    for row in reader.rows("peering", "/v1/peerings") or ():
+    for row in reader.rows("peering", reader.api.peerings.all()) or ():
         reason = "once the peer runs Lictor too, peer again under the same name: lictor peering generate-token"
         skipped.append(Skipped("peering", name_of(row), reason))
-    if sessions := reader.rows("session", "/v1/session/list"):
+    if sessions := reader.rows("session", reader.api.sessions.all()):
         reason = "clients must create new sessions and acquire their locks again"
         skipped.append(Skipped("session", f"{len(sessions)} of them", reason))
-    ca_config = reader.rows("CA", "/v1/connect/ca/configuration")
+    ca_config = reader.rows("CA", reader.api.ca.configuration())
     if isinstance(ca_config, Mapping) and ca_config.get("Provider"):
         skipped.append(
             Skipped(
@@ -120,14 +121,14 @@ class _Reader:
         self._source = source
         self._content = content
         self.is_live = isinstance(source, ApiClient)
+        self.api = source if isinstance(source, ApiClient) else ROUTES
 
-    def rows(self, kind: str, path: str, name: str = "") -> Any:
+    def rows(self, kind: str, read: Read[object], name: str = "") -> Any:
         """Return an endpoint's response; None if it is unknown or not readable. ``name``: the object it is about."""
         if not isinstance(self._source, ApiClient):
-            return self._source.get(path)
-        path, _, query = path.partition("?")
+            return self._source.get("?".join([read.path, *dict(read.params)]))
         try:
-            response = self._source.get(path, {query: ""} if query else {}, accepted=_UNSUPPORTED_STATUSES)
+            response = read.send(accepted=_UNSUPPORTED_STATUSES)
         except Rejected as error:
             if error.reason not in _UNSUPPORTED_REASONS:
                 self._content.add_unreadable(kind, name, f"not readable: {error}")
@@ -140,19 +141,21 @@ class _Reader:
             self._content.add_unreadable(kind, "", HIDDEN_REASON)
         return response.json() or []
 
-    def add_rows(self, kind: str, path: str, read: Callable[[Any], Row]) -> None:
+    def add_rows(self, kind: str, read: Read[object], to_row: Callable[[Any], Row]) -> None:
         """Add the objects that an endpoint lists."""
-        if (rows := self.rows(kind, path)) is not None:
-            self._content.add_rows(kind, rows, read)
+        if (rows := self.rows(kind, read)) is not None:
+            self._content.add_rows(kind, rows, to_row)
 
-    def with_details(self, kind: str, rows: Iterable[Any], path: str, field: str) -> Iterator[Any]:
-        """Yield the listed objects with the fields that the list omits, which are at ``path`` under their ``field``.
+    def with_details(
+        self, kind: str, rows: Iterable[Any], read_of: Callable[[str], Read[object]], field: str
+    ) -> Iterator[Any]:
+        """Yield the listed objects with the fields that the list omits, which ``read_of`` their ``field`` returns.
 
         An object whose details cannot be read is skipped, because importing the rest would remove them here.
         """
         for row in rows:
             errors = len(self._content.skipped)
-            if details := self.rows(kind, f"{path}/{quote(row[field])}", name_of(row)):
+            if details := self.rows(kind, read_of(row[field]), name_of(row)):
                 yield {**row, **details, field: row[field]}
             elif not self.is_live:  # a snapshot's lists have all fields
                 yield row
@@ -161,18 +164,20 @@ class _Reader:
 
 
 def _read_acls(reader: _Reader, content: Content, *, with_tokens: bool) -> None:
-    if (policies := reader.rows(POLICY, "/v1/acl/policies")) is None:
+    if (policies := reader.rows(POLICY, reader.api.acl.policies.all())) is None:
         return
     own = [row for row in policies if not is_builtin(row)]
-    content.add_rows(POLICY, reader.with_details(POLICY, own, "/v1/acl/policy", "ID"), policy_from_api)
-    reader.add_rows(ROLE, "/v1/acl/roles", role_from_api)
-    if with_tokens and (tokens := reader.rows(TOKEN, "/v1/acl/tokens")) is not None:
+    content.add_rows(POLICY, reader.with_details(POLICY, own, reader.api.acl.policies.by_id, "ID"), policy_from_api)
+    reader.add_rows(ROLE, reader.api.acl.roles.all(), role_from_api)
+    if with_tokens and (tokens := reader.rows(TOKEN, reader.api.acl.tokens.all())) is not None:
         whole = [row for row in tokens if not _needs_secret(row)]
-        whole += reader.with_details(TOKEN, filter(_needs_secret, tokens), "/v1/acl/token", "AccessorID")
+        whole += reader.with_details(TOKEN, filter(_needs_secret, tokens), reader.api.acl.tokens.by_id, "AccessorID")
         content.add_rows(TOKEN, whole, token_row)
-    if (methods := reader.rows(METHOD, "/v1/acl/auth-methods")) is not None:
-        content.add_rows(METHOD, reader.with_details(METHOD, methods, "/v1/acl/auth-method", "Name"), method_row)
-    reader.add_rows(RULE, "/v1/acl/binding-rules", rule_row)
+    if (methods := reader.rows(METHOD, reader.api.acl.auth_methods.all())) is not None:
+        content.add_rows(
+            METHOD, reader.with_details(METHOD, methods, reader.api.acl.auth_methods.by_id, "Name"), method_row
+        )
+    reader.add_rows(RULE, reader.api.acl.binding_rules.all(), rule_row)
 
 
 def _needs_secret(token: Mapping[str, Any]) -> bool:
@@ -182,8 +187,8 @@ def _needs_secret(token: Mapping[str, Any]) -> bool:
 
 def _read_nodes(reader: _Reader, content: Content) -> None:
     """Read the nodes that have no agent. Agents register their own nodes and services."""
-    nodes = reader.rows(NODE, "/v1/catalog/nodes")
-    checks = reader.rows(NODE, "/v1/health/state/any")
+    nodes = reader.rows(NODE, reader.api.catalog.nodes())
+    checks = reader.rows(NODE, reader.api.health.checks())
     if nodes is None or checks is None:
         return
     if not nodes and reader.is_live:  # a running cluster has at least its servers
@@ -198,4 +203,4 @@ def _read_nodes(reader: _Reader, content: Content) -> None:
         own_checks = [check for check in checks if check["Node"] == node["Node"]]
         return node_row(node, node.get("Services") or (), own_checks)
 
-    content.add_rows(NODE, reader.with_details(NODE, external, "/v1/catalog/node-services", "Node"), read)
+    content.add_rows(NODE, reader.with_details(NODE, external, reader.api.catalog.node_services, "Node"), read)

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from node.api.client.subjects.catalog import DEREGISTER_PATH, REGISTER_PATH
 from node.api.desired_state.rows import Row, imported_intention, parse_entry
 from node.backend.selection.external_checks import EXTERNAL_NODE, NODE_HEALTH, is_runnable, is_set
 from raftstate.entries.kinds.exported_services import EXPORTED_SERVICES
@@ -332,7 +333,7 @@ def node_writes(before: Row | None, after: Row) -> Iterator[tuple[str, dict[str,
     """Yield the endpoints and request bodies that bring a node to the desired state."""
     fields = after.fields
     if before is not None and before.fields.get("ID") not in (None, fields.get("ID")):
-        yield "/v1/catalog/deregister", {"Node": after.name}  # another node has taken its name
+        yield DEREGISTER_PATH, {"Node": after.name}  # another node has taken its name
         before = None
     checks = [{"Node": after.name, **check} for check in fields.get("Checks", {}).values()]
     node = {"Node": after.name, "Address": fields["Address"]}
@@ -342,23 +343,23 @@ def node_writes(before: Row | None, after: Row) -> Iterator[tuple[str, dict[str,
         "TaggedAddresses": fields.get("TaggedAddresses"),
         "NodeMeta": fields.get("Meta"),
     }
-    yield "/v1/catalog/register", without_empty_fields({**node, **node_fields, "Checks": node_checks})
+    yield REGISTER_PATH, without_empty_fields({**node, **node_fields, "Checks": node_checks})
     services = fields.get("Services", {})
     stored = _services_with_checks(before) if before is not None else {}
     for id, (service, service_checks) in _services_with_checks(after).items():
         if is_identical(stored.get(id), (service, service_checks)):
             continue
         yield (
-            "/v1/catalog/register",
+            REGISTER_PATH,
             without_empty_fields({**node, "SkipNodeUpdate": True, "Service": service, "Checks": service_checks}),
         )
     if before is not None:
         for id in before.fields.get("Services", {}).keys() - services.keys():
-            yield "/v1/catalog/deregister", {"Node": after.name, "ServiceID": id}
+            yield DEREGISTER_PATH, {"Node": after.name, "ServiceID": id}
         removed = before.fields.get("Checks", {}).keys() - fields.get("Checks", {}).keys()
         for id in removed:
             if (
                 before.fields["Checks"][id].get("ServiceID")
                 not in before.fields.get("Services", {}).keys() - services
             ):
-                yield "/v1/catalog/deregister", {"Node": after.name, "CheckID": id}
+                yield DEREGISTER_PATH, {"Node": after.name, "CheckID": id}

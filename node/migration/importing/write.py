@@ -5,9 +5,9 @@ from __future__ import annotations
 import uuid
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from node.api.client.client import ApiClient, quote
+from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
 from node.api.desired_state.batches import split_batches
 from node.api.desired_state.plan import DELETE, Change, batch_body
@@ -28,8 +28,13 @@ from node.migration.importing.rows import (
 from raftstate.model.rows.acl import ANONYMOUS_ID
 from raftstate.model.rows.migration import IMPORTED_ID_HEADER
 
-_PATHS = {TOKEN: "/v1/acl/token", QUERY: "/v1/query", METHOD: "/v1/acl/auth-method", RULE: "/v1/acl/binding-rule"}
-"""The endpoints of the kinds that are written one by one. Nodes are too, but they use several endpoints."""
+if TYPE_CHECKING:
+    from node.api.client.subjects.acl import AclObjects
+    from node.api.client.subjects.queries import Queries
+
+
+_SINGLE_KINDS = (NODE, TOKEN, QUERY, METHOD, RULE)
+"""The kinds that are written one by one."""
 _CONFLICT = 409
 _TOO_LARGE = 413
 
@@ -37,8 +42,7 @@ _TOO_LARGE = 413
 def write_changes(api: ApiClient, changes: Sequence[Change]) -> list[Skipped]:
     """Write the changes. Returns those that the cluster rejected, with its error messages."""
     rejected: list[Skipped] = []
-    unbatched_kinds = (NODE, *_PATHS)
-    batched = [item for item in changes if item.row.kind not in (*unbatched_kinds, KEY)]
+    batched = [item for item in changes if item.row.kind not in (*_SINGLE_KINDS, KEY)]
     for group in (batched, shared_jwt_changes(api, batched), [item for item in changes if item.row.kind == KEY]):
         for batch in split_batches(group):
             rejected += _write_batch(api, batch)
@@ -46,12 +50,18 @@ def write_changes(api: ApiClient, changes: Sequence[Change]) -> list[Skipped]:
     for change in sorted(
         changes, key=lambda item: item.sign != DELETE or item.row.kind not in (TOKEN, *KINDS_WITH_IDS)
     ):
-        if change.row.kind in unbatched_kinds:
+        if change.row.kind in _SINGLE_KINDS:
             try:
                 _write_single(api, change)
             except Rejected as error:
                 rejected.append(_rejection(change, error))
     return rejected
+
+
+def write_node(api: ApiClient, before: Row | None, after: Row) -> None:
+    """Bring a node, with its instances and checks, to the desired state."""
+    for path, body in node_writes(before, after):
+        api.put(path, body)
 
 
 def write_renames(api: ApiClient, existing: Iterable[Row], renames: Renames) -> None:
@@ -60,13 +70,13 @@ def write_renames(api: ApiClient, existing: Iterable[Row], renames: Renames) -> 
     rows.sort(key=lambda row: row.kind == POLICY)  # roles link to the policies' current names
     steps = [{"Index": row.index, **batch_operation(replace(row, name=str(uuid.uuid4())))} for row in rows]
     steps += [batch_operation(renamed(row, renames)) for row in reversed(rows)]
-    api.put("/v1/batch", steps)
+    api.config.apply_batch(steps)
 
 
 def _write_batch(api: ApiClient, batch: list[Change]) -> list[Skipped]:
     """Write rows as a batch. If that is rejected, write them one by one, so that only invalid ones are skipped."""
     try:
-        api.put("/v1/batch", batch_body(batch))
+        api.config.apply_batch(batch_body(batch))
     except Rejected as error:
         if error.status in (401, 403) or len(batch) == 1:
             return [_rejection(change, error) for change in batch]
@@ -88,13 +98,11 @@ def _write_single(api: ApiClient, change: Change) -> None:
     after = change.after
     row = change.row
     if row.kind == NODE:
-        if after is None and not _has_exact_name(api, row.name):
-            return  # renamed already; deregistration ignores case, and could remove it under its new name
-        deregistration = [("/v1/catalog/deregister", {"Node": row.name})]
-        for path, request_body in node_writes(before, after) if after is not None else deregistration:
-            api.put(path, request_body)
+        if after is not None:
+            write_node(api, before, after)
+        elif _has_exact_name(api, row.name):  # deregistration ignores case, so it could remove a renamed node
+            api.catalog.deregister(row.name)
         return
-    path = _PATHS[row.kind]
     if row.kind == TOKEN and before is not None and (after is None or _is_recreated(before, after)):
         if before.fields.get("SecretID") == api.token:
             raise Rejected("it was deleted in Consul, but is still valid here: import with another -token", 400)
@@ -104,32 +112,45 @@ def _write_single(api: ApiClient, change: Change) -> None:
     if before is None and row.kind in KINDS_WITH_IDS:
         _create_with_id(api, row)
         return
-    if before is not None or row.id == ANONYMOUS_ID:  # the anonymous token always exists
-        path += f"/{quote(row.id if before is None else before.id or before.name)}"
+    objects = _objects(api, row.kind)
+    id = row.id if before is None else before.id or before.name
     if after is None:
-        api.write("DELETE", path)
+        objects.delete(id)
+    elif before is not None or row.id == ANONYMOUS_ID:  # the anonymous token always exists
+        objects.update(id, _request_body(after))
     else:
-        api.put(path, _request_body(after))
+        objects.create(_request_body(after))
+
+
+def _objects(api: ApiClient, kind: str) -> AclObjects[Any] | Queries:
+    if kind == QUERY:
+        return api.queries
+    objects: dict[str, AclObjects[Any]] = {
+        TOKEN: api.acl.tokens,
+        METHOD: api.acl.auth_methods,
+        RULE: api.acl.binding_rules,
+    }
+    return objects[kind]
 
 
 def _create_with_id(api: ApiClient, row: Row) -> None:
     """Create a query or binding rule. It gets a new ID from an older agent, or without ``acl:write``."""
     if row.id:
         api = api.copy_with(headers=api.headers | {IMPORTED_ID_HEADER: row.id})
-    api.write("POST" if row.kind == QUERY else "PUT", _PATHS[row.kind], _request_body(row))
+    _objects(api, row.kind).create(_request_body(row))
 
 
 def _has_exact_name(api: ApiClient, node: str) -> bool:
     """Whether a node is registered under this name, in this case."""
-    found = api.get(f"/v1/catalog/node/{quote(node)}").json()
-    return bool(found) and found["Node"]["Node"] == node
+    found = api.catalog.node(node).fetch()
+    return found is not None and found["Node"]["Node"] == node
 
 
 def _recreate_token(api: ApiClient, before: Row, after: Row) -> None:
     """Replace a token. If the new one is rejected, the old one stays deleted, as it is in Consul."""
-    api.write("DELETE", f"{_PATHS[TOKEN]}/{quote(before.id)}")
+    api.acl.tokens.delete(before.id)
     try:
-        api.put(_PATHS[TOKEN], _request_body(after))
+        api.acl.tokens.create(_request_body(after))
     except Rejected as error:
         text = f"it was deleted here, as in Consul, but its replacement was rejected: {error}"
         raise Rejected(text, error.status) from None

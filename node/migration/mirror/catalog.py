@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import msgspec
 
-from node.api.client.client import ApiClient, quote
+from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
 from node.migration.clusters import Lictor
 from node.migration.errors import MigrationError
-from node.migration.importing.rows import node_writes
+from node.migration.importing.write import write_node
 from node.migration.mirror.nodes import (
     Origin,
     as_shared,
@@ -24,8 +24,6 @@ from raftstate.model.rows.catalog import PASSING, SERF_HEALTH
 from raftstate.model.rows.migration import LICTOR_HEALTH, WholeNode, copy_name
 from raftstate.state.commands import MirrorNode
 
-CATALOG_PATH = "/v1/internal/ui/nodes"
-"""Unlike the documented endpoints, it returns all instances and their checks from one moment."""
 _MEMBER_ALIVE = 1
 
 
@@ -33,7 +31,7 @@ class ConsulCatalog:
     """One read of Consul's catalog. Raises UserFacingError."""
 
     def __init__(self, consul: ApiClient) -> None:
-        response = consul.get(CATALOG_PATH, {"consistent": ""})
+        response = consul.catalog.consul_dump().send()
         self.rows = response.json()
         if response.is_filtered or not self.rows:
             raise MigrationError(
@@ -107,7 +105,7 @@ def _copy_to_consul(consul: ApiClient, name: str, ours: WholeNode | None, theirs
     desired = copy_for_consul(ours) if ours is not None and _agent_status(ours) else None
     existing = copy_for_consul(theirs) if theirs is not None and origin_of(theirs) is Origin.COPY else None
     if theirs is not None and _agent_status(theirs) and theirs.status_of(LICTOR_HEALTH):
-        consul.put("/v1/catalog/deregister", {"Node": name, "CheckID": LICTOR_HEALTH})  # the host has moved back
+        consul.catalog.deregister(name, check_id=LICTOR_HEALTH)  # the host has moved back
     if desired is None:
         if existing is not None:
             remove_copy(consul, name)
@@ -115,28 +113,27 @@ def _copy_to_consul(consul: ApiClient, name: str, ours: WholeNode | None, theirs
     if existing is None and not (_agent_status(ours) == PASSING and _free_name(consul, name, theirs)):
         return
     if existing is None or existing.fields != desired.fields:
-        for path, body in node_writes(existing, desired):
-            consul.put(path, body)
+        write_node(consul, existing, desired)
 
 
 def _free_name(consul: ApiClient, name: str, theirs: WholeNode | None) -> bool:
     """Remove what remains of a host's Consul agent, one step per round. Return whether the name is free."""
     if theirs is not None and origin_of(theirs) is Origin.EXTERNAL:
         raise Rejected("an external node in Consul has the name of this Lictor host: rename one of them", 409)
-    statuses = {member["Name"]: member["Status"] for member in consul.get("/v1/agent/members").json()}
+    statuses = {member["Name"]: member["Status"] for member in consul.agent.members().fetch()}
     if name in statuses:
         # Consul's leader keeps deregistering the name of a departed member, which would end the copy's sessions.
         if statuses[name] != _MEMBER_ALIVE:
-            consul.put(f"/v1/agent/force-leave/{quote(name)}", params={"prune": "1"})
+            consul.agent.force_leave(name, {"prune": "1"})
         return False
     if theirs is not None:
-        consul.put("/v1/catalog/deregister", {"Node": name})
+        consul.catalog.deregister(name)
     return theirs is None
 
 
 def remove_copy(consul: ApiClient, name: str) -> None:
     """Remove the copy of a Lictor host from Consul, unless a Consul agent has taken it over."""
-    found = consul.get(f"/v1/catalog/node/{quote(name)}").json()
+    found = consul.catalog.node(name).fetch()
     if found and not found["Node"]["ID"]:
         node = {"Node": name, "ModifyIndex": found["Node"]["ModifyIndex"]}
-        consul.put("/v1/txn", [{"Node": {"Verb": "delete-cas", "Node": node}}])
+        consul.catalog.transact([{"Node": {"Verb": "delete-cas", "Node": node}}])

@@ -2,34 +2,43 @@
 
 from __future__ import annotations
 
-from node.api.client.client import ApiClient
+from node.api.client.client import ROUTES, ApiClient
 from node.api.client.errors import Rejected
+from node.api.client.subjects.intentions import INTENTIONS_PATH
 from node.backend.protocol.migration_rpcs import MigrationStatus
 from node.migration.clusters import Lictor
 from node.migration.errors import MigrationError
 from node.migration.importing.importer import Importer
 from node.migration.importing.plan import History
 from node.migration.importing.read import read_settings, read_unsupported_entries
-from node.migration.mirror.tokens import TOKENS_PATH, copy_tokens
+from node.migration.mirror.tokens import copy_tokens
 from node.migration.mirror.trust import read_roots, trust_command
 from raftstate.model import reason_codes as reasons
 from raftstate.model.rows.migration import Migration
 
-_INTENTIONS_PATH = "/v1/connect/intentions"
-_PATHS = ("/v1/query", "/v1/config/proxy-defaults")
-"""The lists whose indexes reveal a change. All kinds of configuration entries share one index."""
-_ACL_PATHS = ("/v1/acl/policies", "/v1/acl/roles", "/v1/acl/auth-methods", "/v1/acl/binding-rules", TOKENS_PATH)
-
 
 def settings_paths(consul: ApiClient, status: MigrationStatus) -> tuple[str, ...]:
     """Return the lists of Consul's settings."""
-    return all_settings_paths(status, with_intentions=bool(_index_of(consul, _INTENTIONS_PATH)))
+    with_intentions = bool(_index_of(consul, INTENTIONS_PATH))
+    return all_settings_paths(status, with_intentions=with_intentions)
 
 
 def all_settings_paths(status: MigrationStatus, *, with_intentions: bool = True) -> tuple[str, ...]:
-    """Like `settings_paths`, without asking Consul."""
-    paths = (_INTENTIONS_PATH, *_PATHS) if with_intentions else _PATHS
-    return (*paths, *_ACL_PATHS) if status.acl_default_policy else paths
+    """Like `settings_paths`, without asking Consul.
+
+    The indexes of these lists reveal a change. All kinds of configuration entries share one index.
+    """
+    paths = (ROUTES.queries.all().path, ROUTES.config.entries("proxy-defaults").path)
+    intentions = (INTENTIONS_PATH,) if with_intentions else ()
+    acls = _acl_paths() if status.acl_default_policy else ()
+    return (*intentions, *paths, *acls)
+
+
+def _acl_paths() -> tuple[str, ...]:
+    acl = ROUTES.acl
+    return tuple(
+        kind.all().path for kind in (acl.policies, acl.roles, acl.auth_methods, acl.binding_rules, acl.tokens)
+    )
 
 
 def _index_of(consul: ApiClient, path: str) -> str:
@@ -37,7 +46,7 @@ def _index_of(consul: ApiClient, path: str) -> str:
     try:
         return consul.get(path).headers["X-Consul-Index"]
     except Rejected as error:
-        if path != _INTENTIONS_PATH or error.reason != reasons.UNSUPPORTED:
+        if path != INTENTIONS_PATH or error.reason != reasons.UNSUPPORTED:
             raise
         return ""
 
@@ -56,9 +65,9 @@ class SettingsMirror:
         indexes = {path: _index_of(consul, path) for path in all_settings_paths(status)}
         changed = {path for path, index in indexes.items() if index != self._indexes.get(path)}
         problems = []
-        if changed - {TOKENS_PATH}:
+        if changed - {consul.acl.tokens.all().path}:
             problems += self._import(consul, migration, exact_ids=status.is_delegated)
-        if not changed.isdisjoint(_ACL_PATHS):
+        if not changed.isdisjoint(_acl_paths()):
             problems += copy_tokens(consul, self._lictor)
         if not problems:
             self._indexes = indexes

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
@@ -19,7 +19,10 @@ from raftstate.model.rows.acl import Token
 from raftstate.model.rows.migration import TOKEN_VERSION
 from raftstate.state.commands import MirrorToken
 
-TOKENS_PATH = "/v1/acl/tokens"
+if TYPE_CHECKING:
+    from node.api.client.results import PolicyRow, RoleRow, TokenRow
+
+
 _LEGACY = "it is a legacy token: convert it with consul acl token update -upgrade-legacy"
 Ids = Mapping[str, str]
 """Lictor's IDs by name."""
@@ -27,10 +30,10 @@ Ids = Mapping[str, str]
 
 def copy_tokens(consul: ApiClient, lictor: Lictor) -> list[str]:
     """Update the copies, and return what could not be copied. Raises UserFacingError."""
-    rows = {row["AccessorID"]: row for row in consul.get(TOKENS_PATH).json()}
+    rows = {row["AccessorID"]: row for row in consul.acl.tokens.all().fetch()}
     versions = lictor.token_versions()
-    policies = _ids(lictor.api, "/v1/acl/policies")
-    roles = _ids(lictor.api, "/v1/acl/roles")
+    policies = _ids(lictor.api.acl.policies.all().fetch())
+    roles = _ids(lictor.api.acl.roles.all().fetch())
     for accessor_id in versions.keys() - rows.keys():
         lictor.write(MirrorToken(accessor_id))
     problems = []
@@ -50,11 +53,11 @@ def copy_tokens(consul: ApiClient, lictor: Lictor) -> list[str]:
     return problems
 
 
-def _ids(api: ApiClient, path: str) -> Ids:
-    return {row["Name"]: row["ID"] for row in api.get(path).json()}
+def _ids(rows: Iterable[PolicyRow | RoleRow]) -> Ids:
+    return {row["Name"]: row["ID"] for row in rows}
 
 
-def _without_secret(row: Mapping[str, Any], policies: Ids, roles: Ids) -> Token:
+def _without_secret(row: TokenRow, policies: Ids, roles: Ids) -> Token:
     fields = set_fields(row)
     # A link that is not copied yet keeps Consul's ID, so the write is rejected instead of losing a deny rule.
     fields["Policies"] = [policies.get(link["Name"], link["ID"]) for link in fields.get("Policies", ())]
@@ -67,9 +70,9 @@ def _without_secret(row: Mapping[str, Any], policies: Ids, roles: Ids) -> Token:
     return replace(token, document={TOKEN_VERSION: version})
 
 
-def _secret_of(consul: ApiClient, row: Mapping[str, Any]) -> str:
+def _secret_of(consul: ApiClient, row: TokenRow) -> str:
     """Return a token's secret, which older versions of Consul do not list."""
-    secret: str = row.get("SecretID") or consul.get(f"/v1/acl/token/{row['AccessorID']}").json()["SecretID"]
+    secret = row.get("SecretID") or consul.acl.tokens.by_id(row["AccessorID"]).fetch()["SecretID"]
     if secret == HIDDEN:
         raise Rejected("its secret is hidden: pass a management token with -from-token-file", 403)
     return secret

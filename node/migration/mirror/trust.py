@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
@@ -18,19 +18,22 @@ from node.security.ca.signing import rfc3339
 from raftstate.model.rows.certificates import CARoot
 from raftstate.state.commands import MirrorRoots
 
-ROOTS_PATH = "/v1/connect/ca/roots"
+if TYPE_CHECKING:
+    from node.api.client.results import RootRow
+
+
 SigningKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
 
 def read_roots(api: ApiClient) -> list[CARoot]:
     """Return a cluster's roots, the active one first."""
-    rows = api.get(ROOTS_PATH).json()["Roots"]
+    rows = api.ca.roots().fetch()["Roots"]
     if not rows:
         raise MigrationError(f"the CA at {api.address} has no root yet: try again in a moment")
     return sorted(map(_root, rows), key=lambda root: (not root.active, root.id))
 
 
-def _root(row: Any) -> CARoot:
+def _root(row: RootRow) -> CARoot:
     certificate = x509.load_pem_x509_certificate(row["RootCert"].encode())
     return CARoot(
         id=row["ID"],

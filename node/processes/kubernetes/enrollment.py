@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from node.api.client.client import IDENTITY_PROVIDER_S, ApiClient
+from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
 from node.host.files import update_private
 from node.processes.kubernetes.errors import IntegrationError
@@ -23,6 +23,10 @@ from raftstate.model.values.pods import (
     auth_method_of,
 )
 from raftstate.user_errors import UserFacingError
+
+if TYPE_CHECKING:
+    from node.api.client.results import TokenRow
+
 
 _LOGIN_FILE = Path(STATE_DIR, "login.json")
 """Outlives the container, so that a restart does not create another token."""
@@ -60,21 +64,19 @@ def is_unenrolled(error: UserFacingError) -> bool:
     return isinstance(error, Rejected) and (error.status == 404 or error.reason == TOKEN_NOT_FOUND)
 
 
-def _log_in(agent: ApiClient, cluster: str) -> dict[str, Any]:
+def _log_in(agent: ApiClient, cluster: str) -> TokenRow:
     pod = f"{pod_variable('POD_NAMESPACE')}/{pod_variable('POD_NAME')}"
     jwt = Path(JWT_DIR, "token").read_text()
-    body = {"AuthMethod": auth_method_of(cluster), "BearerToken": jwt, "Meta": {"pod": pod}}
     try:
-        response = agent.write("POST", "/v1/acl/login", body, takes_s=IDENTITY_PROVIDER_S)
+        login = agent.acl.login(auth_method_of(cluster), jwt, {"pod": pod})
     except Rejected as error:
         advice = _NO_IDENTITY if error.status == 403 else ""
         raise IntegrationError(f"the pod {pod} cannot log in: {error}{advice}") from None
-    update_private(_LOGIN_FILE, response.body)
-    login: dict[str, Any] = response.json()
+    update_private(_LOGIN_FILE, json.dumps(login).encode())
     return login
 
 
-def _register(agent: RetryingApi, login: Mapping[str, Any], cluster: str, define: Define) -> tuple[ApiClient, str]:
+def _register(agent: RetryingApi, login: TokenRow, cluster: str, define: Define) -> tuple[ApiClient, str]:
     definition = define([item["ServiceName"] for item in login.get("ServiceIdentities") or ()])
     id = instance_id()
     meta = {
@@ -92,5 +94,5 @@ def _register(agent: RetryingApi, login: Mapping[str, Any], cluster: str, define
         "Meta": {**definition.get("Meta", {}), **meta},
         "Checks": [ready, *definition.get("Checks", ())],
     }
-    agent.copy_with(token=login["SecretID"]).put("/v1/agent/service/register", complete)
+    agent.copy_with(token=login["SecretID"]).agent.register_service(complete)
     return ApiClient(agent.address, token=login["SecretID"], unreachable_advice=_ADVICE), definition["Name"]

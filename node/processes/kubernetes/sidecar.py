@@ -14,7 +14,7 @@ from functools import partial
 
 import msgspec
 
-from node.api.client.client import ApiClient, quote
+from node.api.client.client import ApiClient
 from node.processes.kubernetes.enrollment import enroll, instance_id, is_unenrolled
 from node.processes.kubernetes.pod_settings import (
     DNS_PORT,
@@ -149,7 +149,7 @@ async def _serve(
 def _lost_enrollment(api: ApiClient) -> str:
     """Return why only a restart can repair the sidecar, as after a restore. An agent that is down is no reason."""
     try:
-        api.copy_with(wait_s=AGENT_TIMEOUT_S).get(f"/v1/agent/service/{quote(instance_id())}")
+        api.copy_with(wait_s=AGENT_TIMEOUT_S).agent.service(instance_id()).send()
     except UserFacingError as error:
         if is_unenrolled(error):
             return "the pod's registration or its ACL token no longer exists"

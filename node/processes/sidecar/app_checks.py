@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 from typing import Any
 
-from node.api.client.client import ApiClient, quote
+from node.api.client.client import ApiClient
 from proxy.net.jobs import rounds
 from raftstate.model.rows.catalog import SIDECAR_CHECK
 from raftstate.model.values.address import host_port
@@ -47,7 +47,7 @@ def register_check(api: ApiClient, instance: str, deregister_after: str = "") ->
         "Status": "passing",
         **({"DeregisterCriticalServiceAfter": deregister_after} if deregister_after else {}),
     }
-    api.put("/v1/agent/check/register", check)
+    api.agent.register_check(check)
 
 
 async def keep_passing(api: ApiClient, instance: str) -> None:
@@ -55,7 +55,7 @@ async def keep_passing(api: ApiClient, instance: str) -> None:
     for _ in rounds():
         # The configuration stream already reports an agent that is down, or an instance that was deregistered.
         with contextlib.suppress(UserFacingError):
-            await asyncio.to_thread(api.put, f"/v1/agent/check/pass/{quote(_check_id(instance))}")
+            await asyncio.to_thread(api.agent.pass_check, _check_id(instance))
         await asyncio.sleep(INTERVAL_S)
 
 

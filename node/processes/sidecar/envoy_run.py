@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TextIO
 
-from node.api.client.client import ApiClient, quote
+from node.api.client.client import ROUTES, ApiClient
 from node.api.client.errors import Rejected
 from node.host.installation import envoy_install_command
 from node.processes.sidecar.errors import SidecarError
@@ -32,6 +32,9 @@ from proxy.net.light_aiohttp import aiohttp
 from raftstate.model.rows.catalog import ENVOY_DRAIN_REASON
 from raftstate.model.values.address import LOOPBACK, host_port
 from raftstate.user_errors import UserFacingError
+
+ROUTES.load_subjects()
+
 
 LISTENER_DRAIN_S = 1
 """Envoy's drain time: how long the connections of a replaced listener stay open. A revocation takes this long."""
@@ -233,25 +236,24 @@ class EnvoyRun:
 
     def _begin_maintenance(self) -> None:
         """Enable maintenance mode to stop new calls, unless an operator already has."""
-        checks = self._api_with_short_timeout().get("/v1/agent/checks").json()
+        checks = self._api_with_short_timeout().agent.checks().fetch()
         if f"_service_maintenance:{self.plan.registration['ID']}" not in checks:
-            self._put_maintenance({"enable": "true", "reason": ENVOY_DRAIN_REASON})
+            self._set_maintenance(enable=True, reason=ENVOY_DRAIN_REASON)
             self._in_maintenance = True
 
     def _end_maintenance(self) -> None:
         if self._in_maintenance:
             with suppress(UserFacingError):
-                self._put_maintenance({"enable": "false"})
+                self._set_maintenance(enable=False)
 
-    def _put_maintenance(self, query: dict[str, str]) -> None:
-        self._api_with_short_timeout().put(
-            f"/v1/agent/service/maintenance/{quote(self.plan.registration['ID'])}", None, query
-        )
+    def _set_maintenance(self, *, enable: bool, reason: str | None = None) -> None:
+        sidecar_id = self.plan.registration["ID"]
+        self._api_with_short_timeout().agent.set_maintenance(sidecar_id, enable=enable, reason=reason)
 
     def _deregister(self) -> None:
         sidecar_id = self.plan.registration["ID"]
         try:
-            self._api_with_short_timeout().put(f"/v1/agent/service/deregister/{quote(sidecar_id)}")
+            self._api_with_short_timeout().agent.deregister_service(sidecar_id)
         except UserFacingError as error:
             if not (isinstance(error, Rejected) and error.status == 404):
                 print_status(

@@ -7,11 +7,10 @@ Consul clients register a sidecar inside its service (``Connect.SidecarService``
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from node.api.client.client import ApiClient, quote
+from node.api.client.client import ApiClient
 from node.processes.sidecar.errors import SidecarError
 from node.processes.sidecar.service import ProxyService
 from node.processes.sidecar.upstreams import UpstreamSpec
@@ -19,11 +18,15 @@ from raftstate.model.rows.catalog import SIDECAR_SUFFIX
 from raftstate.model.values.address import LOOPBACK, is_loopback
 from raftstate.model.values.clusters import cluster_of, peer_of
 
+if TYPE_CHECKING:
+    from node.api.client.results import AgentServiceRow, UpstreamRow
+
+
 PRESERVED_FIELDS = ("Tags", "Meta", "Weights", "Locality", "EnableTagOverride")
 """Registration fields that the sidecar does not use, but preserves when it registers again."""
 
 
-def as_proxy_service(row: Mapping[str, Any], *, with_upstreams: bool = True) -> ProxyService:
+def as_proxy_service(row: AgentServiceRow, *, with_upstreams: bool = True) -> ProxyService:
     """Convert a registration (``/v1/agent/service/ID``) to a proxy file entry.
 
     Raises UserFacingError if a setting is not supported.
@@ -54,23 +57,23 @@ def _with_distinct_name(spec: UpstreamSpec, names: Counter[str]) -> UpstreamSpec
     return replace(spec, name=f"{spec.name}-{peer_of(spec.cluster) or spec.cluster}")
 
 
-def preserved_fields(row: Mapping[str, Any]) -> dict[str, Any]:
+def preserved_fields(row: AgentServiceRow) -> dict[str, Any]:
     """Return the fields that the sidecar's own registration keeps."""
     proxy = row.get("Proxy") or {}
-    fields = {key: row.get(key) for key in PRESERVED_FIELDS}
+    fields: dict[str, Any] = {key: row.get(key) for key in PRESERVED_FIELDS}
     fields["TaggedAddresses"] = _own_tags(row)
     fields["Proxy"] = {key: proxy[key] for key in ("Mode", "TransparentProxy") if proxy.get(key)}
     return {key: value for key, value in fields.items() if value}
 
 
-def _own_tags(row: Mapping[str, Any]) -> dict[str, Any]:
+def _own_tags(row: AgentServiceRow) -> dict[str, Any]:
     """Return the tagged addresses, except those that the agent derives from an address and port that may change."""
     derived = {"Address": row.get("Address"), "Port": row.get("Port") or 0}
     tags = row.get("TaggedAddresses") or {}
     return {name: tag for name, tag in tags.items() if not (name.endswith(("_ipv4", "_ipv6")) and tag == derived)}
 
 
-def _upstream(where: str, row: Mapping[str, Any]) -> UpstreamSpec:
+def _upstream(where: str, row: UpstreamRow) -> UpstreamSpec:
     kind = row.get("DestinationType") or "service"
     host = str(row.get("LocalBindAddress") or LOOPBACK)
     if kind != "service":
@@ -93,16 +96,15 @@ def _upstream(where: str, row: Mapping[str, Any]) -> UpstreamSpec:
     )
 
 
-def fetch_registration(api: ApiClient, instance: str) -> dict[str, Any] | None:
+def fetch_registration(api: ApiClient, instance: str) -> AgentServiceRow | None:
     """Return the agent's registration of a service, None when there is none."""
-    response = api.get(f"/v1/agent/service/{quote(instance)}", allow_404=True)
-    return None if response.status == 404 else response.json()
+    return api.agent.service(instance).find()
 
 
-def fetch_sidecar(api: ApiClient, instance: str) -> dict[str, Any] | None:
+def fetch_sidecar(api: ApiClient, instance: str) -> AgentServiceRow | None:
     """Return the registration of an instance's sidecar, or None if it does not exist or the token may not read it."""
     sidecar_id = instance + SIDECAR_SUFFIX
-    row: dict[str, Any] | None = api.get("/v1/agent/services").json().get(sidecar_id)
+    row = api.agent.services().fetch().get(sidecar_id)
     if row is None:
         return None
     proxy = row.get("Proxy") or {}

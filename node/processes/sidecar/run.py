@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 import proxy.net.light_aiohttp  # noqa: F401 - before the other modules import aiohttp
-from node.api.client.client import ApiClient, quote
+from node.api.client.client import ROUTES, ApiClient
 from node.api.client.errors import Rejected
 from node.processes.sidecar.agent_stream import agent_endpoint, open_stream, run_check
 from node.processes.sidecar.app_checks import keep_passing
@@ -39,6 +39,9 @@ from proxy.transparent.app_namespace import AppNamespace
 from proxy.workers.supervisor import WorkerGroup
 from raftstate.model.proxy.sidecar import SidecarUpdate
 from raftstate.user_errors import UserFacingError
+
+ROUTES.load_subjects()
+
 
 DEREGISTER_WAIT_S = 3.0
 IDLE_POLL_S = 0.25
@@ -382,9 +385,7 @@ class Runner:
         # Deregistering an instance also deregisters its sidecar.
         service_id = self.plan.service_id if self.plan.deregister_app else self.plan.sidecar_id
         try:
-            self.api.copy_with(wait_s=DEREGISTER_WAIT_S).put(
-                f"/v1/agent/service/deregister/{quote(service_id)}", params={"holder": str(os.getpid())}
-            )
+            self.api.copy_with(wait_s=DEREGISTER_WAIT_S).agent.deregister_service(service_id, holder=os.getpid())
         except UserFacingError as error:
             if isinstance(error, Rejected) and error.status in (404, 409):
                 return  # already deregistered, perhaps with its service, or taken over by another process

@@ -9,8 +9,9 @@ from typing import Any, Unpack
 import msgspec
 
 from node.api.client.address import DEFAULT_ADDRESS
-from node.api.client.client import DEFAULT_WAIT_S, ApiClient, ClientOptions, Request, Response, quote
+from node.api.client.client import DEFAULT_WAIT_S, ApiClient, ClientOptions, Request
 from node.api.client.errors import NoAgent, NoLeader, OutcomeUnknown, Rejected
+from node.api.client.response import Response
 from node.api.client.tls_settings import TlsSettings
 from proxy.logs.console import note, print_status
 from raftstate.backoff import Backoff
@@ -67,7 +68,7 @@ class RetryingApi(ApiClient):
 
     def _request_with_retries(
         self, request: Request, accepted: tuple[int, ...], *, once: bool = False, blocking_wait_s: float = 0.0
-    ) -> Response:
+    ) -> Response[Any]:
         deadline = time.monotonic() + self.retry_for_s
         logged_errors = set[type]()
         backoff = Backoff(BACKOFF_MIN_S, BACKOFF_MAX_S, factor=1.6, jitter=0.0)
@@ -113,8 +114,7 @@ class Startup(Wire, frozen=True):
 
 def fetch_startup(api: ApiClient, service: str, instance: str) -> Startup:
     """Fetch the startup data from the agent. Raises UserFacingError."""
-    response = api.get(f"/v1/agent/connect/startup/{quote(service)}", {"instance": instance}, allow_404=True)
-    return msgspec.convert(response.json(), Startup) if response.status == 200 else Startup()
+    return msgspec.convert(api.agent.sidecar_startup(service, instance).find() or {}, Startup)
 
 
 def with_short_timeout(api: ApiClient) -> ApiClient:

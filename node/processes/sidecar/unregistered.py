@@ -22,7 +22,7 @@ def await_registration(api: ApiClient, instance: str) -> None:
     if get_predecessor() is not None or fetch_registration(api, sidecar_id) is not None:
         return
     polls = 0
-    while sidecar_id not in api.get("/v1/agent/services").json():  # the agent would log each 404
+    while sidecar_id not in api.agent.services().fetch():  # the agent would log each 404
         if polls == STARTUP_POLLS:
             _become_idle(instance)
         polls += 1

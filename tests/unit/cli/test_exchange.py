@@ -9,9 +9,9 @@ import pytest
 
 from node.api.client import exchange
 from node.api.client.address import AgentAddress
-from node.api.client.client import Response
 from node.api.client.errors import ApiError
 from node.api.client.exchange import HttpError, ResponseStream, send_request
+from node.api.client.response import Response
 from raftstate.user_errors import UsageError
 from tests.support.mutations import mutations
 

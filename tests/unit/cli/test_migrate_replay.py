@@ -5,15 +5,16 @@ from __future__ import annotations
 import json
 import os
 from pathlib import Path
-from unittest.mock import Mock
 
 import msgspec
 
+from cli.api.client import Api
 from cli.commands.migrate.replay import replay_registrations
 from node.agent.store import SavedService
 from node.config.definitions.services_and_checks import ServiceDefinition
 from node.host.files import file_name, write_private
 from node.migration.adoption import MARKER
+from tests.support import fake_agent
 
 
 def test_what_an_application_has_renewed_in_consul_is_left_alone(tmp_path: Path) -> None:
@@ -27,8 +28,8 @@ def test_what_an_application_has_renewed_in_consul_is_left_alone(tmp_path: Path)
         path = tmp_path / "services" / name
         write_private(path, json.dumps({"Service": {"ID": name, "Service": name, "Tags": ["standby"]}}).encode())
         os.utime(path, (written_at, written_at))
-    consul = Mock()
-    consul.get().json.return_value = {}
-    replay_registrations(consul, tmp_path, tmp_path, "host")
-    assert [call.args[1]["ID"] for call in consul.put.call_args_list] == ["outdated"]
-    assert [call.args[1] for call in consul.write.call_args_list] == ["/v1/agent/service/deregister/removed"]
+    with fake_agent.agent(lambda number, path: (200, b"{}")) as consul:
+        replay_registrations(Api(consul.address), tmp_path, tmp_path, "host")
+    writes = [path for method, path, _ in consul.requests if method == "PUT"]
+    assert writes == ["/v1/agent/service/deregister/removed", "/v1/agent/service/register"]
+    assert [json.loads(body)["ID"] for body in consul.bodies if body] == ["outdated"]

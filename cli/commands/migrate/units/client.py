@@ -77,7 +77,7 @@ class ClientUnits:
         yield from map(one_line, config_messages({}, list(self._as_reported(self._host).warnings())))
 
     def _as_reported(self, host: ConsulHost) -> ConsulHost:
-        return host.as_reported(self.agent.get("/v1/agent/self").json()["DebugConfig"])
+        return host.as_reported(self.agent.agent.info().fetch()["DebugConfig"])
 
     def require_reversible(self) -> None:
         directories = [Path(name) for name in self._record.config_dirs]
@@ -118,7 +118,7 @@ class ClientUnits:
     def _require_same_default(self, host: ConsulHost, expected: str) -> None:
         """Consul's agent applies its own default to its sidecars' calls, so the move could begin to deny some."""
         own = host.translated().tables["cluster"]["default_intention_policy"]
-        services = self.agent.get("/v1/agent/services").json().values()
+        services = self.agent.agent.services().fetch().values()
         if own != expected and any(service.get("Kind") == KIND_CONNECT_PROXY for service in services):
             raise CliError(
                 f"calls without an intention get {own} from this host's files, but {expected} from the servers', "
@@ -127,7 +127,7 @@ class ClientUnits:
             )
 
     def _join_flags(self) -> list[str]:
-        members = self.agent.get("/v1/agent/members").json()
+        members = self.agent.agent.members().fetch()
         servers = [row for row in members if row["Tags"].get("role") == "consul" and row["Status"] == _MEMBER_ALIVE]
         if not servers:
             raise CliError("Consul's agent lists no server: pass a management token with -token-file")
@@ -175,11 +175,11 @@ class ClientUnits:
         stand_ins.restore(*self._record.sidecar_units.values())
 
     def _unavailable(self) -> str:
-        self.agent.get("/v1/agent/self")
+        self.agent.agent.info().send()
         return ""
 
 
 def _ensure_policy(consul: Api) -> None:
-    if all(row["Name"] != HOST_POLICY for row in consul.get("/v1/acl/policies").json()):
+    if all(row["Name"] != HOST_POLICY for row in consul.acl.policies.all().fetch()):
         policy = {"Name": HOST_POLICY, "Description": "Lets root on a Lictor host read the catalog"}
-        consul.put("/v1/acl/policy", policy | {"Rules": _HOST_RULES})
+        consul.acl.policies.create(policy | {"Rules": _HOST_RULES})

@@ -23,7 +23,6 @@ from cli.commands.setup.tokens import create_management_token
 from cli.commands.setup.units import AGENT_UNIT, BACKUP_UNIT, Systemd, Unit
 from cli.errors import CliError, PermanentError, UserFacingError
 from cli.terminal.output import note, one_line
-from node.api.client.client import quote
 from node.errors import NodeError
 from node.host.files import remove
 from node.migration.clusters import Lictor, wait_for
@@ -184,16 +183,16 @@ class Follower:
             wait_for(self._unpublished, SYNC_WAIT_S)
         except UserFacingError as error:
             note(f"Warning: {error}")
-        own_api().put("/v1/catalog/deregister", {"Node": copy_name(self._record.node)})
+        own_api().catalog.deregister(copy_name(self._record.node))
 
     def _unpublished(self) -> str:
         api = own_api()
 
         def services(node: str) -> set[str]:
-            found = api.get(f"/v1/catalog/node/{quote(node)}").json()
+            found = api.catalog.node(node).fetch()
             return set(found["Services"] or ()) if found else set()
 
-        registered = set(api.get("/v1/agent/services").json())
+        registered = set(api.agent.services().fetch())
         missing = (services(copy_name(self._record.node)) & registered) - services(self._record.node)
         if missing:
             return f"the catalog lacks these services, so check their tokens: {', '.join(sorted(missing))}"

@@ -26,7 +26,6 @@ from cli.commands.setup.directory import as_owner
 from cli.commands.setup.units import AGENT_UNIT
 from cli.errors import CliError, Rejected, UserFacingError
 from cli.terminal.output import echo, note
-from node.api.client.client import quote
 from node.backend.protocol.migration_rpcs import Part
 from node.migration.clusters import Consul, Lictor, wait_for
 from node.migration.conclusion import EXIT_WAIT_S
@@ -125,12 +124,12 @@ def _awaited_servers() -> str:
     api = own_api()  # this host's token changes meanwhile
     servers = []
     for name in Lictor(api).status().awaited_servers:
-        checks = api.get(f"/v1/health/node/{quote(name)}").json()
+        checks = api.health.node_checks(name).fetch()
         if any(check["CheckID"] == SERF_HEALTH and check["Status"] == PASSING for check in checks):
             servers.append(name)
         else:
             note(f"Warning: {name} is down. It takes over from Consul when it is back")
-            api.put("/v1/catalog/deregister", {"Node": copy_name(name)})
+            api.catalog.deregister(copy_name(name))
     return f"{', '.join(servers)} must take over from Consul" if servers else ""
 
 

@@ -27,7 +27,6 @@ from node.config.settings import is_loopback
 from node.host.addresses import connection_error
 from node.host.files import read_json_file
 from node.host.host_tokens import MANAGEMENT, read_token, save_tokens
-from node.migration.mirror.trust import ROOTS_PATH
 from raftstate.model.rows.acl import MANAGEMENT_ID
 from raftstate.model.values.address import host_port, split_host_port
 
@@ -62,7 +61,7 @@ def _server_overrides(host: ConsulHost, consul: Api, node: str) -> settings.Conf
     overrides = {"node_name": node, "ports": {"server": host.parsed.integer("ports.server", 8300) + PORT_OFFSET}}
     if not has_mesh(consul):
         return overrides
-    cluster_id = consul.get(ROOTS_PATH).json()["TrustDomain"].removesuffix(".consul")
+    cluster_id = consul.ca.roots().fetch()["TrustDomain"].removesuffix(".consul")
     return overrides | settings.nested("connect.ca_config.cluster_id", cluster_id)
 
 
@@ -77,7 +76,7 @@ def start_beside(host: ConsulHost, token: str) -> tuple[Record, list[Peer]]:
     has_acls = host.parsed.boolean("acl.enabled")
     if has_acls:
         _require_management(consul)
-    agent = consul.get("/v1/agent/self").json()
+    agent = consul.agent.info().fetch()
     host = host.as_reported(agent["DebugConfig"])
     host = host.with_overrides(_server_overrides(host, consul, agent["Config"]["NodeName"]))
     for message in config_messages({}, list(host.warnings())):
@@ -119,8 +118,8 @@ def _start_units(host: ConsulHost, record: Record, peers: list[Peer], secret: st
 
 
 def _require_management(consul: Api) -> None:
-    response = consul.get("/v1/acl/token/self", accepted=(403,))
-    links = response.json().get("Policies") if response.status == 200 else None
+    token = consul.acl.own_token().find(absent=(403,))
+    links = token.get("Policies") if token else None
     if all(link["ID"] != MANAGEMENT_ID for link in links or ()):
         raise CliError("this needs a management token of Consul: pass one with -token-file or CONSUL_HTTP_TOKEN")
 
@@ -128,7 +127,7 @@ def _require_management(consul: Api) -> None:
 def _peers(host: ConsulHost, consul: Api) -> list[Peer]:
     join_port = host.parsed.integer("ports.serf_lan", 8301) + PORT_OFFSET
     peers = []
-    for server in consul.get("/v1/operator/raft/configuration").json()["Servers"]:
+    for server in consul.raft.configuration().fetch()["Servers"]:
         address, rpc_port = split_host_port(server["Address"])
         peers.append(Peer(server["Node"], address, rpc_port + PORT_OFFSET, join_port))
     return sorted(peers)
@@ -142,7 +141,7 @@ def _endpoints(host: ConsulHost, consul: Api, peers: list[Peer]) -> tuple[Endpoi
         endpoints = tuple(Endpoint(f"{scheme}://{host_port(peer.address, port)}", tls) for peer in peers)
         try:
             for endpoint in endpoints:
-                endpoint.api(consul.token).get("/v1/status/leader")
+                endpoint.api(consul.token).raft.leader().send()
         except UserFacingError as error:
             problem = problem or one_line(error)
         else:

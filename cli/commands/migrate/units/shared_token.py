@@ -16,23 +16,23 @@ ACCESSOR_ID = "6c696374-6f72-4d69-8772-6174696f6e00"
 
 def ensure_in_consul(consul: Api) -> str:
     """Create the token unless it exists, and return its secret. Raises UserFacingError."""
-    path = f"/v1/acl/token/{ACCESSOR_ID}"
-    if consul.get(path, {"consistent": ""}, accepted=(403, 404)).status != 200:
+    stored = consul.acl.tokens.by_id(ACCESSOR_ID, {"consistent": ""})
+    if stored.send(accepted=(403, 404)).status != 200:
         token = {"AccessorID": ACCESSOR_ID, "Description": "lictor migrate", "Policies": [{"ID": MANAGEMENT_ID}]}
         with suppress(Rejected):  # another server's host was faster
-            consul.put("/v1/acl/token", token)
-    return str(consul.get(path, {"consistent": ""}).json()["SecretID"])
+            consul.acl.tokens.create(token)
+    return stored.fetch()["SecretID"]
 
 
 def delete_if_unused(lictor: Api, secret: str) -> None:
     """Delete the token if every server has its own. Raises UserFacingError."""
-    servers = lictor.get("/v1/operator/raft/configuration").json()["Servers"]
-    descriptions = {row.get("Description") for row in lictor.get("/v1/acl/tokens").json()}
+    servers = lictor.raft.configuration().fetch()["Servers"]
+    descriptions = {row.get("Description") for row in lictor.acl.tokens.all().fetch()}
     if all(token_description(server["Node"], MANAGEMENT) in descriptions for server in servers):
         with suppress(Rejected):  # another server's host was faster
-            lictor.write("DELETE", f"/v1/acl/token/{accessor_id_in(lictor, secret)}")
+            lictor.acl.tokens.delete(accessor_id_in(lictor, secret))
 
 
 def accessor_id_in(lictor: Api, secret: str) -> str:
     """Return the token's accessor ID in Lictor. Raises UserFacingError."""
-    return str(lictor.copy_with(token=secret).get("/v1/acl/token/self").json()["AccessorID"])
+    return str(lictor.copy_with(token=secret).acl.own_token().fetch()["AccessorID"])

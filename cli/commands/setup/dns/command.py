@@ -92,7 +92,7 @@ def _upgrade(args: Args) -> bool:
 
 def _set_up(args: Args) -> bool:
     resolver = resolvers.active_resolver()
-    settings = Api.of(args).get("/v1/agent/self").json()["DebugConfig"]
+    settings = Api.of(args).agent.info().fetch()["DebugConfig"]
     forwarding = Forwarding.of(settings)
     _reject_loops(resolver, settings["DNSRecursors"])
     current = resolvers.current_files()

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from enum import Enum
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 from cli.errors import CliError
 from node.host.dns_forwarding import (
@@ -22,6 +22,10 @@ from node.host.dns_forwarding import (
     RESOLVED_FILE,
 )
 from raftstate.model.values.address import host_port, split_host_port
+
+if TYPE_CHECKING:
+    from node.api.client.results import AgentDebugConfig
+
 
 LINK_ADDRESS = "169.254.86.53/32"
 """systemd-resolved ignores a link without an address."""
@@ -62,7 +66,7 @@ class Forwarding:
     domains: tuple[str, ...]
 
     @classmethod
-    def of(cls, settings: Mapping[str, Any]) -> Forwarding:
+    def of(cls, settings: AgentDebugConfig) -> Forwarding:
         """Read an agent's ``DebugConfig``. Raises UserFacingError.
 
         The values go into files that root runs, so an unprivileged agent must not be able to choose their text.

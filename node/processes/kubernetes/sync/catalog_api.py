@@ -5,19 +5,27 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Generic, TypeVar
 
 import msgspec
 
-from node.api.client.client import ApiClient, error_for
+from node.api.client.client import ROUTES, ApiClient, error_for
 from node.api.client.errors import NoAgent, Rejected
+from node.api.client.subject import Body, Read, quote
+from node.api.client.subjects.agent import CHECK_UPDATE_PATH
+from node.api.client.subjects.catalog import TXN_PATH
+from node.api.client.subjects.kubernetes import CLUSTER_IPS_PATH, KUBERNETES_SERVICES_PATH
 from node.processes.kubernetes.errors import IntegrationError
 from proxy.net.light_aiohttp import aiohttp
 from raftstate.backoff import Backoff
 from raftstate.model.reason_codes import REASON_HEADER
+from raftstate.model.rows.kubernetes import KubernetesService
 from raftstate.user_errors import UserFacingError
+
+ROUTES.load_subjects()
+
 
 log = logging.getLogger("lictor.kubernetes")
 
@@ -46,15 +54,35 @@ class Catalog:
             raise error_for(response.status, content, response.headers.get(REASON_HEADER))
         return content, int(response.headers.get("X-Consul-Index", 0))
 
-    async def get(self, path: str, kind: type[T], **params: str) -> tuple[T, int]:
+    async def get(self, read: Read[object], kind: type[T], **params: str) -> tuple[T, int]:
         """Return a decoded result and its index."""
-        content, index = await self._request("GET", path, None, params)
+        content, index = await self._request("GET", read.path, None, dict(read.params) | params)
         try:
             return msgspec.json.decode(content, type=kind), index
         except msgspec.DecodeError as error:
-            raise IntegrationError(f"cannot parse {path}: {error}") from None
+            raise IntegrationError(f"cannot parse {read.path}: {error}") from None
 
-    async def put(self, path: str, body: object) -> None:
+    async def transact(self, operations: Sequence[Body]) -> None:
+        """Apply all operations on the catalog, or none."""
+        await self._put(TXN_PATH, operations)
+
+    async def put_services(self, cluster: str, services: Sequence[KubernetesService]) -> None:
+        """Store some of a cluster's Services."""
+        await self._put(KUBERNETES_SERVICES_PATH, {"Cluster": cluster, "Services": services})
+
+    async def remove_services(self, cluster: str, keys: Sequence[tuple[str, str]]) -> None:
+        """Delete Services by namespace and name."""
+        await self._put(KUBERNETES_SERVICES_PATH, {"Cluster": cluster, "Removed": keys})
+
+    async def put_cluster_ips(self, service: str, cluster: str, routes: Sequence[object]) -> None:
+        """Replace a cluster's ClusterIP ports that are routed to a service."""
+        await self._put(CLUSTER_IPS_PATH, {"Service": service, "Cluster": cluster, "Routes": routes})
+
+    async def update_check(self, id: str, status: str, output: str) -> None:
+        """Set the result of a TTL check."""
+        await self._put(f"{CHECK_UPDATE_PATH}/{quote(id)}", {"Status": status, "Output": output})
+
+    async def _put(self, path: str, body: object) -> None:
         """Write once, without retries."""
         await self._request("PUT", path, body, {})
 
@@ -70,9 +98,9 @@ async def connect(api: ApiClient) -> AsyncIterator[Catalog]:
 class Watch(Generic[T]):
     """The latest result of a blocking query. ``on_change`` is called after it changes, fails or recovers."""
 
-    def __init__(self, catalog: Catalog, path: str, kind: type[T], on_change: Callable[[], None]) -> None:
+    def __init__(self, catalog: Catalog, read: Read[object], kind: type[T], on_change: Callable[[], None]) -> None:
         self._catalog = catalog
-        self._path = path
+        self._read = read
         self._kind = kind
         self._on_change = on_change
         self.value: T | None = None
@@ -90,7 +118,7 @@ class Watch(Generic[T]):
             before = (self.value, self.error)
             try:
                 params = {"index": str(index), "wait": f"{WAIT_S}s"} if index else {}
-                self.value, latest = await self._catalog.get(self._path, self._kind, **params)
+                self.value, latest = await self._catalog.get(self._read, self._kind, **params)
                 index = max(latest, 1) if latest >= index else 0
                 self.error = ""
                 backoff.reset()

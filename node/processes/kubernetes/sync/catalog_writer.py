@@ -7,6 +7,7 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
+from node.api.client.client import ROUTES
 from node.api.client.errors import Rejected
 from node.backend.protocol.levels import LEVEL_REASONS
 from node.backend.selection.external_checks import EXTERNAL_NODE
@@ -29,7 +30,6 @@ log = logging.getLogger("lictor.kubernetes")
 OWNER_META = "k8s-cluster-uid"
 """The node metadata key for the UID of the cluster's ``kube-system`` namespace."""
 PROBLEMS_SHOWN = 3
-_SERVICES = "/v1/internal/kubernetes/services"
 _BATCH = TXN_OPERATIONS_MAX // 2
 
 
@@ -73,17 +73,17 @@ class CatalogWriter:
 
     async def load(self) -> None:
         """Read what the catalog has, and create the node if it is missing. Raises NameTaken."""
-        rows, _ = await self._catalog.get(f"/v1/catalog/node-services/{self.node}", _NodeServices)
+        rows, _ = await self._catalog.get(ROUTES.catalog.node_services(self.node), _NodeServices)
         if rows.node is None:
             meta = {EXTERNAL_NODE: "true", "external-source": "kubernetes", CLUSTER_META: self._cluster}
             node = {"Node": self.node, "Address": LOOPBACK, "Meta": meta | {OWNER_META: self._owner}}
-            await self._catalog.put("/v1/txn", [{"Node": {"Verb": "cas", "Node": node}}])
+            await self._catalog.transact([{"Node": {"Verb": "cas", "Node": node}}])
         elif (rows.node.meta or {}).get(OWNER_META) != self._owner:
             raise NameTaken(
                 f"the node {self.node} belongs to another Kubernetes cluster: choose another name, or deregister "
                 "that node if its cluster is gone"
             )
-        checks, _ = await self._catalog.get(f"/v1/health/node/{self.node}", list[_Check])
+        checks, _ = await self._catalog.get(ROUTES.health.node_checks(self.node), list[_Check])
         readiness = {item.check_id.removeprefix(READY_CHECK): item.status == PASSING for item in checks}
         self._reported = {
             item.check_id.removeprefix(NODE_WARNING): item.output
@@ -99,7 +99,7 @@ class CatalogWriter:
             self._stored = await self._read_services()
         wanted = self.plan.rows
         if removed := sorted(self._stored.keys() - wanted.keys()):
-            await self._catalog.put(_SERVICES, {"Cluster": self._cluster, "Removed": removed})
+            await self._catalog.remove_services(self._cluster, removed)
         changed = [row for key, row in wanted.items() if row != self._stored.get(key)]
         for start in range(0, len(changed), _BATCH):
             await self._put_services(changed[start : start + _BATCH])
@@ -108,15 +108,15 @@ class CatalogWriter:
     async def _put_services(self, rows: Sequence[KubernetesService]) -> None:
         """Until an upgrade is finalized, omit what 0.6.0 cannot store. It is tried again after each `load`."""
         try:
-            await self._catalog.put(_SERVICES, {"Cluster": self._cluster, "Services": rows})
+            await self._catalog.put_services(self._cluster, rows)
         except Rejected as error:
             if error.reason not in LEVEL_REASONS:
                 raise
             older = [without_endpoint_targets(row) for row in rows]
-            await self._catalog.put(_SERVICES, {"Cluster": self._cluster, "Services": older})
+            await self._catalog.put_services(self._cluster, older)
 
     async def _read_services(self) -> dict[Key, KubernetesService]:
-        summaries, _ = await self._catalog.get(_SERVICES, list[ServiceSummary])
+        summaries, _ = await self._catalog.get(ROUTES.kubernetes.services(), list[ServiceSummary])
         own = [item for item in summaries if item.service.cluster == self._cluster]
         self._clashes = [item.clash for item in own if item.clash]
         rows = (replace(item.service, create_index=0, modify_index=0) for item in own)
@@ -133,12 +133,12 @@ class CatalogWriter:
     async def _write(self, changes: Sequence[Change]) -> None:
         """Write one transaction. If it is invalid, halve it, so that one Service cannot block the others."""
         try:
-            await self._catalog.put("/v1/txn", [item for change in changes for item in change.operations(self.node)])
+            await self._catalog.transact([item for change in changes for item in change.operations(self.node)])
         except Rejected as error:
             if error.status not in (400, 409, 413):
                 raise
             # This fails if the node was deregistered, which is no fault of these instances.
-            await self._catalog.put("/v1/txn", [{"Node": {"Verb": "get", "Node": {"Node": self.node}}}])
+            await self._catalog.transact([{"Node": {"Verb": "get", "Node": {"Node": self.node}}}])
             if changes[1:]:
                 await self._write(changes[: len(changes) // 2])
                 await self._write(changes[len(changes) // 2 :])
@@ -159,8 +159,7 @@ class CatalogWriter:
         # A ClusterIP that moves to another service is added there first, so that it always has a route.
         for service in sorted(changes, key=lambda name: len(rows[name].routes) - len(changes[name])):
             routes = sorted(changes[service], key=lambda route: (route.address, route.port))
-            body = {"Service": service, "Cluster": self._cluster, "Routes": routes}
-            await self._catalog.put("/v1/internal/service-cluster-ips", body)
+            await self._catalog.put_cluster_ips(service, self._cluster, routes)
             log.info("%d ClusterIP ports are routed to %s", len(routes), service)
             others = (route for route in rows[service].routes if route.cluster != self._cluster)
             rows[service] = replace(rows[service], routes=changes[service].union(others))
@@ -180,7 +179,7 @@ class CatalogWriter:
                     "Verb": "set" if text else "delete",
                     "Check": check | {"Status": WARNING, "Output": text},
                 }
-                await self._catalog.put("/v1/txn", [{"Check": operation}])
+                await self._catalog.transact([{"Check": operation}])
                 self._reported[name] = text
 
 

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Collection, Iterable
 from functools import partial
 
-from node.api.client.client import quote
+from node.api.client.client import ROUTES
 from node.processes.kubernetes.annotations import Invalid
 from node.processes.kubernetes.api import CONFLICT, NOT_FOUND, Kubernetes, KubernetesError
 from node.processes.kubernetes.objects import EndpointSlice, Service
@@ -60,8 +60,8 @@ class KubernetesWriter:
                 self._watches.pop(name)[1].cancel()
                 self._dirty.add(name)
             else:
-                path = f"/v1/health/service/{quote(name)}"
-                watch = Watch(self._catalog, path, list[Health], partial(self._on_change, name))
+                read = ROUTES.health.service(name)
+                watch = Watch(self._catalog, read, list[Health], partial(self._on_change, name))
                 self._watches[name] = watch, self.tasks.spawn(watch.run())
         for name in sorted(self._dirty):
             self._dirty.remove(name)

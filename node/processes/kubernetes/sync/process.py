@@ -12,7 +12,7 @@ import time
 from dataclasses import dataclass
 from typing import Any
 
-from node.api.client.client import ApiClient, quote
+from node.api.client.client import ROUTES, ApiClient
 from node.backend.selection.server_names import SERVER_SERVICE
 from node.processes.kubernetes.api import Kubernetes, KubernetesError, Mirror, in_cluster
 from node.processes.kubernetes.enrollment import instance_id, is_unenrolled
@@ -83,12 +83,10 @@ class Sync:
         self._changed = asyncio.Event()
         self._view = ClusterView(kubernetes, self._changed)
         self._node = SYNC_PREFIX + selection.cluster
-        self._replicas = Watch(catalog, f"/v1/health/service/{self._node}", list[_Replica], self._changed.set)
-        self._addresses = Watch(catalog, "/v1/internal/service-virtual-ips", list[AddressRow], self._changed.set)
-        self._names = Watch(catalog, "/v1/catalog/services", dict[str, list[str] | None], self._changed.set)
-        self._clusters = Watch(
-            catalog, "/v1/internal/kubernetes/clusters", list[KubernetesCluster], self._changed.set
-        )
+        self._replicas = Watch(catalog, ROUTES.health.service(self._node), list[_Replica], self._changed.set)
+        self._addresses = Watch(catalog, ROUTES.kubernetes.virtual_addresses(), list[AddressRow], self._changed.set)
+        self._names = Watch(catalog, ROUTES.catalog.services(), dict[str, list[str] | None], self._changed.set)
+        self._clusters = Watch(catalog, ROUTES.kubernetes.clusters(), list[KubernetesCluster], self._changed.set)
         """Not one of the sources, because it fails while this node's agent or the servers run 0.5.0."""
         self._sources: list[Mirror[Any] | Watch[Any]] = [*self._view.mirrors, self._replicas, self._addresses]
         self._sources += [self._names] if export.tag else []
@@ -116,8 +114,7 @@ class Sync:
                 healthy_at = time.monotonic()
             status, output = (CRITICAL, error) if time.monotonic() - healthy_at > GRACE_S else (PASSING, "running")
             try:
-                body = {"Status": status, "Output": output}
-                await self._catalog.put(f"/v1/agent/check/update/{quote(_check_id())}", body)
+                await self._catalog.update_check(_check_id(), status, output)
             except UserFacingError as failure:
                 if is_unenrolled(failure):
                     raise IntegrationError("this pod's registration or its ACL token no longer exists") from None

@@ -12,7 +12,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 
-from node.api.client.client import quote
 from node.api.client.errors import Rejected
 from node.processes.sidecar.errors import SidecarError
 from node.processes.sidecar.ports import AutoPortSockets
@@ -24,7 +23,7 @@ from proxy.logs.backlog import LogBacklog
 from proxy.logs.console import one_line
 from proxy.logs.sidecar_logs import log_as
 from raftstate.backoff import Backoff
-from raftstate.model.proxy.local_sidecars import START_ERROR_PATH, LocalSidecar
+from raftstate.model.proxy.local_sidecars import LocalSidecar
 from raftstate.model.rows.catalog import SIDECAR_SUFFIX
 from raftstate.user_errors import UserFacingError
 
@@ -188,15 +187,15 @@ class Member:
     def _tell_agent(self, sidecar: LocalSidecar, error: str) -> None:
         """Report a failure for ``status`` and ``logs``. If the sidecar's token cannot do that, report the token."""
         tokens = self._settings.tokens
-        path = f"{START_ERROR_PATH}/{quote(sidecar.instance + SIDECAR_SUFFIX)}"
+        sidecar_id = sidecar.instance + SIDECAR_SUFFIX
         with suppress(UserFacingError):  # the next attempt reports it again
             with suppress(Rejected):
                 api = tokens.for_sidecar(sidecar.service, sidecar.instance)[0]
-                api.copy_with(wait_s=REPORT_TIMEOUT_S).put(path, {"Error": error})
+                api.copy_with(wait_s=REPORT_TIMEOUT_S).agent.report_start_error(sidecar_id, error)
                 return
             for api in tokens.for_listing():
                 with suppress(Rejected):
-                    api.copy_with(wait_s=REPORT_TIMEOUT_S).put(path, {})
+                    api.copy_with(wait_s=REPORT_TIMEOUT_S).agent.report_start_error(sidecar_id, None)
                     return
 
     def _reason_to_leave(self, sidecar: LocalSidecar) -> str:

@@ -16,7 +16,7 @@ from node.api.client.errors import NoLeader, Rejected
 from node.processes.sidecar.errors import SidecarError
 from node.processes.sidecar.shared.tokens import TokenSource
 from raftstate.backoff import Backoff
-from raftstate.model.proxy.local_sidecars import LOCAL_SIDECARS_PATH, LocalSidecar
+from raftstate.model.proxy.local_sidecars import LocalSidecar
 from raftstate.user_errors import UserFacingError
 
 log = logging.getLogger("lictor.proxy")
@@ -115,9 +115,8 @@ class Registrations:
 def _list(api: ApiClient, known_hash: str = "") -> Listing:
     """Return the sidecars; with ``known_hash``, once they have changed or the wait is over."""
     params = {"hash": known_hash, "wait": f"{BLOCKING_WAIT_S:g}s"} if known_hash else {}
-    response = api.copy_with(wait_s=ATTEMPT_TIMEOUT_S).get(
-        LOCAL_SIDECARS_PATH, params, allow_404=True, blocking_wait_s=BLOCKING_WAIT_S if known_hash else 0.0
-    )
+    read = api.copy_with(wait_s=ATTEMPT_TIMEOUT_S).agent.sidecars()
+    response = read.send(params, accepted=(404,), takes_s=BLOCKING_WAIT_S if known_hash else 0.0)
     if response.status == 404:
         raise _AgentTooOld("the agent runs a release without the shared proxy: upgrade it, or run separate sidecars")
     rows = msgspec.json.decode(response.body, type=list[LocalSidecar])

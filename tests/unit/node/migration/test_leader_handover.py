@@ -20,7 +20,7 @@ def test_a_handover_is_cancelled_if_the_leader_cannot_see_every_consul_server(
     monkeypatch.setattr(handover, "ConsulCatalog", lambda consul: catalog)
     monkeypatch.setattr(leader_handover, "loaded", Mock(side_effect=AssertionError("requests were paused")))
     reachable = Mock()
-    reachable.get.return_value.json.return_value = {"Config": {"NodeName": "consul-1"}}
+    reachable.agent.info().fetch.return_value = {"Config": {"NodeName": "consul-1"}}
     consul = Mock()
     consul.at.return_value.running.return_value = [reachable]
     lictor = Mock()

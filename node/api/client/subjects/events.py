@@ -1,0 +1,22 @@
+"""User events."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, cast
+
+from node.api.client.subject import Params, Read, Subject, quote
+
+if TYPE_CHECKING:
+    from node.api.client.results import Event
+
+
+class Events(Subject):
+    """``api.events``."""
+
+    def recent(self) -> Read[list[Event]]:
+        """The events that the agent remembers."""
+        return self._read("/v1/event/list")
+
+    def fire(self, name: str, payload: bytes | None, filters: Params) -> Event:
+        """Send an event to the agents that match ``filters``."""
+        return cast("Event", self._call("PUT", f"/v1/event/fire/{quote(name)}", payload, filters))

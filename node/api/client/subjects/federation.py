@@ -1,0 +1,41 @@
+"""Links to other datacenters, and replication."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, cast
+
+from node.api.client.subject import FEDERATION_CHANGE_S, Read, Subject, switches
+
+if TYPE_CHECKING:
+    from node.api.client.results import DiscardedRow, FederationResponse, Promotion, ReplicationStatus
+
+
+_FEDERATION = "/v1/operator/federation"
+
+
+class Federation(Subject):
+    """``api.federation``."""
+
+    def status(self) -> Read[FederationResponse]:
+        """The state of the links, and of replication."""
+        return self._read(_FEDERATION)
+
+    def promote(self) -> Promotion:
+        """Make this datacenter the primary."""
+        return cast("Promotion", self._call("PUT", f"{_FEDERATION}/promote", takes_s=FEDERATION_CHANGE_S))
+
+    def replicate(self, *, replace: bool) -> ReplicationStatus:
+        """Start replicating. With ``replace``, objects that differ from the primary's are overwritten."""
+        params = switches("true", replace=replace)
+        return cast(
+            "ReplicationStatus",
+            self._call("PUT", f"{_FEDERATION}/replicate", params=params, takes_s=FEDERATION_CHANGE_S),
+        )
+
+    def discarded(self) -> Read[list[DiscardedRow]]:
+        """The changes that replication has overwritten."""
+        return self._read(f"{_FEDERATION}/discarded")
+
+    def clear_discarded(self) -> int:
+        """Forget those changes, and return their number."""
+        return cast("int", self._call("DELETE", f"{_FEDERATION}/discarded"))

@@ -1,0 +1,51 @@
+"""The cluster's settings, upgrades, load and audit log."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, cast
+
+from node.api.client.subject import Params, Read, Subject
+
+if TYPE_CHECKING:
+    from node.api.client.results import FinalizeResult, Listing, Load, StoredSetting, Usage, Verification
+
+
+_AUDIT_LOG = "/v1/operator/audit-log"
+
+
+class Operator(Subject):
+    """``api.operator``."""
+
+    def set_setting(self, name: str, value: str) -> StoredSetting:
+        """Change a cluster-wide setting."""
+        return cast("StoredSetting", self._call("PUT", "/v1/operator/settings", {"Name": name, "Value": value}))
+
+    def new_defaults(self) -> Read[list[str]]:
+        """The changed defaults that are in effect."""
+        return self._read("/v1/operator/new-defaults")
+
+    def finalize_upgrade(self) -> FinalizeResult | None:
+        """End the rollback window of an upgrade. Return None if the agent is too old for that."""
+        response = self._sender.write("PUT", "/v1/operator/upgrade/finalize", allow_404=True)
+        return None if response.status == 404 else response.json()
+
+    def usage(self) -> Read[Usage]:
+        """The numbers of nodes and services."""
+        return self._read("/v1/operator/usage")
+
+    def callers(self, limit: int) -> Read[Load]:
+        """The callers that cause the most load."""
+        return self._read("/v1/operator/callers", {"limit": str(limit)})
+
+    def audit_log(self, filters: Params) -> Read[Listing]:
+        """The newest audit records that match."""
+        return self._read(_AUDIT_LOG, filters)
+
+    def audit_log_verification(self) -> Read[Verification]:
+        """Whether each server's audit log is intact."""
+        return self._read(f"{_AUDIT_LOG}/verify")
+
+    def partition(self, peers: Sequence[str], *, one_way: bool) -> None:
+        """Cut the agent off from some nodes, to test a local cluster."""
+        self._sender.put("/v1/operator/debug/partition", {"Peers": list(peers), "OneWay": one_way})
