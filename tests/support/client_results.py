@@ -23,6 +23,7 @@ from node.api.client.response import Response
 from node.api.client.subjects import Subjects
 from node.api.http.endpoints.table import all_routes
 from node.api.http.requests.context import Route
+from node.observability.traffic.pairs import Time
 from raftstate.model.proxy.traffic import TappedCall
 
 FILE = Path(subject.__file__).with_name("results.py")
@@ -146,6 +147,8 @@ class Declarations:
                 return f"dict[str, {self._annotation(shape.value_type)}]"
             case shapes.LiteralType():
                 return f"Literal{list(shape.values)}"
+            case shapes.CustomType(cls=cls) if cls is Time:
+                return "str"
             case shapes.EnumType():
                 return "int" if issubclass(shape.cls, enum.IntEnum) else "str"
             case shapes.StructType() | shapes.TypedDictType() | shapes.DataclassType():

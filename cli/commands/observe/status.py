@@ -23,7 +23,7 @@ from cli.terminal.rows import Columns, print_if_json, print_rows
 from raftstate.model.values.clusters import describe_cluster
 
 if TYPE_CHECKING:
-    from node.api.client.results import SidecarState
+    from node.api.client.results import ProxyState
 
 
 commands = Commands()
@@ -91,7 +91,7 @@ def _rollback_window(remaining_s: int) -> str:
     )
 
 
-def _is_healthy(sidecar: SidecarState) -> bool:
+def _is_healthy(sidecar: ProxyState) -> bool:
     return sidecar["Ready"] and not sidecar["Trouble"] and sidecar["Configuration"] != "old"
 
 
@@ -99,23 +99,23 @@ _CONFIGURATION_STATES = {"present": Styled("present", "green"), "old": Styled("o
 """``present`` means that a sidecar's configuration is up to date. Sidecars of older releases do not report this."""
 
 
-def _relay_problem(sidecar: SidecarState) -> str:
+def _relay_problem(sidecar: ProxyState) -> str:
     """Return the clusters that a mesh gateway is cut off from."""
     clusters = ((sidecar.get("Observations") or {}).get("Relay") or {}).get("Clusters", ())
     return "; ".join(f"{describe_cluster(row['Cluster'])}: {row['Problem']}" for row in clusters if row["Problem"])
 
 
-_SIDECAR_COLUMNS: Columns[SidecarState] = {
+_SIDECAR_COLUMNS: Columns[ProxyState] = {
     **{name: name for name in ("Service", "Instance", "Node")},
     "State": lambda sidecar: Styled("ready", "green") if sidecar["Ready"] else Styled("down", "red"),
-    "Configuration": lambda sidecar: _CONFIGURATION_STATES.get(sidecar["Configuration"], "-"),
+    "Configuration": lambda sidecar: _CONFIGURATION_STATES.get(sidecar["Configuration"] or "", "-"),
     "Intentions": "Intentions",
     "Certificate expires": lambda sidecar: sidecar["CertificateExpires"][:16].replace("T", " ") or "-",
     "Problem": lambda sidecar: sidecar["Trouble"] or _relay_problem(sidecar),
 }
 
 
-def _mark_older_agents(api: Api, sidecars: list[SidecarState]) -> None:
+def _mark_older_agents(api: Api, sidecars: list[ProxyState]) -> None:
     """If other clusters are linked, add a problem to the sidecars whose agent is too old to know about them."""
     # Only an older agent reports no connection state. An older server omits the field, and has no links.
     older = [item for item in sidecars if item.get("Connected", True) is None and not item["Trouble"]]

@@ -43,10 +43,8 @@ from node.api.http.responses.connect import IntentionOverride as IntentionOverri
 from node.api.http.responses.mesh import DifferingSetting as DifferingSetting
 from node.api.http.responses.mesh import EgressRow as EgressRow
 from node.api.http.responses.mesh import ExpiringToken as ExpiringToken
-from node.api.http.responses.mesh import LeftOut as LeftOut
 from node.api.http.responses.mesh import MeshSeen as MeshSeen
 from node.api.http.responses.mesh import MeshTokens as MeshTokens
-from node.api.http.responses.mesh import OutsideState as OutsideState
 from node.api.http.responses.mesh import PortProbe as PortProbe
 from node.api.http.responses.mesh import SeenPair as SeenPair
 from node.api.http.responses.mesh import SeenRequest as SeenRequest
@@ -513,6 +511,17 @@ class EffectiveSetting(TypedDict, total=False):
     ClusterValue: str
 
 
+class Ejection(TypedDict, total=False):
+    """`node.observability.traffic.snapshot.Ejection`."""
+
+    Service: str
+    Instance: str
+    Reason: str
+    Until: str
+    Cause: str
+    Node: str
+
+
 class Event(TypedDict, total=False):
     """`node.api.http.endpoints.event.Event`."""
 
@@ -575,6 +584,17 @@ class ExternalNode(TypedDict, total=False):
     Node: str
     Address: str
     Checks: list[ExternalCheck]
+
+
+class ExternalService(TypedDict, total=False):
+    """`node.observability.traffic.snapshot.ExternalService`."""
+
+    Service: str
+    Places: list[str]
+    TLS: bool
+    CertificateNames: list[str]
+    CertificateExpires: str
+    Trouble: str
 
 
 class FailingCalls(TypedDict, total=False):
@@ -982,7 +1002,7 @@ class MeshTraffic(TypedDict, total=False):
     KubernetesServices: list[Figures]
     Latencies: list[ServiceLatency]
     Pairs: list[PairTraffic]
-    Sidecars: list[SidecarState]
+    Sidecars: list[ProxyState]
     Silent: list[str]
     TrustingNodes: list[str]
     UnappliedSettings: list[UnappliedSetting]
@@ -1327,6 +1347,34 @@ class ProxyRow(TypedDict, total=False):
     LocalServicePorts: list[ServicePort]
 
 
+class ProxyState(TypedDict, total=False):
+    """`node.observability.traffic.snapshot.ProxyState`."""
+
+    Service: str
+    Instance: str
+    Node: str
+    Ready: bool
+    Intentions: str
+    Kind: str
+    Observations: ProxyObservations | None
+    Dependencies: Dependencies | None
+    ReportsCalls: bool
+    CertificateExpires: str
+    Connected: bool | None
+    Redirection: str
+    ReportPending: bool
+    Starting: bool
+    Transparent: bool
+    Configuration: str | None
+    Plaintext: PlaintextReport | None
+    Trouble: str
+    LeftOut: list[Ejection]
+    Outside: list[ExternalService]
+    Tested: str
+    TestedBy: str
+    Copied: list[MirrorCounts]
+
+
 class QueryCondition(TypedDict, total=False):
     """`raftstate.model.proxy.plan.QueryCondition`."""
 
@@ -1661,34 +1709,6 @@ class SidecarStartup(TypedDict, total=False):
     DefaultEntries: list[dict[str, Any]] | None
 
 
-class SidecarState(TypedDict, total=False):
-    """`node.api.http.responses.mesh.SidecarState`."""
-
-    CertificateExpires: str
-    Configuration: str
-    Connected: bool | None
-    Copied: list[MirrorCounts]
-    Dependencies: Dependencies | None
-    Instance: str
-    Intentions: str
-    Kind: str
-    LeftOut: list[LeftOut]
-    Node: str
-    Observations: ProxyObservations | None
-    Outside: list[OutsideState]
-    Plaintext: PlaintextReport | None
-    Ready: bool
-    Redirection: str
-    ReportPending: bool
-    ReportsCalls: bool
-    Service: str
-    Starting: bool
-    Tested: str
-    TestedBy: str
-    Transparent: bool
-    Trouble: str
-
-
 class StartedCanary(TypedDict, total=False):
     """`node.backend.protocol.canary_rpcs.StartedCanary`."""
 
@@ -1781,7 +1801,7 @@ class TokenRow(TypedDict, total=False):
 
 
 class TransparentProxy(TypedDict, total=False):
-    """`raftstate.model.proxy.transparent.TransparentProxy`."""
+    """`raftstate.model.rows.catalog.TransparentProxy`."""
 
     OutboundListenerPort: int
     DialedDirectly: bool

@@ -9,10 +9,11 @@ from typing import Any
 import msgspec
 
 from node.backend.protocol.access_settings import differences
-from node.backend.protocol.reports import AgentTraffic, PairTraffic
+from node.backend.protocol.reports import AgentTraffic, PairTraffic, SidecarState
 from node.observability.traffic import older
 from node.observability.traffic.caller_side import pairs_by_key, reports_calls
-from node.observability.traffic.pairs import current_rate
+from node.observability.traffic.pairs import Time, current_rate
+from node.observability.traffic.snapshot import Ejection, ExternalService, ProxyState
 from raftstate.model.proxy.external import ExternalState
 from raftstate.model.proxy.route_traffic import histogram_sum
 from raftstate.model.proxy.traffic import merge_requests
@@ -20,6 +21,7 @@ from raftstate.model.proxy.transparent import BLOCK_REASONS, EgressCounts, merge
 from raftstate.model.rows.catalog import GATEWAYS
 from raftstate.model.values.clusters import split_qualified_name
 from raftstate.model.values.latency import quantile_ms, summed_latency
+from raftstate.model.wire import from_fields_of
 
 
 def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str]) -> dict[str, Any]:
@@ -27,47 +29,15 @@ def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str
 
     ``reports`` is by node; ``silent`` lists nodes with no recent report.
 
-    Some fields keep their released names for compatibility: ``Tested`` (fault injection and mirroring), ``Copied``
-    (mirrored requests), ``Outside`` (external services), ``LeftOut`` (ejected instances) and ``Trouble`` (error).
+
     """
     pairs = pairs_by_key([report for _, report in reports])
     failed_on = {_last_failure(row): node for node, report in reports for row in report.pairs if row.failed_by}
-    sidecars = []
-    for node, report in reports:
-        sidecars += [
-            {
-                "Service": sidecar.service,
-                "Instance": sidecar.instance,
-                "Node": node,
-                "Kind": sidecar.kind,
-                "Ready": sidecar.ready,
-                "ReportsCalls": reports_calls(sidecar),
-                "ReportPending": sidecar.report_pending,
-                "Starting": sidecar.starting,
-                "CertificateExpires": sidecar.certificate_expires,
-                "Trouble": sidecar.error,
-                "Intentions": sidecar.mode,
-                "Transparent": sidecar.transparent,
-                "Redirection": sidecar.redirection,
-                "Connected": sidecar.connected,
-                "Configuration": sidecar.configuration,
-                "Tested": sidecar.active_tests,
-                "TestedBy": sidecar.tests_entry,
-                "Copied": msgspec.to_builtins(sidecar.mirrored),
-                "Outside": [_external_service_row(entry) for entry in sidecar.external],
-                "Observations": msgspec.to_builtins(sidecar.observations),
-                "Plaintext": msgspec.to_builtins(sidecar.plaintext),
-                "Dependencies": msgspec.to_builtins(sidecar.dependencies),
-                "LeftOut": [
-                    {"Reason": "", "Cause": "", **msgspec.to_builtins(entry), "Until": time_text(entry.until)}
-                    for entry in sidecar.ejected
-                ],
-            }
-            for sidecar in report.sidecars
-        ]
+    proxies = [_proxy_state(node, sidecar) for node, report in reports for sidecar in report.sidecars]
+    proxies.sort(key=lambda proxy: (proxy.service, proxy.instance, proxy.node))
     return {
         "Pairs": [_pair(rows) | _failed_on(rows, failed_on) for _, rows in sorted(pairs.items())],
-        "Sidecars": sorted(sidecars, key=lambda item: (item["Service"], item["Instance"], item["Node"])),
+        "Sidecars": list(msgspec.to_builtins(proxies, enc_hook=time_text)),
         "Silent": sorted(silent),
         "Egress": _egress_rows(reports),
         "DeniedLookups": [
@@ -124,15 +94,20 @@ def _egress_rows(reports: Iterable[tuple[str, AgentTraffic]]) -> list[dict[str, 
     ]
 
 
-def _external_service_row(state: ExternalState) -> dict[str, Any]:
-    return {
-        "Service": state.service,
-        "Places": list(state.endpoints),
-        "TLS": state.tls,
-        "CertificateNames": list(state.names),
-        "CertificateExpires": time_text(state.expires),
-        "Trouble": state.error,
-    }
+def _proxy_state(node: str, sidecar: SidecarState) -> ProxyState:
+    return from_fields_of(
+        ProxyState,
+        sidecar,
+        node=node,
+        intentions=sidecar.mode,
+        reports_calls=reports_calls(sidecar),
+        ejected=tuple(from_fields_of(Ejection, item, until=Time(item.until)) for item in sidecar.ejected),
+        external=tuple(map(_external_service, sidecar.external)),
+    )
+
+
+def _external_service(state: ExternalState) -> ExternalService:
+    return from_fields_of(ExternalService, state, certificate_expires=Time(state.expires))
 
 
 def seen_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str]) -> dict[str, Any]:

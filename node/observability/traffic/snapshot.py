@@ -36,12 +36,19 @@ class ExternalService(Wire, frozen=True):
     """An external service, as a terminating gateway reports it."""
 
     service: str
-    error: str = msgspec.field(default="", name="Trouble")
+    endpoints: tuple[str, ...] = msgspec.field(default=(), name="Places")
+    tls: bool = False
+    names: tuple[str, ...] = msgspec.field(default=(), name="CertificateNames")
     certificate_expires: Time = NEVER
+    error: str = msgspec.field(default="", name="Trouble")
 
 
 class ProxyState(Wire, frozen=True):
-    """A sidecar or a gateway's instance. `node.backend.protocol.reports.SidecarState` describes the fields."""
+    """A sidecar or a gateway's instance, as the API shows it.
+
+    A field with the name of one in `node.backend.protocol.reports.SidecarState` is copied from there, and described
+    there.
+    """
 
     service: str
     instance: str
@@ -52,6 +59,8 @@ class ProxyState(Wire, frozen=True):
     observations: ProxyObservations | None = None
     dependencies: Dependencies | None = None
     reports_calls: bool = True
+    """False for Envoy. Traffic to its service then includes only HTTP requests sent by Lictor's proxies."""
+    certificate_expires: str = ""
     connected: bool | None = None
     redirection: str = ""
     report_pending: bool = False

@@ -11,6 +11,7 @@ from aiohttp import web
 
 from node.api.http.requests.context import OPEN, Context, Route, Routes
 from node.api.http.responses.respond import json_response
+from node.observability.traffic.pairs import Time
 from node.tasks import LOADING
 
 routes = Routes("openapi", read=OPEN)
@@ -31,6 +32,7 @@ _STATUS_DESCRIPTIONS = {
     429: "Warning: not fully healthy.",
     503: "Critical.",
 }
+_CUSTOM_SCHEMAS: dict[type, dict[str, Any]] = {Time: {"type": "string"}}
 _BLOCKING_PATHS = (
     "/v1/catalog/", "/v1/health/", "/v1/kv/", "/v1/session/", "/v1/connect/", "/v1/config",
     "/v1/agent/connect/ca", "/v1/mesh/",
@@ -42,7 +44,9 @@ def describe(table: list[Route], version: str) -> dict[str, Any]:
     bodies = dict.fromkeys(route.body for route in table if route.body not in (None, bytes))
     responses = dict.fromkeys(route.response for route in table if route.response not in (None, bytes, Never))
     kinds = list(bodies | responses)
-    shapes, components = msgspec.json.schema_components(kinds, ref_template="#/components/schemas/{name}")
+    shapes, components = msgspec.json.schema_components(
+        kinds, ref_template="#/components/schemas/{name}", schema_hook=_CUSTOM_SCHEMAS.__getitem__
+    )
     request_schemas = msgspec.json.schema_components(bodies)[1]
     for name, component in components.items():
         if name not in request_schemas and "properties" in component:

@@ -10,11 +10,10 @@ from node.observability.diagnosis.clusters import DatacenterRow, PeeringSummary
 from node.observability.diagnosis.events import FindingEvent
 from node.observability.diagnosis.findings import ObjectState, Problem, Reason, Step
 from node.observability.traffic.breakdown import Figures
+from node.observability.traffic.snapshot import ProxyState
 from raftstate.entries.ingress_paths import IngressPath
 from raftstate.model.proxy.jobs import JobStatus
-from raftstate.model.proxy.observations import Dependencies, FailureStreak, ProxyObservations
-from raftstate.model.proxy.permissive import PlaintextReport
-from raftstate.model.proxy.request_tests import MirrorCounts
+from raftstate.model.proxy.observations import FailureStreak
 from raftstate.model.proxy.sidecar import ProbeResult
 from raftstate.model.proxy.traffic import Refusal, RefusalCause
 
@@ -47,66 +46,6 @@ class PairTraffic(TypedDict):
     FailedBy: str
     FailedOn: NotRequired[str]
     FailureReason: str
-
-
-class LeftOut(TypedDict):
-    """An instance that a caller has temporarily ejected because calls to it failed."""
-
-    Service: str
-    Instance: str
-    Reason: str
-    Until: str
-    Cause: NotRequired[str]
-    Node: NotRequired[str]
-
-
-class OutsideState(TypedDict):
-    """An external service, as reported by a terminating gateway."""
-
-    Service: str
-    Places: list[str]
-    """The service's endpoints."""
-    TLS: bool
-    CertificateNames: list[str]
-    CertificateExpires: str
-    Trouble: str
-
-
-class SidecarState(TypedDict):
-    """A sidecar and its problems."""
-
-    Service: str
-    Instance: str
-    Node: str
-    Kind: str
-    Ready: bool
-    ReportsCalls: bool
-    """False for Envoy. Traffic to its service then includes only HTTP requests sent by Lictor's proxies."""
-    ReportPending: NotRequired[bool]
-    """Whether it has just connected to its agent, and has not sent its first report yet."""
-    Starting: NotRequired[bool]
-    """Whether it or its application was registered less than a minute ago, and has not become healthy yet; or its
-    agent has just started, and waits for it to reconnect."""
-    CertificateExpires: str
-    Trouble: str
-    Intentions: str
-    Connected: bool | None
-    """Whether a process holds its configuration stream; null if the agent does not report this."""
-    Transparent: NotRequired[bool]
-    Redirection: NotRequired[str]
-    """Its redirection rules: ``verified``, ``missing``, ``loop`` or ``unverified``; empty if it needs none."""
-    Configuration: str
-    Tested: str
-    """A description of its active fault injection and mirroring."""
-    TestedBy: str
-    Copied: list[MirrorCounts]
-    """The results of its mirrored requests."""
-    Outside: list[OutsideState]
-    LeftOut: list[LeftOut]
-    Observations: ProxyObservations | None
-    Dependencies: Dependencies | None
-    Plaintext: PlaintextReport | None
-    """With permissive mTLS: its plaintext callers."""
 
 
 class EgressRow(TypedDict):
@@ -182,7 +121,7 @@ class MeshTraffic(TypedDict):
     """``/v1/mesh/traffic``."""
 
     Pairs: list[PairTraffic]
-    Sidecars: list[SidecarState]
+    Sidecars: list[ProxyState]
     Silent: list[str]
     """The nodes whose agents have not reported recently."""
     Egress: NotRequired[list[EgressRow]]
