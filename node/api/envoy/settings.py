@@ -28,15 +28,15 @@ DEFAULT_HTTP_EJECTION: EnvoyConfig = {
     "enforcing_failure_percentage": 100,
     "failure_percentage_threshold": 85,
     "failure_percentage_minimum_hosts": 1,
-    "failure_percentage_request_volume": 2,
-    "interval": "2s",
-    "base_ejection_time": "10s",
+    "failure_percentage_request_volume": 10,
+    "interval": "3s",
+    "base_ejection_time": "15s",
     "max_ejection_time": "60s",
 }
-"""Ejects an instance that fails nearly all requests of an interval.
+"""Ejects an instance that fails nearly all requests of an interval, if it had more than a few.
 
 Envoy cannot compare consecutive 5xx responses with those of other instances, so they would eject healthy ones after
-any short overload.
+any short overload. After each ejection, a failing instance gets calls for one interval, so that must be short.
 """
 _LB_POLICIES = {"random": "RANDOM", "round_robin": "ROUND_ROBIN", "ring_hash": "RING_HASH", "maglev": "MAGLEV"}
 

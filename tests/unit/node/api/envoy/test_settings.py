@@ -81,6 +81,13 @@ def test_a_passive_health_check_is_applied_as_configured() -> None:
     assert made(web({}))[types.CLUSTER][WAY]["outlier_detection"]["enforcing_consecutive_5xx"] == 0
 
 
+def test_a_few_errors_eject_nobody_but_a_failing_instance_is_ejected_within_20_s_at_4_requests_per_second() -> None:
+    found = made(msgspec.structs.replace(web({}), protocol="http"))[types.CLUSTER][WAY]["outlier_detection"]
+    interval_s = float(found["interval"].removesuffix("s"))
+    assert 10 <= found["failure_percentage_request_volume"] < 4 * interval_s
+    assert 2 * interval_s < 20, "the first interval may have begun with successes"
+
+
 def test_ejections_reach_the_load_balancer_without_delay() -> None:
     assert made(web({}))[types.CLUSTER][WAY]["common_lb_config"]["update_merge_window"] == "0s"
 
