@@ -2,7 +2,7 @@
 
 healthy       none of the instance's checks is critical in the catalog
 ejected       calls from this proxy to the instance failed recently; it is skipped until its ejection time ends
-deprioritized it fails more or is slower than the others, and gets fewer calls (:mod:`proxy.clusters.shares`)
+deprioritized it fails more or is slower than most others, and gets fewer calls (:mod:`proxy.clusters.shares`)
 avoided       the instance recently rejected a call by policy; it is used only when no other is left
 unresponsive  the path to the instance is silent (:mod:`proxy.clusters.reconnector`); also used only as a last resort
 panic         too few instances are healthy and not ejected, so health and ejections are ignored (a faulty check or a
@@ -15,9 +15,8 @@ import math
 from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple
 
-from proxy.clusters.call_stats import CallStats
 from proxy.clusters.hashing import Maglev, Ring
-from proxy.clusters.shares import REDUCED_SHARE, Shares
+from proxy.clusters.shares import BROKEN_RATE, REDUCED_SHARE, Shares, Standing
 from raftstate.model.proxy.breakdown import instance_name
 from raftstate.model.proxy.plan import CONNECT_TIMEOUT_S
 from raftstate.model.proxy.sidecar import Endpoint, key_of
@@ -33,6 +32,8 @@ TIMEOUTS_TO_EJECT = 5
 """Consecutive requests without a response after which an instance is ejected."""
 FAILING_RATE = 0.25
 """The share of its last ten or so responses that must be 5xx for an instance to count as failing."""
+CHANCE_MAX = 0.00001
+"""``peak_ewma`` ignores consecutive 5xx responses that are more likely than this, at the instance's usual rate."""
 OVERPROVISIONING_FACTOR = 1.4
 """While at least 1/1.4 (71%) of the nearby instances are usable, they get all calls. Below that, calls spill over."""
 SLOW_START_MIN_WEIGHT = 0.1
@@ -51,7 +52,8 @@ class Instance:
         self.name = instance_name(endpoint.service_id, endpoint.node)
         self.active = 0
         """Connections established or being made."""
-        self.stats = CallStats()
+        self.standing = Standing()
+        self.stats = self.standing.stats
         self.failures = 0
         """Consecutive connection failures."""
         self.timeouts = 0
@@ -60,6 +62,8 @@ class Instance:
         """Consecutive 5xx responses, if no passive health check is configured."""
         self.server_error_rate = 0.0
         """See `FAILING_RATE`."""
+        self.usual_error_rate = 0.0
+        """Its error rate at its last response that was not a 5xx."""
         self.ejected_for_errors = False
         """Whether the last ejection was for 5xx responses. A successful connection does not end such an ejection."""
         self.ejections = 0
@@ -79,6 +83,7 @@ class Instance:
         self.timeouts = 0
         self.server_errors = 0
         self.server_error_rate = 0.0
+        self.usual_error_rate = 0.0
         self.stats.fade(0.0)
         self.ejections = 0
         self.ejected_until = 0.0
@@ -143,6 +148,8 @@ class Balancer:
         self.ejections_total = 0
         self.shares = Shares()
         self._random = random
+        self._turn = -1
+        """Counts the turns of ``peak_ewma``. Negative before the first."""
         self._in_service: list[Instance] = []
         self._healthy: list[Instance] = []
         self._degraded_until = 0.0
@@ -237,25 +244,27 @@ class Balancer:
 
         ``call_hash`` is the call's hash for the hashing policies; without one they choose at random.
         """
+        options = self.options
         usable = self._in_service if self.panicking else self._healthy
+        uses_shares = len(usable) > 1 and options.policy == PEAK_EWMA
+        if uses_shares and now >= self.shares.due_at:
+            self._update_shares(usable, now)
         if exclude:
             usable = [i for i in usable if i.key not in exclude]
         if now < self._degraded_until or self._unresponsive:
             usable = self._available_instances(usable, now)
-        options = self.options
         if options.affinity_s and usable:
             return self._pick_with_affinity(usable, now)
         if call_hash is not None and options.policy in (RING_HASH, MAGLEV):
             return self._pick_by_hash(usable, call_hash)
-        is_adaptive = len(usable) > 1 and options.policy == PEAK_EWMA
-        if is_adaptive:
-            usable = self._draw_by_share(usable, now)
-        elif options.prefer_node or options.prefer_zone:
+        slow_start_now = now if now < self._slow_start_until and options.slow_start_s else None
+        if uses_shares and len(usable) > 1:
+            return self._pick_by_share(usable, slow_start_now, is_retry=bool(exclude))
+        if options.prefer_node or options.prefer_zone:
             usable = self._nearest(usable)
         if len(usable) <= 1:
             return usable[0] if usable else None
-        compares_load = is_adaptive or options.policy == LEAST_REQUEST
-        slow_start_now = now if now < self._slow_start_until and options.slow_start_s else None
+        compares_load = options.policy == LEAST_REQUEST
         if options.policy == ROUND_ROBIN:
             return self._round_robin(usable, slow_start_now)
         if self._equal_weights and slow_start_now is None and options.choice_count == 2:
@@ -267,44 +276,60 @@ class Balancer:
                 return first
             candidate = int(self._random() * (count - 1))
             second = usable[candidate + 1 if candidate >= at else candidate]
-            return first if self._load(first, now) <= self._load(second, now) else second
+            return first if first.active <= second.active else second
         first = self._pick_weighted(usable, slow_start_now)
         if not compares_load:
             return first
-        return self._least_loaded(usable, first, now, slow_start_now)
+        return self._least_loaded(usable, first, slow_start_now)
 
-    def _load(self, instance: Instance, now: float) -> int:
-        if instance.active and self.options.policy == PEAK_EWMA:
-            return instance.active - instance.stats.discounted_requests(now)
-        return instance.active
+    def _pick_by_share(self, usable: list[Instance], slow_start_now: float | None, *, is_retry: bool) -> Instance:
+        """Return the instance whose turn it is or, if that one passes, a typical one.
 
-    def _draw_by_share(self, usable: list[Instance], now: float) -> list[Instance]:
-        """Return the candidates for one call. An instance's share is its chance to be among them."""
-        self._update_shares(now)
+        A retry uses up no turn, or the instance that follows a failing one would never get its own.
+        """
         if (self.options.prefer_node or self.options.prefer_zone) and self._random() >= self.shares.spill:
             usable = self._nearest(usable)
-        if self.shares.are_full:
-            return usable
-        threshold = self._random() * max([i.stats.share for i in usable])
-        return [i for i in usable if i.stats.share >= threshold]
+        instance = self._pick_weighted(usable, slow_start_now) if is_retry else self._next(usable, slow_start_now)
+        standing = instance.standing
+        if self.shares.are_full or standing.takes_turn():
+            return instance
+        typical = [i for i in usable if i.standing.is_typical]
+        if not typical:
+            return instance
+        self.shares.budget.record_move(standing.error_rate)
+        return self._pick_weighted(typical, slow_start_now)
 
-    def _update_shares(self, now: float) -> None:
-        if now < self.shares.due_at:
-            return
-        instances = self._in_service if self.panicking else self._healthy
+    def _next(self, usable: list[Instance], slow_start_now: float | None) -> Instance:
+        """Return the next instance in turn. Each caller starts at a random place, in case it makes only few calls."""
+        if self._turn < 0:
+            self._turn = int(self._random() * len(usable))
+            total_weight = sum(i.endpoint.weight for i in usable)
+            for instance in usable:
+                instance.current_weight = self._random() * total_weight
+        if not self._equal_weights or slow_start_now is not None:
+            return self._round_robin(usable, slow_start_now)
+        self._turn += 1
+        return usable[self._turn % len(usable)]
+
+    def _update_shares(self, instances: list[Instance], now: float) -> None:
+        for instance in instances:
+            instance.standing.is_ejected = instance.ejected_for_errors and instance.ejected_until > now
         node = self.options.prefer_node
         zone = self.options.prefer_zone
         on_node = [i for i in instances if node and i.endpoint.node == node]
         in_zone = [i for i in instances if zone and i.endpoint.zone == zone]
         near = dict.fromkeys(on_node or in_zone or instances)
-        self.shares.update([i.stats for i in near], [i.stats for i in instances if i not in near], now)
+        self.shares.update([i.standing for i in near], [i.standing for i in instances if i not in near], now)
+        if len(instances) > 1 and not self.shares.can_move_calls:
+            self._end_error_ejections()
 
     def deprioritized(self, now: float) -> list[Instance]:
         """Return the usable instances that get clearly fewer calls because of their errors or latency."""
         if self.shares.are_full or self.options.policy != PEAK_EWMA:
             return []
-        self._update_shares(now)
-        reduced = [i for i in self._healthy if i.stats.share < REDUCED_SHARE]
+        if now >= self.shares.due_at:
+            self._update_shares(self._in_service if self.panicking else self._healthy, now)
+        reduced = [i for i in self._healthy if i.standing.share < REDUCED_SHARE]
         return [i for i in reduced if i.ejected_until <= now and not i.unresponsive]
 
     def find(self, key: Key) -> Instance | None:
@@ -344,19 +369,19 @@ class Balancer:
     def responded(self, instance: Instance, status: int, now: float) -> bool:
         """Record the status of a response. Return whether it ejects the instance."""
         instance.timeouts = 0
-        if status in (429, 503):
-            self.shares.record_overload(instance.stats)
-        if self.options.passive_health_check:
-            instance.stats.errors.add(0.0)  # the check alone decides what a status means
-            if status >= 500:
+        is_error = status >= 500
+        has_check = self.options.passive_health_check  # which then alone decides whether an instance is at fault
+        self.shares.record_response(instance.standing, status, is_error=is_error and not has_check)
+        if has_check:
+            if is_error:
                 return self.failed(instance, now)
             instance.failures = 0
             return False
-        instance.stats.errors.add(1.0 if status >= 400 else 0.0)
-        if status >= 500:
+        if is_error:
             return self._server_error(instance, now)
         instance.server_errors = 0
         instance.server_error_rate *= 0.9
+        instance.usual_error_rate = instance.stats.errors.value
         return False
 
     def _server_error(self, instance: Instance, now: float) -> bool:
@@ -368,13 +393,23 @@ class Balancer:
         instance.server_error_rate = 0.9 * instance.server_error_rate + 0.1
         starts_failing = not was_failing and instance.server_error_rate >= FAILING_RATE
         instance.server_errors += 1
-        reached_limit = instance.server_errors >= limit
+        reached_limit = instance.server_errors >= limit and not self._tolerates_errors(instance)
         if reached_limit:
             instance.server_errors = 0
         if (starts_failing or reached_limit) and self._most_are_failing(now):
             self._end_error_ejections()
             return False
+        if self.options.policy == PEAK_EWMA and instance.ejected_for_errors:
+            instance.ejections = 0  # its share protects the calls, so a longer ejection would only delay its recovery
         return reached_limit and self._eject(instance, now, SERVER_ERROR_EJECTION)
+
+    def _tolerates_errors(self, instance: Instance) -> bool:
+        """Whether ``peak_ewma`` keeps an instance, because of chance or because the others cannot replace it."""
+        if self.options.policy != PEAK_EWMA or len(self._healthy) <= 1:
+            return False
+        usual = instance.usual_error_rate
+        is_chance = usual <= BROKEN_RATE and math.pow(usual, instance.server_errors) > CHANCE_MAX
+        return is_chance or not self.shares.can_move_calls
 
     def _most_are_failing(self, now: float) -> bool:
         """Whether most instances in use return 5xx. Never for a single one, whose ejection allows a failover."""
@@ -396,7 +431,7 @@ class Balancer:
         """
         if self.options.passive_health_check:
             return self.responded(instance, 504, now)
-        instance.stats.errors.add(1.0)
+        self.shares.record_no_response(instance.standing)
         instance.timeouts += 1
         if instance.timeouts < TIMEOUTS_TO_EJECT:
             return False
@@ -523,9 +558,7 @@ class Balancer:
                 return instance
         return usable[-1]
 
-    def _least_loaded(
-        self, usable: list[Instance], first: Instance, now: float, slow_start_now: float | None
-    ) -> Instance:
+    def _least_loaded(self, usable: list[Instance], first: Instance, slow_start_now: float | None) -> Instance:
         """Return the least loaded of ``choice_count`` instances, including ``first``.
 
         They are drawn by weight and compared by active calls per unit of weight. The new call is not counted, because
@@ -538,8 +571,8 @@ class Balancer:
             remaining.remove(candidate)
             candidates.append(candidate)
         if slow_start_now is None:
-            return min(candidates, key=lambda i: self._load(i, now) / max(1, i.endpoint.weight))
-        return min(candidates, key=lambda i: self._load(i, now) / self._weight(i, slow_start_now))
+            return min(candidates, key=lambda i: i.active / max(1, i.endpoint.weight))
+        return min(candidates, key=lambda i: i.active / self._weight(i, slow_start_now))
 
     def _round_robin(self, usable: list[Instance], slow_start_now: float | None) -> Instance:
         """Return the next instance by smooth weighted round robin.

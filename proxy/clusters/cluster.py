@@ -170,7 +170,7 @@ class Cluster:
         for balancer in self.balancers.values():
             for item in balancer.deprioritized(now):
                 service = qualified_name(item.key.service, item.key.cluster)
-                reason = balancer.shares.explain(item.stats)
+                reason = balancer.shares.explain(item.standing)
                 yield EjectedInstance(service, item.key.instance, reason, until, DEPRIORITIZED, item.endpoint.node)
 
     def count(self, name: str, reason: str = "") -> None:

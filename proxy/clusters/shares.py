@@ -1,10 +1,8 @@
-"""The ``peak_ewma`` policy: reduces the share of an instance that fails more or is slower than the others. Pure.
+"""The ``peak_ewma`` policy: reduces the share of an instance that fails more or is slower than most others. Pure.
 
-Only the part of a difference that chance cannot explain counts, so equal instances keep their full shares. An
-instance without calls gets them back as its evidence fades. ``docs/design/load-balancing.md`` gives the reasons.
-
-Every status from 400 on is an error, because a broken deploy can respond with 404 quickly. Errors that clients cause
-reach all instances alike, and cancel out.
+Instances are taken in turn. A *share* is the fraction of its turns that an instance takes; it passes on the rest.
+Looking good earns nothing, because an instance that is broken can be quick, idle and free of errors.
+``docs/design/load-balancing.md`` has all rules and their bounds.
 """
 
 from __future__ import annotations
@@ -13,13 +11,16 @@ import math
 from typing import Final
 
 from proxy.clusters.call_stats import FADE_S, CallStats, latency_s
+from proxy.clusters.failure_budget import FailureBudget
 
 STANDARD_ERRORS: Final = 3.0
 """A difference within this many standard errors is attributed to chance."""
 SLOW_LEVEL: Final = 0.7
-"""An instance may be twice as slow as the others."""
+"""An instance may be twice as slow as the others, or twice as fast."""
 SATURATED_LEVEL: Final = 0.4
 """Nearby instances may be 1.5 times slower again, because a call to another zone has a price."""
+BROKEN_RATE: Final = 0.5
+"""An instance that fails more of its calls is no standard for the others."""
 DEVIATION_MIN: Final = 0.2
 ERROR_PENALTY: Final = 20.0
 LATENCY_PENALTY: Final = 6.0
@@ -27,7 +28,6 @@ LATENCY_PENALTY: Final = 6.0
 SHARE_MIN: Final = 0.005
 RECOVERY_PER_S: Final = 0.2
 """How fast a share can grow, so that callers do not rush back to an instance together."""
-OVERLOAD_STEP: Final = 0.2
 SPILL_PER_S: Final = 1.0
 SPILL_FADE_S: Final = 30.0
 BASELINE_FADE_S: Final = 300.0
@@ -37,36 +37,74 @@ REDUCED_SHARE: Final = 0.5
 """Below this share, an instance is reported as getting fewer calls."""
 
 
+class Standing:
+    """What a caller knows about one instance, and what follows from it."""
+
+    def __init__(self) -> None:
+        self.stats = CallStats()
+        self.share = 1.0
+        self.deserved_share = 1.0
+        """What the evidence alone would give it. The failure budget can make ``share`` higher."""
+        self.is_ejected = False
+        """Whether it is ejected for 5xx responses, which moves all of its calls."""
+        self.is_suspect = False
+        self.is_typical = True
+        """Whether it may take the turns that others pass on."""
+        self.is_silent = False
+        self.was_silent = False
+        self.was_failing = False
+        """Why the share was last reduced. If neither is set, it was for latency."""
+        self._turns = 0.0
+
+    @property
+    def error_rate(self) -> float:
+        """The fraction of its calls that fail. A silent instance fails all."""
+        return 1.0 if self.is_silent else self.stats.errors.value
+
+    def takes_turn(self) -> bool:
+        """Count a turn, and return whether the instance takes it."""
+        self._turns += self.share
+        if self._turns < 1.0:
+            return False
+        self._turns -= 1.0
+        return True
+
+
 class Reference:
-    """What a group of instances shows to be normal.
+    """What the working instances of a group show to be normal: the upper median, so only a majority can outdo an
+    instance."""
 
-    For errors, that is its best instance, because a majority can be broken. For latency, it is the median, because
-    one instance that is unusually fast must not get all calls.
-    """
-
-    def __init__(self, group: list[CallStats]) -> None:
+    def __init__(self, group: list[Standing]) -> None:
+        working = [item for item in group if item.error_rate <= BROKEN_RATE]
+        peers = [item.stats for item in working or group]
+        self.has_working_instance = bool(working)
         self.error_rate = 0.0
         self.error_variance = 0.25
-        if group:
-            best = min(group, key=_cautious_error_rate)
-            rate = _cautious_error_rate(best)
-            self.error_rate = best.errors.value * min(1.0, best.errors.samples)
+        self.served = 0.0
+        if peers:
+            median = sorted(peers, key=_cautious_error_rate)[len(peers) // 2]
+            rate = _cautious_error_rate(median)
+            self.error_rate = median.errors.value * min(1.0, median.errors.samples)
             self.error_variance = rate * (1.0 - rate)
-        measured = [stats for stats in group if stats.level.samples > 1.0]
+            self.served = _upper_median([stats.served.value for stats in peers])
+        measured = [stats for stats in peers if stats.level.samples > 1.0]
+        self.is_representative = 2 * len(measured) > len(peers)
         self.level = math.inf
         self.deviation = DEVIATION_MIN
         if measured:
-            self.level = _median([stats.level.value for stats in measured])
-            variance = _median([stats.variance.value for stats in measured])
+            self.level = _upper_median([stats.level.value for stats in measured])
+            variance = _upper_median([stats.variance.value for stats in measured])
             self.deviation = max(DEVIATION_MIN, math.sqrt(variance))
 
-    def excess_errors(self, stats: CallStats) -> float:
+    def excess_errors(self, item: Standing) -> float:
         """Return by how much an instance's error rate is higher. One error is always attributed to chance."""
-        samples = stats.errors.samples
-        if samples <= 1.0:
+        if item.is_silent and self.has_working_instance:
+            return 1.0
+        errors = item.stats.errors
+        if errors.samples <= 1.0 or errors.value <= self.error_rate:
             return 0.0
-        chance = STANDARD_ERRORS * math.sqrt(self.error_variance / samples) + 1.0 / samples
-        return max(0.0, stats.errors.value - self.error_rate - chance)
+        chance = STANDARD_ERRORS * math.sqrt(self.error_variance / errors.samples) + 1.0 / errors.samples
+        return max(0.0, errors.value - self.error_rate - chance)
 
     def excess_level(self, stats: CallStats) -> float:
         """Return by how much an instance's level is too high. One slow response is always attributed to chance."""
@@ -84,65 +122,115 @@ class Shares:
         self.due_at = 0.0
         self.are_full = True
         """Whether every instance has its full share."""
+        self.can_move_calls = True
+        """Whether there is a typical instance to take them, and the budget is not spent."""
         self.spill = 0.0
         """The fraction of the calls that ignore locality, because the nearby instances are saturated."""
+        self.budget = FailureBudget()
         self._updated_at = 0.0
         self._reference = Reference([])
-        self._slow_share_min = 0.0
         self._baseline = math.inf
-        """The lowest recent level of the nearby instances."""
+        """The lowest recent level of the nearby instances: their latency without a queue."""
 
-    def record_overload(self, stats: CallStats) -> None:
-        """Use slow instances more, because a working one has rejected a call. A slow response is better than none."""
-        if stats.errors.value < 0.5:
-            self._slow_share_min = min(1.0, self._slow_share_min + OVERLOAD_STEP)
+    def record_response(self, item: Standing, status: int, *, is_error: bool) -> None:
+        """Record a response. A 429 is no evidence against an instance, but it can result from moving calls to it."""
+        item.stats.end_silence()
+        item.stats.served.add(1.0 if status < 300 else 0.0)
+        self._record(item, is_error=is_error, failed=status >= 500 or status == 429)
 
-    def update(self, near: list[CallStats], far: list[CallStats], now: float) -> None:
+    def _record(self, item: Standing, *, is_error: bool, failed: bool) -> None:
+        """Record an outcome. ``is_error`` counts against the instance, and ``failed`` against the budget."""
+        item.stats.errors.add(1.0 if is_error else 0.0)
+        item.stats.failures.add(1.0 if failed else 0.0)
+        if not item.is_suspect:
+            self.budget.record_call(failed=failed)
+
+    def record_connection(self, item: Standing) -> None:
+        """Record a TCP connection as a success at once, because a successful one may not end for hours."""
+        self._record(item, is_error=False, failed=False)
+
+    def record_unanswered_connection(self, item: Standing) -> None:
+        """Record that such a connection has ended without a response."""
+        item.stats.errors.correct()
+        item.stats.failures.correct()
+        if not item.is_suspect:
+            self.budget.correct_call()
+
+    def record_no_response(self, item: Standing) -> None:
+        """Record a request that was lost, has timed out, or was abandoned."""
+        self._record(item, is_error=True, failed=True)
+
+    def update(self, near: list[Standing], far: list[Standing], now: float) -> None:
         """Compare the instances. Without a locality preference, all of them are near."""
         group = near + far
         elapsed_s = max(0.0, now - self._updated_at)
         self._updated_at = now
         self.due_at = now + INTERVAL_S + INTERVAL_PER_INSTANCE_S * len(group)
         factor = math.exp(-elapsed_s / FADE_S)
-        self._slow_share_min *= factor
-        self.spill *= math.exp(-elapsed_s / SPILL_FADE_S)
-        for stats in group:
-            stats.fade(factor)
+        for item in group:
+            item.stats.fade(factor)
+            item.is_silent = item.stats.is_silent(now)
         self._reference = Reference(group)
-        for stats in group:
-            self._update_share(stats, elapsed_s)
-        self.are_full = all(stats.share >= 1.0 for stats in group)
-        if far and self._is_saturated(near, far, elapsed_s):
-            self.spill = min(1.0, self.spill + SPILL_PER_S * elapsed_s)
+        own = Reference(near) if far else self._reference
+        if own.is_representative:
+            self._baseline = min(own.level, self._baseline + elapsed_s / BASELINE_FADE_S)
+        share_min = self.budget.used**2
+        for item in group:
+            self._judge(item, elapsed_s)
+            item.share = max(item.deserved_share, share_min)
+        self.are_full = all(item.share >= 1.0 for item in group)
+        self.can_move_calls = share_min < 1.0 and any(item.is_typical for item in group)
+        self._update_budget(group)
+        if far:
+            self._update_spill(near, far, own.deviation, elapsed_s)
+        else:
+            self.spill = 0.0
 
-    def _update_share(self, stats: CallStats, elapsed_s: float) -> None:
-        by_errors = math.exp(-ERROR_PENALTY * self._reference.excess_errors(stats))
-        by_latency = math.exp(-LATENCY_PENALTY * self._reference.excess_level(stats))
-        by_latency = max(by_latency, self._slow_share_min)
+    def _judge(self, item: Standing, elapsed_s: float) -> None:
+        reference = self._reference
+        by_errors = math.exp(-ERROR_PENALTY * reference.excess_errors(item))
+        by_latency = math.exp(-LATENCY_PENALTY * reference.excess_level(item.stats))
         target = max(SHARE_MIN, by_errors * by_latency)
-        if target < stats.share:
-            stats.is_failing = by_errors < by_latency
-        stats.share = min(target, stats.share + RECOVERY_PER_S * elapsed_s)
+        if target < item.deserved_share:
+            item.was_silent = item.is_silent
+            item.was_failing = by_errors < by_latency
+        item.deserved_share = min(target, item.deserved_share + RECOVERY_PER_S * elapsed_s)
+        item.is_suspect = item.deserved_share < 1.0 or item.is_ejected
+        item.is_typical = not item.is_suspect and self._does_usual_work(item.stats)
 
-    def _is_saturated(self, near: list[CallStats], far: list[CallStats], elapsed_s: float) -> bool:
-        """Whether most nearby instances do worse than the far ones or, while those get no calls, than before."""
-        own = Reference(near)
-        self._baseline = min(own.level, self._baseline + elapsed_s / BASELINE_FADE_S)
+    def _does_usual_work(self, stats: CallStats) -> bool:
+        """Whether an instance is neither much faster than the others at their best, nor serves far fewer calls."""
+        is_quick = stats.level.samples > 1.0 and stats.level.value + SLOW_LEVEL < self._baseline < math.inf
+        serves_few = stats.served.samples > 0.0 and stats.served.value < self._reference.served / 2
+        return not (is_quick or serves_few)
+
+    def _update_budget(self, group: list[Standing]) -> None:
+        rates = [item.stats.failures.value for item in group if not item.is_suspect]
+        is_moving = not self.are_full or any(item.is_ejected for item in group)
+        self.budget.update(sum(rates) / len(rates) if rates else 0.0, is_moving=is_moving)
+
+    def _update_spill(self, near: list[Standing], far: list[Standing], deviation: float, elapsed_s: float) -> None:
+        """Spill more while most nearby instances do worse than the far ones or, if those are idle, than before."""
         reference = Reference(far)
         if math.isinf(reference.level):
             reference.level = self._baseline
-            reference.deviation = own.deviation
+            reference.deviation = deviation
         worse = 0
-        for stats in near:
-            if reference.excess_errors(stats) or reference.excess_level(stats) > SATURATED_LEVEL:
+        for item in near:
+            if reference.excess_errors(item) or reference.excess_level(item.stats) > SATURATED_LEVEL:
                 worse += 1
-        return 2 * worse > len(near)
+        self.spill *= math.exp(-elapsed_s / SPILL_FADE_S)
+        if 2 * worse > len(near):
+            self.spill = min(1.0, self.spill + SPILL_PER_S * elapsed_s)
 
-    def explain(self, stats: CallStats) -> str:
+    def explain(self, item: Standing) -> str:
         """Return why an instance has a reduced share."""
         reference = self._reference
-        if stats.is_failing:
-            return f"{stats.errors.value:.0%} of them fail, against {reference.error_rate:.0%} at the best instance"
+        stats = item.stats
+        if item.was_silent:
+            return "it does not respond to them"
+        if item.was_failing:
+            return f"{stats.errors.value:.0%} of them fail, against a median of {reference.error_rate:.0%}"
         text = f"it responds in {latency_s(stats.peak_level()) * 1000:.0f} ms"
         if math.isinf(reference.level):
             return text
@@ -155,5 +243,5 @@ def _cautious_error_rate(stats: CallStats) -> float:
     return (errors.value * errors.samples + 0.5) / (errors.samples + 1.0)
 
 
-def _median(values: list[float]) -> float:
-    return sorted(values)[(len(values) - 1) // 2]
+def _upper_median(values: list[float]) -> float:
+    return sorted(values)[len(values) // 2]

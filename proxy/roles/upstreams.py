@@ -214,7 +214,7 @@ class Upstreams:
                         "healthy": instance.endpoint.healthy,
                         "weight": instance.endpoint.weight,
                         "active": instance.active,
-                        "share": round(instance.stats.share, 3),
+                        "share": round(instance.standing.share, 3),
                         "failures": instance.failures,
                         "ejected_for_s": round(max(0.0, instance.ejected_until - now), 3),
                         "unresponsive": instance.unresponsive,

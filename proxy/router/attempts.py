@@ -75,8 +75,6 @@ class Attempts:
         """Whether an attempt that has ended may have reached its instance."""
         self._started = 0.0
         """When the current attempt started."""
-        self._generation = 0
-        """The current attempt's generation in its instance's statistics."""
         self._waiting_since = 0.0
         """Since when the current attempt has been waiting for a response; 0 if it is not."""
         self._unresponsive: Key | None = None
@@ -186,7 +184,7 @@ class Attempts:
             self._attempts_used += 1
             self.instance = instance
             instance.active += 1
-            self._generation = instance.stats.request_started(self._started)
+            instance.stats.request_started(self._started)
             self._waiting_since = self._started
         return instance
 
@@ -240,13 +238,18 @@ class Attempts:
         self._waiting_since = 0.0
         self._cluster.report_response(self.instance, status, now)
 
+    def response_began(self) -> None:
+        """Report that the instance does not hang. The outcome of an HTTP/1.1 request is known only at its end."""
+        if self.instance is not None:
+            self.instance.stats.end_silence()
+
     def grpc_response_began(self) -> None:
         """Report the latency of a gRPC call, whose outcome is known only at its end."""
         self._record_latency(monotonic())
 
     def _record_latency(self, now: float) -> None:
         if self.instance is not None and self._waiting_since:
-            self.instance.stats.record_latency(self._generation, now - self._waiting_since, now)
+            self.instance.stats.record_latency(self._waiting_since, now)
             self._waiting_since = 0.0
 
     def should_retry_status(self, status: int, grpc_status: bytes, *, replayable: bool) -> bool:
@@ -394,6 +397,7 @@ class Attempts:
             self._timeouts.end_attempt()
         if self.instance is not None:
             self._tried = self._tried | {self.instance.key}
+            self.instance.stats.end_silence()
         self._release_instance()
 
     def _unavailable(self, failure: str) -> LocalReply:
@@ -420,16 +424,15 @@ class Attempts:
         instance, self.instance = self.instance, None
         if instance is not None:
             instance.active -= 1
-            instance.stats.request_ended(self._generation)
 
     def report_if_abandoned(self) -> None:
         """Count a request whose client has stopped waiting. Without timeouts, nothing else reveals a hung app."""
         instance = self.instance
-        if instance is None or not self._waiting_since or instance.stats.is_long_lived(self._generation):
+        if instance is None or not self._waiting_since or instance.stats.is_long_lived(self._waiting_since):
             return
         if monotonic() - self._waiting_since >= ABANDONED_S:
             self._waiting_since = 0.0
-            instance.stats.errors.add(1.0)
+            instance.owner.shares.record_no_response(instance.standing)
 
     def close(self, exchange: Exchange) -> None:
         """Count the last attempt, and release the instance and the request's share of the limits. Idempotent."""

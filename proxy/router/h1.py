@@ -19,6 +19,7 @@ from proxy.http.h1.upstream import UpstreamConnection
 from proxy.http.manager import ConnectionManager
 from proxy.message.local_reply import BAD_REQUEST, LocalReply
 from proxy.mux.core import MuxStream
+from proxy.net.channel import Data
 from proxy.router.attempts import REPLAY_BYTES, Attempts
 from proxy.router.route import InstancePicker
 from proxy.router.router import Router
@@ -170,7 +171,15 @@ class RoutedHttp1Connection(Http1Connection):
 
     def _should_discard(self, status: int) -> bool:
         attempts = self._attempts
-        return attempts is not None and attempts.should_retry_status(status, b"", replayable=self._replay is not None)
+        if attempts is None:
+            return False
+        attempts.response_began()
+        return attempts.should_retry_status(status, b"", replayable=self._replay is not None)
+
+    def response_switched(self, server: UpstreamConnection, rest: Data) -> None:
+        if server is self._server and self._attempts is not None:
+            self._attempts.responded(101)
+        super().response_switched(server, rest)
 
     def _retry(self, server: UpstreamConnection, error: Exception | None, message: Message) -> bool:
         attempts, replayable = self._attempts, self._replay is not None

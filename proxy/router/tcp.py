@@ -190,8 +190,8 @@ class AppConnection(SocketChannel):
             changes = telemetry.changes
             if changes is not None and changes.wants_sample:
                 changes.record_client(source_address(self), self.started)
-        if self.call.instance is not None and (self.sent or self._is_unanswered):
-            self.call.instance.stats.errors.add(0.0 if self.sent else 1.0)
+        if self.call.instance is not None and self._is_unanswered and not self.sent:
+            self.call.instance.owner.shares.record_unanswered_connection(self.call.instance.standing)
         if telemetry.observer is not None:
             instance = self.call.instance.key.instance if self.call.instance is not None else ""
             client = (
@@ -401,6 +401,7 @@ class TcpCall:
             self._calls.router.telemetry.client_speaks_first = True
         if self.instance is not None:
             self.instance.owner.succeeded(self.instance)
+            self.instance.owner.shares.record_connection(self.instance.standing)
         if isinstance(channel, NonMuxChannel):
             replay, self._replay = self._replay, []
             channel.attach(app)

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import re
 
 import pytest
 
@@ -33,6 +34,7 @@ async def with_delayed_instance(mesh, delay_s):
 
     stage = Stage(mesh)
     await stage.server("backend", "good")
+    await stage.server("backend", "good-too")
     await stage.server("backend", "bad", answer=delayed)
     await stage.caller()
     return stage
@@ -59,7 +61,7 @@ async def test_an_instance_whose_clients_give_up(mesh: Mesh) -> None:
         return body
 
     stage = await with_delayed_instance(mesh, 3600)
-    assert "of them fail" in await until_avoided(stage, call)
+    assert re.search("does not respond to them|of them fail", await until_avoided(stage, call))
 
 
 @with_mesh

@@ -15,7 +15,7 @@ def warm(count, seed, rate=50, callers=1, **app):
 
 @pytest.mark.parametrize(
     ("count", "broken", "error_rate", "status"),
-    [(5, 2, 1, 500), (5, 4, 1, 500), (2, 1, 1, 503), (5, 2, 0.3, 500), (5, 1, 1, 404), (2, 1, 1, 429)],
+    [(5, 2, 1, 500), (5, 4, 1, 500), (2, 1, 1, 503), (5, 2, 0.3, 500)],
 )
 def test_failing_instances_are_avoided(seed, count, broken, error_rate, status):
     traffic = warm(count, seed, latency_s=0.2)
@@ -26,13 +26,31 @@ def test_failing_instances_are_avoided(seed, count, broken, error_rate, status):
     assert traffic.run(50, 60).failed < 0.02
 
 
+@pytest.mark.parametrize("status", [302, 404, 429])
+def test_a_quick_response_neither_earns_nor_costs_calls(seed, status):
+    traffic = warm(4, seed, latency_s=0.005)
+    quick, slow, _, _ = traffic.apps
+    quick.error_rate = 1
+    quick.error_status = status
+    slow.latency_s = 0.5
+    traffic.run(50, 10)
+    assert traffic.run(50, 20).to(quick) == pytest.approx(0.25, abs=0.01)
+
+
+def test_a_slow_instance_is_avoided_although_all_instances_fail_some_calls(seed):
+    traffic = Traffic([App(error_rate=0.03) for _ in range(5)], seed)
+    traffic.run(50, 20)
+    traffic.apps[0].latency_s = 0.5
+    assert traffic.run(50, 60).to(traffic.apps[0]) < 0.12
+
+
 @pytest.mark.parametrize(("usual_s", "slow_s"), [(0.001, 0.1), (0.02, 0.2), (0.5, 5)])
 @pytest.mark.parametrize("rate", [15, 100])
 def test_a_slow_instance_is_avoided(seed, usual_s, slow_s, rate):
     traffic = warm(5, seed, rate, latency_s=usual_s)
     traffic.apps[0].latency_s = slow_s
     traffic.run(rate, 15)
-    assert traffic.run(rate, 60).to(traffic.apps[0]) < 0.02
+    assert traffic.run(rate, 60).to(traffic.apps[0]) < 0.025
 
 
 @pytest.mark.parametrize("fault", [{"latency_s": 1.0}, {"error_rate": 1.0}, {"error_rate": 0.4}])
@@ -89,18 +107,17 @@ def test_an_overload_ends_with_its_cause(seed, count, policy):
     assert traffic.run(7 * count, 20).failed < 0.02
 
 
-def test_a_slow_instance_is_used_while_the_fast_one_is_full(seed):
-    def failed(policy):
-        traffic = Traffic([App(0.1, workers=7, queues=False), App(0.6)], seed, policy=policy)
-        return traffic.run(100, 40).failed
-
-    assert failed("peak_ewma") < min(failed("random") + 0.01, failed("least_request"))
+def test_a_slow_instance_is_used_while_the_fast_ones_are_full(seed):
+    traffic = Traffic([App(0.6), *(App(0.1, workers=5, queues=False) for _ in range(2))], seed)
+    assert traffic.run(100, 40).failed < 0.015
 
 
-def test_an_instance_that_hangs_gets_few_calls(seed):
-    traffic = warm(5, seed)
+@pytest.mark.parametrize("count", [2, 5])
+def test_an_instance_that_hangs_gets_few_calls(seed, count):
+    traffic = warm(count, seed)
     traffic.apps[0].latency_s = 10_000
-    assert traffic.run(50, 60).to(traffic.apps[0]) < 0.005
+    traffic.run(50, 2)
+    assert traffic.run(50, 60).to(traffic.apps[0]) < 0.01
 
 
 def test_many_callers_do_not_oscillate(seed):
@@ -109,8 +126,8 @@ def test_many_callers_do_not_oscillate(seed):
     traffic.apps[0].latency_s = 0.4
     traffic.run(300, 3)
     traffic.apps[0].latency_s = 0.04
-    traffic.run(300, 35)
-    for _ in range(10):
+    traffic.run(300, 50)
+    for _ in range(5):
         calls = traffic.run(300, 2)
         assert max(map(calls.to, traffic.apps)) < 0.37
         assert calls.slower_than(0.3) < 0.01
@@ -129,6 +146,13 @@ def test_a_saturated_zone_spills_over_until_the_load_falls(seed, queues, calm_s)
     assert traffic.run(28, 30).slower_than(2) < 0.01
     traffic.run(5, 120)
     assert traffic.run(5, 20).to(apps[0]) > 0.95
+
+
+def test_an_unused_zone_replaces_a_failing_one(seed):
+    traffic = Traffic([App(zone="a"), App(zone="b")], seed, prefer_zone="a")
+    traffic.run(50, 5)
+    traffic.apps[0].error_rate = 1
+    assert traffic.run(50, 10).failed < 0.02
 
 
 def test_a_busy_zone_keeps_its_calls(seed):

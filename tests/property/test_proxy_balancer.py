@@ -5,11 +5,13 @@ from __future__ import annotations
 import random
 from collections import Counter
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from proxy.clusters.balancer import (
     LEAST_REQUEST,
+    PEAK_EWMA,
     POLICIES,
     RANDOM,
     ROUND_ROBIN,
@@ -231,8 +233,9 @@ def test_ejections_follow_the_enforcement_percentage_and_expire_at_intervals() -
     assert one.ejected_until == 10.0
 
 
-def test_an_instance_that_returns_only_5xx_is_ejected_by_default() -> None:
-    made = balancer(*endpoints(2))
+@pytest.mark.parametrize(("policy", "second_s"), [(PEAK_EWMA, 30.0), (ROUND_ROBIN, 60.0)])
+def test_an_instance_that_returns_only_5xx_is_ejected_by_default(policy: str, second_s: float) -> None:
+    made = balancer(*endpoints(2), policy=policy)
     bad, good = made.instances.values()
     for _ in range(2):  # one good answer among four bad ones is no reason
         for status in (500, 503, 500, 502, 200):
@@ -240,13 +243,42 @@ def test_an_instance_that_returns_only_5xx_is_ejected_by_default() -> None:
     assert [made.responded(bad, 503, 0.0) for _ in range(5)] == [False] * 4 + [True]
     made.succeeded(bad)  # a connection that it accepts shows nothing
     assert set(picks(made, 20, 29.0)) == {good.key.instance}
-    assert len(picks(made, 50, 31.0)) == 2
+    assert len(picks(made, 500, 31.0)) == 2
     for _ in range(5):
         made.responded(bad, 500, 31.0)
-    assert set(picks(made, 20, 90.0)) == {good.key.instance}, "longer each time"
-    assert not any(made.responded(good, 500, 90.0) for _ in range(20)), "the other one stays"
-    made.failed(good, 90.0)
-    assert made.pick(90.5) is not None
+    assert bad.ejected_until == 31.0 + second_s
+    assert not any(made.responded(good, 500, 60.0) for _ in range(20)), "the other one stays"
+    made.failed(good, 60.0)
+    assert made.pick(60.5) is not None
+
+
+def test_errors_in_a_row_that_chance_explains_eject_nobody() -> None:
+    made = balancer(*endpoints(2))
+    first, _ = made.instances.values()
+    for status in (500, 200, 200) * 20:
+        made.responded(first, status, 0.0)
+    assert not any(made.responded(first, 500, 0.0) for _ in range(8))
+    assert any(made.responded(first, 500, 0.0) for _ in range(4))
+
+
+def test_the_default_policy_takes_instances_in_turn_however_busy_they_are() -> None:
+    made = balancer(*endpoints(3))
+    first, second, _ = made.instances.values()
+    second.active = 100
+    chosen = []
+    for _ in range(30):
+        chosen.append(made.pick(0.0))
+        assert made.pick(0.0, {first.key}) is not first, "a retry, which takes nobody's turn"
+    assert set(chosen) == set(made.instances.values())
+    assert chosen == chosen[:3] * 10
+
+
+@pytest.mark.parametrize("weights", [(1, 1, 1), (1, 1, 2)])
+def test_callers_start_their_turns_at_different_instances(weights: tuple[int, ...]) -> None:
+    instances = [Endpoint("n", "h", at, "s", f"s-{at}", weight=weight) for at, weight in enumerate(weights)]
+    first_picks = sum((picks(balancer(*instances, seed=seed), 1) for seed in range(300)), Counter())
+    shares = [first_picks[f"s-{at}"] / 300 for at in range(3)]
+    assert shares == pytest.approx([weight / sum(weights) for weight in weights], abs=0.1)
 
 
 def test_a_single_instance_is_used_despite_errors() -> None:

@@ -86,7 +86,8 @@ class Traffic:
             instance.active += 1
             app = self.apps[instance.key.port]
             status, end = app.serve(self.now, extra_s(), self.chance)
-            respond = partial(_respond, instance, instance.stats.request_started(self.now), status, self.now, end)
+            instance.stats.request_started(self.now)
+            respond = partial(_respond, instance, status, self.now, end)
             heapq.heappush(self._responses, (end, next(self._order), respond))
             calls.apps.append(app)
             calls.statuses.append(status)
@@ -94,9 +95,8 @@ class Traffic:
         return calls
 
 
-def _respond(instance, generation, status, start, end):
+def _respond(instance, status, start, end):
     if status == 200:
-        instance.stats.record_latency(generation, end - start, end)
+        instance.stats.record_latency(start, end)
     instance.owner.responded(instance, status, end)
-    instance.stats.request_ended(generation)
     instance.active -= 1
