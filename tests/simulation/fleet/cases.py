@@ -1,0 +1,223 @@
+"""The cases of the search, and how a seed generates one. Times are in seconds, and rates per second."""
+
+from __future__ import annotations
+
+import math
+import random
+from dataclasses import dataclass, replace
+
+QUEUE = 0
+"""Instead of a status: a call waits for a worker."""
+NO_RESPONSE = 1
+"""Instead of a status: the app closes the connection."""
+RECOVERY_S = 60.0
+BLOCKING_S = 20.0
+"""How long a long poll blocks."""
+
+
+@dataclass(frozen=True)
+class App:
+    """An instance, and its fault during the disturbance."""
+
+    work_s: float = 0.02
+    distance_s: float = 0.0
+    """A delay that occupies no worker."""
+    workers: int = 0
+    """0 is unlimited."""
+    weight: int = 1
+    fault: str = ""
+    """``slow``, ``hung``, ``starting`` (refuses connections), ``failing``, or ``wrong`` (responds at once)."""
+    degree: float = 1.0
+    """The factor by which it is slow, or the fraction of its calls that fail."""
+    status: int = 500
+    """Of a failing or wrong response."""
+
+
+@dataclass(frozen=True)
+class Fleet:
+    """Callers and the instances of one service. A TCP call is a connection, which stays open for ``work_s``."""
+
+    apps: tuple[App, ...]
+    rate: float
+    callers: int = 1
+    is_tcp: bool = False
+    is_regular: bool = False
+    """Whether calls arrive at fixed intervals, and not at random."""
+    is_idempotent: bool = False
+    spread: float = 0.0
+    """The standard deviation of the logarithm of a call's work."""
+    when_full: int = 503
+    errors: float = 0.0
+    """The fraction of the calls that fail at any instance. The next two are fractions too."""
+    client_errors: float = 0.0
+    long_polls: float = 0.0
+    timeout_s: float = 10.0
+    """When a client gives up."""
+    warm_s: float = 0.0
+    """The time before the disturbance."""
+    disturbance_s: float = 30.0
+    surge_s: float = 0.0
+    """For how long the disturbance begins with five times the rate."""
+    recovers: bool = False
+    """Whether the run continues after the disturbance."""
+
+
+@dataclass(frozen=True)
+class Host:
+    """A proxy process with a CPU quota, which serves several instances and is paused once."""
+
+    callers: int
+    instances: int
+    rate: float
+    work_s: float = 0.5
+    utilization: float = 0.4
+    """The part of the quota that the calls use."""
+    handshake_calls: float = 20.0
+    """The CPU time of a handshake, as a multiple of a call's."""
+    pause_s: float = 3.0
+    timeout_s: float = 3.0
+
+
+@dataclass(frozen=True)
+class Rollout:
+    """A canary release."""
+
+    rate: float
+    work_s: float = 0.02
+    spread: float = 0.0
+    errors: float = 0.0
+    client_errors: float = 0.0
+    is_grpc: bool = False
+    outage_s: float = 0.0
+    """For how long both versions fail half of their calls, during the first step."""
+    fault: str = ""
+    """The canary is ``slow`` or ``failing``, as an `App`."""
+    degree: float = 1.0
+    status: int = 500
+    """An HTTP or a gRPC status."""
+
+
+Case = Fleet | Host | Rollout
+
+
+def generate(seed: int) -> Case:
+    chance = random.Random(seed)
+    (kind,) = chance.choices((_fleet, _host, _rollout), (92, 3, 5))
+    return kind(chance)
+
+
+def _between(chance: random.Random, low: float, high: float) -> float:
+    """Return a number with two digits. All orders of magnitude are equally likely."""
+    return float(f"{low * (high / low) ** chance.random():.2g}")
+
+
+def _sometimes(chance: random.Random, probability: float, low: float, high: float) -> float:
+    return _between(chance, low, high) if chance.random() < probability else 0.0
+
+
+def _fleet(chance: random.Random) -> Fleet:
+    is_tcp = chance.random() < 0.2
+    rate = _between(chance, 2, 100)
+    work_s = _between(chance, 0.01, 30) if is_tcp else _between(chance, 0.002, 1)
+    fleet = Fleet(
+        apps=(),
+        rate=rate,
+        callers=chance.choice((1, 1, 1, 2, 4, 10)),
+        is_tcp=is_tcp,
+        is_regular=chance.random() < 0.3,
+        is_idempotent=chance.random() < 0.5,
+        spread=chance.choice((0.0, 0.2, 0.5, 1.0)),
+        when_full=chance.choice((NO_RESPONSE, 503) if is_tcp else (QUEUE, QUEUE, 429, 500, 503)),
+        errors=_sometimes(chance, 0.3, 0.005, 0.3),
+        client_errors=0.0 if is_tcp else _sometimes(chance, 0.3, 0.01, 0.6),
+        long_polls=0.0 if is_tcp else _sometimes(chance, 0.1, 0.01, 0.5),
+        timeout_s=round(max(_between(chance, 2, 30), 10 * work_s)),
+        warm_s=chance.choice((0, math.ceil(150 / rate))),
+        disturbance_s=max(15, round(500 / rate)),
+        surge_s=_sometimes(chance, 0.1, 0.2, 2),
+        recovers=chance.random() < 0.2,
+    )
+    apps = _with_faults(chance, fleet, _healthy_apps(chance, fleet, work_s))
+    return replace(fleet, apps=tuple(apps))
+
+
+def _healthy_apps(chance: random.Random, fleet: Fleet, work_s: float) -> list[App]:
+    count = chance.choice((2, 2, 2, 3, 3, 4, 5, 5, 8, 12))
+    has_weights = chance.random() < 0.15
+    weights = [chance.choice((1, 2, 5)) if has_weights else 1 for _ in range(count)]
+    headroom = _sometimes(chance, 0.6, 1.1, 4)
+    is_unequal = chance.random() < 0.25
+    apps = []
+    for weight in weights:
+        busy_workers = fleet.rate * weight / sum(weights) * work_s * math.exp(fleet.spread**2 / 2)
+        size = _between(chance, 0.5, 2) if is_unequal else 1
+        distance_s = 0.0 if fleet.is_tcp else _sometimes(chance, 0.15, 0.01, 0.8)
+        apps.append(App(work_s, distance_s, math.ceil(busy_workers * headroom * size), weight))
+    return apps
+
+
+def _with_faults(chance: random.Random, fleet: Fleet, apps: list[App]) -> list[App]:
+    """Give faults to a minority, or to one of two."""
+    faults_max = max(1, (len(apps) - 1) // 2)
+    count = 0 if chance.random() < 0.2 else chance.randint(1, faults_max)
+    for at in chance.sample(range(len(apps)), count):
+        apps[at] = _with_fault(chance, fleet, apps[at])
+    has_other_suspect = len(apps) > 2 and (count > 1 or any(app.distance_s for app in apps))
+    if has_other_suspect or fleet.surge_s:
+        return [_without_disguise(fleet, app) for app in apps]
+    return apps
+
+
+def _without_disguise(fleet: Fleet, app: App) -> App:
+    """Give away a wrong instance that has the status and the latency of a healthy one.
+
+    No balancer can tell it from one, so it gets its part of the calls that a slow or overloaded instance loses.
+    """
+    is_much_faster = not fleet.is_tcp and app.work_s >= 0.05 and not app.distance_s
+    if app.fault != "wrong" or app.status != 200 or is_much_faster:
+        return app
+    return replace(app, fault="failing", status=NO_RESPONSE) if fleet.is_tcp else replace(app, status=302)
+
+
+def _with_fault(chance: random.Random, fleet: Fleet, app: App) -> App:
+    fault = chance.choice(("slow", "hung", "starting", "failing", "failing", "wrong", "wrong"))
+    if fault == "slow":
+        return replace(app, fault=fault, degree=_between(chance, 2, 50))
+    if fault == "failing":
+        status = NO_RESPONSE if fleet.is_tcp else chance.choice((500, 503, NO_RESPONSE))
+        return replace(app, fault=fault, degree=min(1.0, _between(chance, 0.1, 2)), status=status)
+    if fault == "wrong":
+        return replace(app, fault=fault, status=200 if fleet.is_tcp else chance.choice((200, 302, 404)))
+    return replace(app, fault=fault)
+
+
+def _host(chance: random.Random) -> Host:
+    return Host(
+        callers=chance.randint(1, 3),
+        instances=chance.randint(1, 2),
+        rate=_between(chance, 8, 30),
+        work_s=_between(chance, 0.05, 1),
+        utilization=_between(chance, 0.1, 0.6),
+        handshake_calls=_between(chance, 2, 30),
+        pause_s=_between(chance, 1, 10),
+        timeout_s=chance.choice((3, 5, 10)),
+    )
+
+
+def _rollout(chance: random.Random) -> Rollout:
+    rollout = Rollout(
+        rate=_between(chance, 10, 60),
+        work_s=_between(chance, 0.005, 0.5),
+        spread=chance.choice((0.0, 0.2, 0.5, 1.0)),
+        errors=_sometimes(chance, 0.3, 0.005, 0.05),
+        client_errors=_sometimes(chance, 0.3, 0.01, 0.3),
+        is_grpc=chance.random() < 0.5,
+        outage_s=_sometimes(chance, 0.2, 2, 30),
+    )
+    fault = chance.choice(("", "", "slow", "failing", "failing"))
+    if fault == "slow":
+        return replace(rollout, fault=fault, degree=_between(chance, 4, 20))
+    if fault == "failing":
+        status = chance.randint(1, 16) if rollout.is_grpc else chance.choice((403, 404, 429, 500, 501, 503))
+        return replace(rollout, fault=fault, degree=_between(chance, 0.7, 1), status=status)
+    return rollout

@@ -1,0 +1,94 @@
+"""Checks a case against the properties, and shrinks one that violates them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import MISSING, fields, replace
+from importlib import import_module
+from typing import NamedTuple
+
+from tests.simulation.fleet.cases import App, Case, Fleet, Host, Rollout
+from tests.simulation.fleet.properties import Limit, Measures
+
+RERUNS = 10
+_MODELS = {Fleet: "balancing", Host: "sessions", Rollout: "canary"}
+
+
+class Violation(NamedTuple):
+    limit: Limit
+    where: str
+    value: float
+
+    def __str__(self) -> str:
+        text = self.limit.text.format(self.value)
+        return f"{text} ({self.where})" if self.where else text
+
+
+def measure(case: Case, seed: int) -> Measures:
+    """Run a case once, with the arrivals of a seed."""
+    model = import_module(f"{__package__}.{_MODELS[type(case)]}")  # only now, after `clock.install`
+    return model.measure(case, seed)
+
+
+def check(case: Case, seed: int = 0) -> Violation | None:
+    """Return a limit that one run exceeds, and that reruns with new arrivals exceed on average."""
+    if not _violation(measure(case, seed)):
+        return None
+    means: Counter[tuple[Limit, str]] = Counter()
+    for rerun in range(1, RERUNS + 1):
+        means.update({name: value / RERUNS for name, value in measure(case, seed + rerun).items()})
+    return _violation(means)
+
+
+def _violation(measures: Measures) -> Violation | None:
+    exceeded = (Violation(limit, where, value) for (limit, where), value in measures.items() if value > limit.value)
+    return next(exceeded, None)
+
+
+def shrink(case: Case, violation: Violation, seed: int) -> tuple[Case, Violation]:
+    """Return a case that exceeds the same limit, and no longer does after any further simplification."""
+    for candidate in _simpler(case):
+        found = check(candidate, seed)
+        if found and found.limit == violation.limit:
+            return shrink(candidate, found, seed)
+    return case, violation
+
+
+def _simpler(case: Case) -> Iterator[Case]:
+    if isinstance(case, Fleet):
+        yield from _with_fewer_apps(case)
+    yield from _with_a_default(case)
+    if isinstance(case, Fleet):
+        for at, app in enumerate(case.apps):
+            for simpler in _with_a_default(app):
+                yield replace(case, apps=(*case.apps[:at], simpler, *case.apps[at + 1 :]))
+
+
+def _with_fewer_apps(fleet: Fleet) -> Iterator[Fleet]:
+    """Remove an instance and its part of the calls, as long as most instances are healthy, or one of two is."""
+    for at in range(len(fleet.apps)):
+        apps = fleet.apps[:at] + fleet.apps[at + 1 :]
+        faults = sum(bool(app.fault) for app in apps)
+        if len(apps) >= 2 and (faults <= 1 or 2 * faults < len(apps)):
+            yield replace(fleet, apps=apps, rate=round(fleet.rate * len(apps) / len(fleet.apps), 1))
+
+
+def _with_a_default(value: Case | App) -> Iterator[Case | App]:
+    for name, default in _changed_fields(value).items():
+        if default is not MISSING and name != "disturbance_s":  # a run with few calls measures only chance
+            yield replace(value, **{name: default})
+
+
+def _changed_fields(value: Case | App) -> dict[str, object]:
+    return {field.name: field.default for field in fields(value) if getattr(value, field.name) != field.default}
+
+
+def source(value: object) -> str:
+    """Return a case as Python code, without its defaults."""
+    if isinstance(value, tuple):
+        return f"({', '.join(map(source, value))})"
+    if not isinstance(value, Case | App):
+        return repr(value)
+    arguments = [f"{name}={source(getattr(value, name))}" for name in _changed_fields(value)]
+    return f"{type(value).__name__}({', '.join(arguments)})"

@@ -1,0 +1,59 @@
+"""The cases that the search has found, and some fixed seeds."""
+
+from __future__ import annotations
+
+import multiprocessing
+from collections.abc import Iterator
+from concurrent.futures import Executor, ProcessPoolExecutor
+from dataclasses import replace
+
+import pytest
+
+from tests.simulation.fleet import clock
+from tests.simulation.fleet.cases import App, Case, Fleet, generate
+from tests.simulation.fleet.properties import HARM
+from tests.simulation.fleet.search import check, shrink, source
+
+FOUND: dict[str, Case] = {
+    "a quick redirect": Fleet((App(), App(fault="wrong", status=302)), rate=20, disturbance_s=15),
+    "a database that is starting": Fleet((App(30), App(fault="wrong", status=200)), rate=10, is_tcp=True),
+    "a distant instance whose capacity is needed": Fleet(
+        (App(0.3, workers=8), App(0.3, 0.6, workers=8)), rate=34, is_regular=True, when_full=500
+    ),
+    "a slow minority whose capacity is needed": Fleet(
+        (App(0.3, workers=8), App(0.3, workers=8), App(0.3, 0.9, workers=8)), rate=60, is_regular=True, when_full=429
+    ),
+    "a surge while the other instance hangs": Fleet(
+        (App(0.75, fault="hung"), App(0.75, workers=15)), rate=23, when_full=500, disturbance_s=22, surge_s=1
+    ),
+    "connections that fail at once and succeed late": Fleet(
+        (App(14), App(14), App(fault="wrong", status=200)), rate=22, is_tcp=True, errors=0.21, disturbance_s=23
+    ),
+}
+DISGUISED = Fleet((App(0.002), App(distance_s=0.5), App(fault="wrong", status=200)), rate=6, disturbance_s=10)
+
+
+@pytest.fixture(scope="module")
+def simulator() -> Iterator[Executor]:
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), clock.install) as executor:
+        yield executor
+
+
+@pytest.mark.parametrize("name", FOUND)
+def test_a_case_that_was_found(simulator: Executor, name: str) -> None:
+    assert simulator.submit(check, FOUND[name]).result() is None
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_fixed_seed(simulator: Executor, seed: int) -> None:
+    assert simulator.submit(check, generate(seed), seed).result() is None, source(generate(seed))
+
+
+def test_harm_is_found_and_shrunk(simulator: Executor) -> None:
+    """This case is a documented limit: the wrong instance looks like the near one, and shares the far one's calls."""
+    case = replace(DISGUISED, is_idempotent=True)
+    violation = simulator.submit(check, case).result()
+    assert violation is not None
+    assert violation.limit == HARM
+    small, _ = simulator.submit(shrink, case, violation, 0).result()
+    assert small == DISGUISED
