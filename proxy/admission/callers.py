@@ -16,6 +16,7 @@ from proxy.admission.seen_requests import RequestRecorder
 from proxy.authz import Decision, Request, refusal_of
 from proxy.authz.reasons import cause_of
 from proxy.http.counters import HttpCounters
+from proxy.http.outcomes import ERROR, outcome_of_status
 from proxy.message.local_reply import FAULT, RATE_LIMITED, LocalReply
 from proxy.telemetry.metrics import PairStats
 from raftstate.model.proxy.observations import ABANDONED
@@ -32,7 +33,7 @@ from raftstate.model.proxy.traffic import (
     RefusalCause,
     merge_requests,
 )
-from raftstate.model.values.grpc import FAILED_GRPC
+from raftstate.model.values.grpc import is_server_error, status_name
 from raftstate.model.values.latency import NO_LATENCY
 
 REQUEST_TEXT_MAX = 200
@@ -256,11 +257,11 @@ def _failure_counts(http: HttpCounters) -> Counter[_Failure]:
     """Count the failed requests by kind of failure. Rejected requests are not failures."""
     failures: Counter[_Failure] = Counter()
     for (_, code, origin), count in http.requests.items():
-        if origin not in REJECTION_ORIGINS and (code >= 500 or code == 0):
+        if origin not in REJECTION_ORIGINS and outcome_of_status(code) == ERROR:
             failures[_classify(code, origin)] += count
     for (_, status, origin), count in http.grpc_calls.items():
-        if origin == "app" and status in FAILED_GRPC:
-            failures[_Failure(GRPC_ERROR, f"answered with the gRPC status {status}")] += count
+        if origin == "app" and status != "none" and is_server_error(status):
+            failures[_Failure(GRPC_ERROR, f"answered with the gRPC status {status_name(status)}")] += count
     return failures
 
 

@@ -6,18 +6,15 @@ from collections.abc import Callable
 from typing import Final
 
 from proxy.http.latency import LatencyCounter, bucket_of
+from proxy.http.outcomes import CLIENT_ERROR, ERROR, outcome_of
 from proxy.message.head import RequestHead
-from proxy.message.local_reply import MALFORMED, LocalReply
+from proxy.message.local_reply import LocalReply
 from proxy.telemetry.completed_requests import CompletedRequests
 from proxy.telemetry.failures import FailureLog
 from raftstate.model.proxy.route_traffic import RouteCounts
-from raftstate.model.values.grpc import FAILED_GRPC
 from raftstate.model.values.latency import LATENCY_BOUNDS_S
 from raftstate.model.values.outcomes import Outcomes
 
-SUCCESS: Final = 0
-CLIENT_ERROR: Final = 1
-ERROR: Final = 2
 UNTIMED: Final = -1
 """Replaces the latency bucket of a TCP connection, or of a request for which no instance was tried."""
 METHODS = frozenset({
@@ -38,17 +35,6 @@ The rest count as ``other``, because a caller can send any number of different n
 GRPC_METHOD_BYTES_MAX = 256
 DESTINATIONS_MAX: Final = 5000
 """How many destinations are counted for one listener or upstream."""
-
-
-def outcome_of(code: int, origin: str, grpc_status: bytes) -> int:
-    """Classify a request that has ended. The arguments are as in :meth:`HttpCounters.request`."""
-    if code == 0 or (code >= 500 and origin != MALFORMED):
-        return ERROR
-    if code >= 400:
-        return CLIENT_ERROR
-    if grpc_status and grpc_status != b"0" and grpc_status.decode("latin-1") in FAILED_GRPC:
-        return ERROR
-    return SUCCESS
 
 
 class RouteCounters:

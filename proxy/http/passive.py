@@ -27,7 +27,7 @@ from proxy.http.h2.hpack import Decoder
 from proxy.net.channel import Data
 from raftstate.model.proxy.observations import ABANDONED_MIN_S, INTERRUPTED, RELAYED_CLIENT_ERROR, UNFINISHED
 from raftstate.model.proxy.traffic import GRPC_ERROR, SERVER_ERROR
-from raftstate.model.values.grpc import FAILED_GRPC, status_name
+from raftstate.model.values.grpc import is_server_error, status_name
 
 FIRST_LINE_BYTES: Final = 8192
 METHOD_BYTES: Final = 16
@@ -286,7 +286,7 @@ class PassiveHttp2Counter:
 
     def _add_grpc_error(self, status: str) -> None:
         """Record a failure of the call that is about to be counted."""
-        reason = GRPC_ERROR if status in FAILED_GRPC else RELAYED_CLIENT_ERROR
+        reason = GRPC_ERROR if is_server_error(status) else RELAYED_CLIENT_ERROR
         message = f"the application responded with gRPC status {status_name(status)}"
         self._counters.failures.add(reason, "app", message, self._counters.outcomes + 1, time(), port=self._port)
 

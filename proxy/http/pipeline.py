@@ -29,7 +29,7 @@ from proxy.net.mypyc_hints import mypyc_attr
 from raftstate.model.proxy.observations import ABANDONED, ABANDONED_MIN_S, APP_REGRESSION, INTERRUPTED, UNFINISHED
 from raftstate.model.proxy.traffic import GRPC_ERROR, SERVER_ERROR
 from raftstate.model.values.clusters import qualified_name
-from raftstate.model.values.grpc import FAILED_GRPC, REJECTION_STATUSES, status_name
+from raftstate.model.values.grpc import is_server_error, status_name
 
 log = logging.getLogger("lictor.proxy.http")
 
@@ -39,6 +39,9 @@ Resume = Callable[[Exchange, LocalReply | None], None]
 """Continues a paused request: sends the local reply, or forwards the request if there is none."""
 HUNG_UPGRADE_S: Final = 0.5
 """How long a client must have waited for an abandoned upgrade to count as hung."""
+_GRPC_REJECTIONS: Final = {"7": 403, "12": 405}
+"""``PERMISSION_DENIED`` and ``UNIMPLEMENTED`` depend on the method, and not on a call's content. So the diagnosis
+treats them like these statuses: it asks whether the method used to work, and which entry has changed since."""
 
 
 class Pause:
@@ -268,10 +271,10 @@ def _count_app_error(exchange: Exchange) -> None:
     grpc_status = exchange.grpc_status.decode("latin-1")
     outcome = str(status) if status >= 400 else f"gRPC status {status_name(grpc_status)}"
     message = f"{exchange.instance_name or 'the application'} responded with {outcome}"
-    if grpc_status in FAILED_GRPC:
+    if is_server_error(grpc_status) and grpc_status not in _GRPC_REJECTIONS:
         _add_failure(exchange, GRPC_ERROR, APP, message, 0)
         return
-    http_status = status if status >= 400 else REJECTION_STATUSES.get(grpc_status, 400)
+    http_status = status if status >= 400 else _GRPC_REJECTIONS.get(grpc_status, 400)
     reason, entry = on_client_error(exchange.service_name(""), exchange.received, http_status)
     _add_failure(exchange, reason, APP, message, status, entry)
 

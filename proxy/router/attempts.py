@@ -21,9 +21,9 @@ from proxy.clusters.circuit_breaker import CircuitBreaker, QueuedRequest
 from proxy.clusters.cluster import INSTANCE_FAILURE_CODES, UNRESPONSIVE_REASON
 from proxy.errors import ConnectFailed, StreamRefused
 from proxy.http import timeouts
-from proxy.http.counters import ERROR, outcome_of
 from proxy.http.exchange import Exchange
 from proxy.http.latency import bucket_of
+from proxy.http.outcomes import ERROR, SUCCESS, effective_status, outcome_of, outcome_of_status
 from proxy.message.local_reply import (
     APP,
     IDLE_TIMEOUT,
@@ -45,8 +45,6 @@ ABANDONED_S: Final = 0.1
 """A request that ends without a response after this long counts as an error of its instance."""
 _RETRIABLE_CODES: Final = frozenset({frames.DRAINING, frames.NOT_READY, frames.TOO_MANY})
 """Rejection codes that apply to one instance only, so another may accept the request."""
-_GRPC_AS_HTTP: Final = {b"2": 500, b"4": 504, b"13": 500, b"14": 503, b"15": 500, b"8": 503}
-"""gRPC statuses that count as failures of the instance."""
 _NONE_TRIED: Final[frozenset[Key]] = frozenset()
 
 
@@ -232,8 +230,8 @@ class Attempts:
         if self.instance is None:
             return
         now = monotonic()
-        status = _GRPC_AS_HTTP.get(grpc_status, status) if grpc_status else status
-        if status < 400 and (not grpc_status or grpc_status == b"0"):
+        status = effective_status(status, grpc_status)
+        if outcome_of_status(status) == SUCCESS:
             self._record_latency(now)
         self._waiting_since = 0.0
         self._cluster.report_response(self.instance, status, now)

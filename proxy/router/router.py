@@ -7,7 +7,8 @@ from time import monotonic
 from proxy.clusters.circuit_breaker import CircuitBreaker
 from proxy.clusters.cluster import Cluster
 from proxy.clusters.pools import Pools
-from proxy.http.counters import ERROR, UNTIMED
+from proxy.http.counters import UNTIMED
+from proxy.http.outcomes import ERROR
 from proxy.http.route import RouteSettings
 from proxy.http.timeouts import Timeouts
 from proxy.message.local_reply import CIRCUIT_BREAKER, ENVOY_OVERLOADED, UPSTREAM_UNAVAILABLE, LocalReply

@@ -19,7 +19,8 @@ from proxy.channels.socket_channel import SocketChannel
 from proxy.clusters.balancer import Instance, Key
 from proxy.clusters.cluster import INSTANCE_FAILURE_CODES
 from proxy.errors import ConnectFailed, StreamClosed
-from proxy.http.counters import ERROR, SUCCESS, UNTIMED
+from proxy.http.counters import UNTIMED
+from proxy.http.outcomes import CLIENT_ERROR, ERROR, SUCCESS
 from proxy.mux import frames
 from proxy.mux.core import MuxStream
 from proxy.mux.session import MuxSession
@@ -439,7 +440,7 @@ class TcpCall:
             self._unaccepted = False
             self._drop_deadline()
             self._replay = []
-            self._count(ERROR)
+            self._count(CLIENT_ERROR if self._refusal_kind == _REFUSAL_KINDS[frames.DENIED] else ERROR)
             self._calls.router.telemetry.connection_refused(cause, text, self._refusal_kind)
             if not self._counted_by_peer:
                 self._calls.router.telemetry.not_forwarded(

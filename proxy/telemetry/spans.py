@@ -15,7 +15,7 @@ import msgspec
 
 from proxy.telemetry.access_log import INBOUND, Entry
 from proxy.telemetry.tracing import RequestTrace
-from raftstate.model.values.grpc import GRPC_STATUSES
+from raftstate.model.values.grpc import FAILED_GRPC_NAMES, GRPC_STATUSES
 
 SERVER, CLIENT = 2, 3
 ERROR = 2
@@ -23,10 +23,6 @@ TEXT_MAX = 1024
 """Maximum length of caller-controlled attributes; longer ones are truncated."""
 METHODS = frozenset({"CONNECT", "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT", "QUERY", "TRACE"})
 """Methods in the conventions; others are ``_OTHER``."""
-_SERVER_FAULTS = frozenset(
-    {"UNKNOWN", "DEADLINE_EXCEEDED", "UNIMPLEMENTED", "INTERNAL", "UNAVAILABLE", "DATA_LOSS"}
-)  # fmt: skip
-"""gRPC statuses that count as errors in a server span. In a client span, every status except OK does."""
 _HAS_IS_REMOTE, _IS_REMOTE = 0x100, 0x200
 _HOST = re.compile(rb"(\[[0-9A-Fa-f:.%]+\]|[^:\[\]]+)(?::([0-9]{1,5}))?")
 _VERSIONS = {"http/1.1": "1.1", "h2": "2"}
@@ -163,5 +159,5 @@ def _add_grpc(
     code = int(number)
     status = GRPC_STATUSES[code] if code < len(GRPC_STATUSES) else str(code)
     attributes.append(attribute("rpc.response.status_code", status))
-    is_error = status in _SERVER_FAULTS if inbound else status != "OK"
+    is_error = status in FAILED_GRPC_NAMES if inbound else status != "OK"
     return method, status if is_error else ""

@@ -84,7 +84,8 @@ async def test_one_endpoint_that_starts_to_fail_is_reported_by_status_and_why(me
         assert (code != 0) == fails, output
 
 
-async def test_a_grpc_method_that_is_no_longer_implemented_is_reported(mesh: SmallMesh) -> None:
+@pytest.mark.parametrize("status", ["UNIMPLEMENTED", "PERMISSION_DENIED"])
+async def test_a_grpc_method_that_no_longer_works_is_reported(mesh: SmallMesh, status: str) -> None:
     statuses: dict[str, grpc.StatusCode] = {}
 
     async def respond(method: bytes, context: Any) -> bytes:
@@ -111,9 +112,10 @@ async def test_a_grpc_method_that_is_no_longer_implemented_is_reported(mesh: Sma
         async with grpc.aio.insecure_channel(f"127.0.0.1:{upstream}", [("grpc.enable_http_proxy", 0)]) as channel:
             for _ in range(8):
                 await send()
-            statuses |= {"Get": grpc.StatusCode.UNIMPLEMENTED, "Find": grpc.StatusCode.NOT_FOUND}
-            await poll(send, lambda text: "succeeded before" in text and "gRPC status UNIMPLEMENTED" in text)
-            for method in ("Get", "Find", "List"):
+            statuses |= {"Get": grpc.StatusCode[status], "Find": grpc.StatusCode.NOT_FOUND}
+            await poll(send, lambda text: f"gRPC status {status}" in text)
+            is_error = status == "UNIMPLEMENTED"  # like a 5xx, it is reported for the whole service
+            for method in ("Get",) if is_error else ("Get", "Find", "List"):
                 await send()
                 code, output = await mesh.lictor("why", "cart", "kv", "-path", f"/kv.KV/{method}")
                 assert (code != 0) == (method == "Get"), output

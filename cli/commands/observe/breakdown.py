@@ -67,7 +67,7 @@ def figure_cells(row: Figures) -> tuple[str, ...]:
         row["Name"] or "(none)",
         f"{row['CallsPerSecond']:.1f}",
         rate_cell(row["ErrorsPerSecond"]),
-        f"{row['ClientErrorsPerSecond']:.1f}" if row["P99Ms"] else "-",
+        f"{row['ClientErrorsPerSecond']:.1f}" if row["P99Ms"] or row["ClientErrorsPerSecond"] else "-",
         latency_cell(row["P50Ms"]),
         latency_cell(row["P99Ms"]),
     )

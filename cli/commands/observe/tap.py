@@ -10,6 +10,7 @@ from cli.commands.observe.monitor import split_lines
 from cli.errors import CliError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import Styled, echo, note, one_line
+from raftstate.model.values.grpc import FAILED_GRPC_NAMES
 
 if TYPE_CHECKING:
     from node.api.client.results import TappedCall
@@ -70,7 +71,7 @@ def format_call(call: TappedCall) -> list[object]:
     grpc_status = call.get("GRPCStatus", "")
     parts = (call["Status"], grpc_status, "ended" if outcome == "app" else outcome)
     result = " ".join(str(part) for part in parts if part)
-    failed = call["Status"] >= 500 or call["Outcome"] != "app" or grpc_status not in ("", "OK")
+    failed = call["Status"] >= 500 or call["Outcome"] != "app" or grpc_status in FAILED_GRPC_NAMES
     return [
         call["Time"][11:23],
         one_line(f"{source} -> {target}"),

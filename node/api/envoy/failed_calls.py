@@ -7,7 +7,7 @@ At low request rates, the sample therefore overestimates the share of failures.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -21,10 +21,12 @@ from raftstate.model.proxy import observations
 from raftstate.model.proxy.observations import FailureStreak
 from raftstate.model.proxy.sidecar import SidecarUpstream
 from raftstate.model.proxy.traffic import GRPC_ERROR, SERVER_ERROR
-from raftstate.model.values.grpc import FAILED_GRPC, FAILED_GRPC_NAMES, status_name
+from raftstate.model.values.grpc import FAILED_GRPC_NAMES, is_server_error, status_name
 
 METADATA_KEY = "lictor.failed_calls"
-"""Set in the bootstrap of an Envoy that gets the log. Adding it to a running one would close its connections."""
+"""The version of the log, in an Envoy's bootstrap. A running Envoy keeps it: a change would close its connections."""
+_GRPC_ERRORS = {1: FAILED_GRPC_NAMES - {"UNIMPLEMENTED"}, 2: FAILED_GRPC_NAMES}
+"""The statuses that are always logged, by version. Releases up to 0.7.0 have version 1."""
 TAG = "upstream"
 REQUESTS_PER_SAMPLE = 200
 _GRPC_STATUS = "grpc-status"
@@ -48,7 +50,14 @@ _RESPONSE_FLAGS = {
 """The reason and the description for each field of Envoy's ``ResponseFlags`` that means a failure."""
 
 
-def access_log(upstream: SidecarUpstream) -> EnvoyConfig:
+def version_in(metadata: Mapping[str, Any]) -> int:
+    """Return the version of the log that an Envoy's bootstrap asks for; 0 if it asks for none."""
+    if METADATA_KEY not in metadata:
+        return 0
+    return 2 if metadata[METADATA_KEY] == "2" else 1
+
+
+def access_log(upstream: SidecarUpstream, version: int) -> EnvoyConfig:
     """Return the access log of an upstream's connection manager or TCP proxy."""
     common = {**denied_calls.agent_log("failed"), "custom_tags": [{"tag": TAG, "literal": {"value": upstream.name}}]}
     if not is_http(upstream.protocol):
@@ -62,13 +71,13 @@ def access_log(upstream: SidecarUpstream) -> EnvoyConfig:
         additional_response_headers_to_log=[_GRPC_STATUS, _CONTENT_LENGTH, _CHALLENGE],
         additional_response_trailers_to_log=[_GRPC_STATUS],
     )
-    return {**logger, "filter": _failed_or_sampled()}
+    return {**logger, "filter": _failed_or_sampled(version)}
 
 
-def _failed_or_sampled() -> EnvoyConfig:
+def _failed_or_sampled(version: int) -> EnvoyConfig:
     is_rejection = {"or_filter": {"filters": [_status_is("EQ", status) for status in _REJECTIONS]}}
     is_grpc = {"header_filter": {"header": {"name": "content-type", "string_match": {"prefix": "application/grpc"}}}}
-    grpc_error = {"grpc_status_filter": {"statuses": sorted(FAILED_GRPC_NAMES)}}
+    grpc_error = {"grpc_status_filter": {"statuses": sorted(_GRPC_ERRORS[version])}}
     sample = {
         "runtime_key": "lictor.sampled_requests",
         "percent_sampled": {"numerator": 10_000 // REQUESTS_PER_SAMPLE, "denominator": "TEN_THOUSAND"},
@@ -194,7 +203,7 @@ def _request_failure(entry: Any) -> _Failure | None:
     if has_client_left and _CONTENT_LENGTH in response.response_headers:  # a stream has no length
         return _Failure(observations.UNFINISHED, local_reply.ABORTED, "the client left during the response")
     grpc_status = response.response_trailers.get(_GRPC_STATUS) or response.response_headers.get(_GRPC_STATUS)
-    if grpc_status in FAILED_GRPC:
+    if is_server_error(grpc_status or ""):
         return _Failure(GRPC_ERROR, local_reply.APP, f"the call ended with gRPC status {status_name(grpc_status)}")
     return None
 

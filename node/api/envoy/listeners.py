@@ -282,7 +282,7 @@ def exposed_listeners(snapshot: Snapshot) -> dict[str, EnvoyConfig]:
 
 
 def upstream_listener(
-    upstream: SidecarUpstream, sidecar: SidecarSelf, generation: int = 0, *, logs_failures: bool = False
+    upstream: SidecarUpstream, sidecar: SidecarSelf, generation: int = 0, *, failure_log: int = 0
 ) -> EnvoyConfig:
     """Return the listener that the app connects to for an upstream.
 
@@ -303,8 +303,8 @@ def upstream_listener(
         )
         network_filter = tcp_proxy(name, name, destination)
         _add_access_logs(network_filter["typed_config"], access_logs.tcp_access_log(sidecar))
-    if logs_failures:
-        _add_access_logs(network_filter["typed_config"], [failed_calls.access_log(upstream)])
+    if failure_log:
+        _add_access_logs(network_filter["typed_config"], [failed_calls.access_log(upstream, failure_log)])
     return {
         "name": name,
         "address": address(upstream.bind_address or "127.0.0.1", upstream.bind_port),

@@ -30,7 +30,7 @@ def resources(
     remote: Sequence[RemoteChains] = (),
     *,
     has_agent_cluster: bool = False,
-    logs_failures: bool = False,
+    failure_log: int = 0,
     detaches_tcp_proxies: bool = False,
     failures: CompileFailures | None = None,
 ) -> Resources:
@@ -82,7 +82,7 @@ def resources(
             if is_http(upstream.protocol):
                 own[types.ROUTES][name] = listeners.upstream_routes(upstream)
             listener = listeners.upstream_listener(
-                upstream, snapshot.self, generations.get(name, 0), logs_failures=logs_failures
+                upstream, snapshot.self, generations.get(name, 0), failure_log=failure_log
             )
             if upstream.on_demand:
                 (on_demand[upstream.name],) = listener["filter_chains"]

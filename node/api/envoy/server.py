@@ -183,7 +183,7 @@ class XdsServer:
                 session = Session(first.node.id, self._checks, _health_check_address(first))
                 feed.config_errors = session.errors
                 session.has_agent_cluster |= "lictor.definition" in messages.node_metadata(first)
-                session.logs_failures = failed_calls.METADATA_KEY in messages.node_metadata(first)
+                session.failure_log = failed_calls.version_in(messages.node_metadata(first))
                 session.detaches_tcp_proxies = tcp_proxies.METADATA_KEY in messages.node_metadata(first)
                 if version_warning := unsupported_envoy(messages.envoy_version(first)):
                     log.warning("Envoy of %s: %s", _log_id(first), version_warning)
@@ -205,7 +205,7 @@ class XdsServer:
                     lambda: session.snapshot,
                     time.time,
                     has_log=session.has_agent_cluster,
-                    logs_failures=session.logs_failures,
+                    logs_failures=bool(session.failure_log),
                 )
                 reporter = asyncio.ensure_future(self._report_counts(first.node.id, calls, stream))
                 reporter.add_done_callback(_log_failure)

@@ -71,8 +71,8 @@ class Session:
         self._snapshot: Snapshot | None = None
         self.has_agent_cluster = check_address is not None
         """Whether Envoy's bootstrap has the cluster through which access logs reach the agent."""
-        self.logs_failures = False
-        """Whether Envoy's bootstrap asks for the log of :mod:`node.api.envoy.failed_calls`."""
+        self.failure_log = 0
+        """The version of :mod:`node.api.envoy.failed_calls` that Envoy's bootstrap asks for; 0 for none."""
         self.detaches_tcp_proxies = False
         """Whether Envoy's bootstrap asks for :mod:`node.api.envoy.tcp_proxies`."""
         self._subscriber = Subscriber()
@@ -340,7 +340,7 @@ class Session:
             self._withdrawn_endpoints,
             self._remote_callers.all() if knows_callers else (),
             has_agent_cluster=self.has_agent_cluster,
-            logs_failures=self.logs_failures,
+            failure_log=self.failure_log,
             detaches_tcp_proxies=self.detaches_tcp_proxies,
             failures=self._resource_failures,
         )

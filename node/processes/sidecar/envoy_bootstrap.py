@@ -95,7 +95,7 @@ def bootstrap(
             # sidecar. The metadata also has the address for Envoy's health checks of upstream instances.
             "metadata": {
                 "lictor.definition": json.dumps(registration, sort_keys=True),
-                "lictor.failed_calls": True,
+                "lictor.failed_calls": "2",
                 "lictor.draining": True,
                 **({"lictor.agent": host_port(_resolve_host(agent[0]), int(agent[1]))} if plaintext_tcp else {}),
             },

@@ -16,7 +16,7 @@ from raftstate.model.proxy.permissive import PlaintextReport
 from raftstate.model.proxy.route_traffic import RouteCounts
 from raftstate.model.proxy.transparent import EgressCounts
 from raftstate.model.rows.intention import ENFORCE
-from raftstate.model.values.grpc import FAILED_GRPC_NAMES
+from raftstate.model.values.grpc import HTTP_EQUIVALENTS
 from raftstate.model.values.latency import NO_LATENCY, Histogram
 from raftstate.model.wire import Wire
 
@@ -222,7 +222,7 @@ class Tap(Wire, frozen=True):
     """A prefix of the request path."""
     method: str = ""
     status: str = ""
-    """An HTTP status, or its class such as ``5xx``, which includes gRPC server errors."""
+    """An HTTP status, or its class such as ``5xx``, which includes the equivalent gRPC statuses."""
 
 
 class TappedCall(Wire, frozen=True):
@@ -266,6 +266,7 @@ def matches(tap: Tap, call: TappedCall) -> bool:
 
 
 def _has_status(pattern: str, call: TappedCall) -> bool:
-    if pattern == "5xx" and call.grpc_status in FAILED_GRPC_NAMES:
-        return True
-    return str(call.status)[:1] == pattern[0] if pattern.endswith("xx") else str(call.status) == pattern
+    if not pattern.endswith("xx"):
+        return str(call.status) == pattern
+    status = HTTP_EQUIVALENTS.get(call.grpc_status or "", call.status) if 0 < call.status < 400 else call.status
+    return str(status)[0] == pattern[0]

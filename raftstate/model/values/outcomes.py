@@ -11,9 +11,8 @@ class Outcomes(Wire, frozen=True, omit_defaults=True):
 
     calls: int = 0
     errors: int = 0
-    """Calls with a 5xx status, a failing gRPC status, or no complete response."""
+    """Like the next field, as `proxy.http.outcomes` classifies them."""
     client_errors: int = 0
-    """Calls with a 4xx status."""
     latency: Histogram = NO_LATENCY
     """Of the HTTP requests for which an instance was tried, including those that failed."""
 

@@ -60,7 +60,8 @@ def test_a_flood_is_truncated_and_counted(monkeypatch: pytest.MonkeyPatch) -> No
     [
         (b"", "200", "green", False),
         (b"0", "200 OK", "green", False),
-        (b"5", "200 NOT_FOUND", "red", False),
+        (b"5", "200 NOT_FOUND", "green", False),
+        (b"12", "200 UNIMPLEMENTED", "red", True),
         (b"13", "200 INTERNAL", "red", True),
         (b"\xff", "200 UNKNOWN", "red", True),
     ],

@@ -17,7 +17,8 @@ from node.observability.traffic.uncounted import uncounted_callers
 from node.server.traffic.watched_services import SERVICES_MAX, WatchedServices
 from proxy.clusters.balancer import Balancer
 from proxy.clusters.breakdown import BreakdownCounters
-from proxy.http.counters import SUCCESS, HttpCounters
+from proxy.http.counters import HttpCounters
+from proxy.http.outcomes import SUCCESS
 from raftstate.model.proxy.breakdown import BY_SUBSET, NAMES_MAX, OTHERS, BreakdownRow
 from raftstate.model.proxy.permissive import PlaintextCaller, PlaintextReport
 from raftstate.model.values.latency import LATENCY_BOUNDS_S, Histogram

@@ -20,7 +20,7 @@ export function figuresTable(title, open) {
       { title, cell: (row) => h("bdi", {}, row.Name || "(none)"), sort: (row) => row.Name },
       { title: "Calls/s", cell: (row) => rate(row.CallsPerSecond), sort: (row) => -row.CallsPerSecond, end: true, short: true },
       { title: "Errors", cell: (row) => h("span", { class: ERROR_CLASSES[errorStatus({ failureShare: errorShare(row) })] }, share(errorShare(row))), sort: (row) => -errorShare(row), end: true, short: true },
-      { title: "4xx", cell: (row) => (row.P99Ms ? share(row.ClientErrorsPerSecond / row.CallsPerSecond) : "–"), end: true, wide: true, short: true },
+      { title: "4xx", cell: (row) => (row.P99Ms || row.ClientErrorsPerSecond ? share(row.ClientErrorsPerSecond / row.CallsPerSecond) : "–"), end: true, wide: true, short: true },
       { ...latencyColumn("p50", "P50Ms"), wide: true },
       latencyColumn("p99", "P99Ms"),
     ],

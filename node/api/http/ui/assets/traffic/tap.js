@@ -7,7 +7,7 @@ import { count, ms, plural } from "../parts/format.js";
 const ROWS_MAX = 100;
 const CLOCK = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const FILTERS = [["path", "Path prefix", "any"], ["method", "Method", "any"], ["status", "Status", "503 or 5xx"], ["source", "From", "any"]];
-const GRPC_SERVER_ERRORS = ["UNKNOWN", "DEADLINE_EXCEEDED", "INTERNAL", "UNAVAILABLE", "DATA_LOSS"];
+const GRPC_SERVER_ERRORS = ["UNKNOWN", "DEADLINE_EXCEEDED", "UNIMPLEMENTED", "INTERNAL", "UNAVAILABLE", "DATA_LOSS"];
 const COLUMNS = [["Time", "wide"], ["Status"], ["Request"], ["From", "wide"], ["To", "wide"], ["Duration", "end"]];
 
 /** Return `{ element, setUnreported }`. `setUnreported(true)` explains why calls do not appear. */
