@@ -15,8 +15,10 @@ from node.server.traffic.canary.service import Service
 from raftstate.model.proxy.breakdown import BY_SUBSET, BreakdownRow, Outcomes
 from raftstate.model.rows.canary import Canary
 from raftstate.model.rows.catalog import CRITICAL, PASSING, WARNING, Check, Node, ServiceInstance, ServiceProxy
+from raftstate.model.rows.replication import Primary, ReplicationState
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
+from raftstate.state import refusal
 from tests.support.canary import HTTP, outcomes
 from tests.support.local_backend import LocalBackend
 from tests.support.virtual_time import in_virtual_time, loop_clock
@@ -253,3 +255,27 @@ async def test_an_ended_rollout_stays_ended(ending: Action, text: str) -> None:
         assert rollout.backend.machine.store.index == index
         await rollout.write(c.DeregisterNode("v2"))
         assert [await rollout.backend.canaries.reset(ResetCanary("shop")) for _ in range(2)] == [True, False]
+
+
+@in_virtual_time
+async def test_a_datacenter_that_has_become_a_secondary_leaves_the_rollout_alone() -> None:
+    async with running() as rollout:
+        await rollout.write(c.SetReplicationState(ReplicationState(Primary("dc2"), is_secondary=True)))
+        index = rollout.backend.machine.store.index
+        with pytest.raises(Refused, match="use -datacenter dc2"):
+            await rollout.change("abort")
+        await asyncio.sleep(STEP_S)
+        assert rollout.backend.machine.store.index == index
+
+
+async def test_the_first_entries_must_be_within_the_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    def reject(*entries: object) -> None:
+        raise refusal.Refused(refusal.TOO_LARGE, "too large")
+
+    monkeypatch.setattr("tests.support.local_backend.require_within_limits", reject)
+    rollout = Rollout()
+    await rollout.write(c.SetConfigEntry("service-defaults", "shop", HTTP))
+    await rollout.deploy("v1")
+    with pytest.raises(Refused, match="too large"):
+        await rollout.start("v2")
+    assert rollout.service.canary is None
