@@ -26,7 +26,7 @@ ATTEMPT_INTERVAL_S = 5.0
 class Reconnector:
     """The endpoints that a session pool is reconnecting to.
 
-    ``reconnect`` makes one attempt within a timeout. The pool calls :meth:`stop` when any connection succeeds.
+    ``reconnect`` makes at most one attempt, within a timeout. The pool calls :meth:`stop` when a connection succeeds.
     """
 
     def __init__(self, tasks: Tasks, reconnect: Callable[[Key, float], Awaitable[None]]) -> None:

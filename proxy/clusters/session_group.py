@@ -1,7 +1,8 @@
 """The mux sessions to one endpoint: which of them gets a call, and when another is needed.
 
-On a healthy LAN, all calls share one session. On a path with distance, loss, congestion or stalls they are *spread*:
-each goes to the least busy session, and one that has to share a session causes another to be opened for later calls.
+On a healthy LAN, all calls share one session. On a path with distance, loss or congestion they are *spread*: each
+goes to the least busy session, and one that has to share a session causes another to be opened for later calls, as
+far as :mod:`proxy.clusters.session_policy` allows.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from time import monotonic
 
 from proxy.channels.peer_channel import NonMuxChannel
 from proxy.clusters.gateway_dialer import Via
+from proxy.clusters.session_policy import SessionPolicy
 from proxy.errors import ConnectFailed
 from proxy.mux import frames
 from proxy.mux.congestion import parse_tcp_info
@@ -19,38 +21,25 @@ from proxy.mux.path import DISTANT_S, PathMonitor
 from proxy.mux.session import INITIAL_PINGS, MuxSession
 from raftstate.model.proxy.plan import CONNECT_TIMEOUT_S
 
-SESSIONS_MAX = 32
-"""Calls are spread over at most this many sessions."""
-DISTANT_SESSIONS = 4
-"""The limit for small calls on a path that is only distant. More sessions would cost CPU, and gain nothing."""
-EXTRA_DIALS_MAX = 8
-"""Concurrent background handshakes with one endpoint."""
-SPREAD_S = 60.0
-"""How long calls are spread after the last sign of loss, congestion or a stall."""
-
 
 class SessionGroup:
-    """Connections to one endpoint. ``open_extra`` starts to open another session in the background."""
+    """Connections to one endpoint. ``open_extra`` is called when another session would help later calls."""
 
-    def __init__(self, open_extra: Callable[[], None]) -> None:
+    def __init__(self, policy: SessionPolicy, open_extra: Callable[[], None]) -> None:
+        self.policy = policy
         self.sessions: dict[MuxSession, PathMonitor] = {}
         """Sessions that accept new streams, the newest last."""
         self.dialing: asyncio.Task[MuxSession | NonMuxChannel | ConnectFailed] | None = None
         """The dial that calls are waiting for."""
-        self.extra_dials = 0
-        self.no_extra_until = 0.0
         self.no_mux_until = 0.0
         self.small_segments_until = 0.0
         self.connect_timeout_s = CONNECT_TIMEOUT_S
         self.via: Via | None = None
         """The mesh gateways through which it is dialed."""
-        self.spread_reason = ""
-        """Why calls are spread: ``distance``, ``loss``, ``congestion`` or ``stall``. Empty if they are not."""
-        self._spread_until = 0.0
         self._open_extra = open_extra
         self._picked: set[MuxSession] = set()
         """The sessions that were given a call since the last :meth:`retire_unused`."""
-        self._usable: asyncio.Future[None] | None = None
+        self._changed: asyncio.Future[None] | None = None
 
     def add(self, session: MuxSession) -> None:
         """Start using a new session."""
@@ -62,6 +51,7 @@ class SessionGroup:
         """Stop using a session. Idempotent."""
         self.sessions.pop(session, None)
         self._picked.discard(session)
+        self.wake_calls()
 
     def retire(self, sessions: list[MuxSession], reason: str) -> None:
         """Open no more streams on these sessions. Each closes when its last stream ends."""
@@ -80,15 +70,15 @@ class SessionGroup:
 
     def pick(self) -> MuxSession | None:
         """Return the session for a new call; None if there is none that responds and has room."""
-        candidates = self._by_load() if self.spread_reason else reversed(self.sessions)
-        for session in candidates:
+        is_spread = bool(self.policy.spread_reason)
+        for session in self._by_load() if is_spread else reversed(self.sessions):
             if session.takes_calls():
                 self._picked.add(session)
-                if self.spread_reason and session.core.calls:
-                    self._grow(session)
+                if is_spread and session.core.calls:
+                    self._open_extra()
                 return session
             if session.core.can_open:
-                self.suspect_stall()
+                self.probe_all()
         return None
 
     def _by_load(self) -> list[MuxSession]:
@@ -101,28 +91,43 @@ class SessionGroup:
 
         return sorted(self.sessions, key=load)
 
-    def _grow(self, least_busy: MuxSession) -> None:
-        needs_few = self.spread_reason == "distance" and monotonic() >= self.sessions[least_busy].bulk_until
-        limit = DISTANT_SESSIONS if needs_few else SESSIONS_MAX
-        has_room = len(self.sessions) + self.extra_dials < limit
-        if has_room and self.extra_dials < EXTRA_DIALS_MAX and monotonic() >= self.no_extra_until:
-            self._open_extra()
+    def try_spread(self) -> bool:
+        """Return whether another session may be opened to spread calls. If so, ``policy.host.finish`` must follow."""
+        now = monotonic()
+        has_bulk = all(item.core.calls and now < monitor.bulk_until for item, monitor in self.sessions.items())
+        is_silent = any(item.is_stalled for item in self.sessions)
+        return self.policy.try_spread(len(self.sessions), has_bulk=has_bulk, is_silent=is_silent)
 
     def unresponsive(self) -> list[MuxSession]:
         """Return the sessions that currently do not respond."""
         return [session for session in self.sessions if not session.is_responsive()]
 
-    def next_usable(self) -> asyncio.Future[None]:
-        """Return a shared future that completes when a session is found to take calls."""
-        if self._usable is None:
-            self._usable = asyncio.get_running_loop().create_future()
-        return self._usable
+    def silent_peer_sessions(self) -> list[MuxSession]:
+        """Return the stalled sessions, unless the kernel blames the path: then a handshake needs no ration."""
+        stalled = [session for session in self.sessions if session.is_stalled]
+        return [] if any(parse_tcp_info(session.tcp_info()).has_timed_out for session in stalled) else stalled
+
+    def next_change(self) -> asyncio.Future[None]:
+        """Return a shared future that completes when calls that found no session should look again."""
+        if self._changed is None:
+            self._changed = asyncio.get_running_loop().create_future()
+        return self._changed
+
+    def wake_calls(self) -> None:
+        """Complete :meth:`next_change`."""
+        if self._changed is not None:
+            self._changed.set_result(None)
+            self._changed = None
 
     # The state of the path
 
-    def suspect_stall(self) -> None:
-        """Spread calls, and test all sessions before calls do: whatever has stopped one may have stopped all."""
-        self._spread("stall")
+    @property
+    def round_trip_s(self) -> float:
+        """The shortest round-trip time of a ping; infinite if none has returned."""
+        return min((session.round_trip_s for session in self.sessions), default=float("inf"))
+
+    def probe_all(self) -> None:
+        """Test all sessions before calls do: whatever has stopped one may have stopped all."""
         for session in self.sessions:
             session.probe()
 
@@ -132,22 +137,25 @@ class SessionGroup:
         if monitor is None:
             return
         now = monotonic()
+        core = session.core
         sample = parse_tcp_info(session.tcp_info())
-        if now >= self._spread_until:
-            self.spread_reason = "distance" if self._is_distant(sample.round_trip_min_s) else ""
-        if monitor.record_losses(sample):
-            self._spread("loss")
-        if monitor.record_transfer(session.core.bulk_bytes, session.core.calls_started, session.queue_delay_s, now):
-            self._spread("congestion")
+        queue_delay_s = session.queue_delay_s
+        if self.via is None:  # a busy peer delays pings too, but not the acknowledgements of its kernel
+            queue_delay_s = min(queue_delay_s, sample.round_trip_s - sample.round_trip_min_s)
+        self.policy.record_path(
+            is_distant=self._is_distant(sample.round_trip_min_s),
+            is_lossy=monitor.record_losses(sample, is_stalled=session.is_stalled),
+            is_congested=monitor.record_transfer(core.bulk_bytes, core.calls_started, queue_delay_s, now),
+        )
+        is_spread = bool(self.policy.spread_reason)
         if now < monitor.bulk_until:
             session.probe()
-            if self.spread_reason and not self.extra_dials and all(item.core.calls for item in self.sessions):
-                self._grow(self._by_load()[0])  # ahead of the next call
+            if is_spread and all(item.core.calls for item in self.sessions):
+                self._open_extra()  # ahead of the next call
         for item in self.sessions:
-            item.core.has_alternatives = bool(self.spread_reason) or len(self.sessions) > 1
-        if self._usable is not None and session.takes_calls():
-            self._usable.set_result(None)
-            self._usable = None
+            item.core.has_alternatives = is_spread or len(self.sessions) > 1
+        if session.takes_calls():
+            self.wake_calls()
 
     def _is_distant(self, tcp_round_trip_s: float) -> bool:
         if tcp_round_trip_s >= DISTANT_S:
@@ -157,7 +165,3 @@ class SessionGroup:
         # The kernel sees only the path to the first gateway.
         measured = [item.round_trip_s for item in self.sessions if item.core.pongs >= INITIAL_PINGS]
         return min(measured, default=0.0) >= DISTANT_S
-
-    def _spread(self, reason: str) -> None:
-        self.spread_reason = reason
-        self._spread_until = monotonic() + SPREAD_S

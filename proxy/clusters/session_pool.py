@@ -26,6 +26,7 @@ from proxy.clusters.balancer import Key
 from proxy.clusters.gateway_dialer import SESSION_AGE_MAX_S, GatewayDialer, Via, must_reopen, server_name_of
 from proxy.clusters.reconnector import Reconnector
 from proxy.clusters.session_group import SessionGroup
+from proxy.clusters.session_policy import HandshakeBudget, SessionPolicy
 from proxy.config.configuration import GRACE_PERIOD_S
 from proxy.errors import BadCertificate, ConnectFailed, StreamClosed
 from proxy.identity.contexts import HandshakeResult, TlsMaterial, explain_handshake_failure, handshake_result
@@ -57,8 +58,6 @@ MAX_PENDING_DIALS = 1024
 EXTRA_SESSIONS_MAX = 512
 """The sessions to all endpoints together that are opened only to spread calls."""
 PENDING_EXTRA_MAX = 32
-EXTRA_BACKOFF_S = 5.0
-"""How long an endpoint gets no further extra session after one could not be opened."""
 SMALL_SEGMENTS_S = 600.0
 """How long new connections use small packets after an endpoint was silent, in case its path drops large ones."""
 SLOW_FAILURE_S = 2.0
@@ -115,6 +114,8 @@ class SessionPool:
         self._watchdogs: dict[MuxSession, StallWatchdog] = {}
         self._round_trips: WeakValueDictionary[str, HostRoundTrip] = WeakValueDictionary()
         """By dialed host, for as long as a watchdog uses the entry."""
+        self._handshake_budgets: WeakValueDictionary[tuple[str, str], HandshakeBudget] = WeakValueDictionary()
+        """By cluster and address, for as long as an endpoint uses the entry."""
         self.reconnector = Reconnector(tasks, self._reconnect)
         self._pending = 0
         self._extra: set[MuxSession] = set()
@@ -174,7 +175,8 @@ class SessionPool:
 
     def drop(self, key: Key, reason: str) -> None:
         """Stop calling an endpoint that has left the catalog. Calls in flight have ``GRACE_PERIOD_S`` to finish."""
-        self._peers.pop(key, None)
+        if (peer := self._peers.pop(key, None)) is not None:
+            peer.wake_calls()
         self.reconnector.stop(key)
         self._session_cache.drop(key)
         sessions = [session for session, (peer_key, _) in self._live.items() if peer_key == key]
@@ -213,10 +215,10 @@ class SessionPool:
             self.reconnector.stop(dial.key)
             return
         through = f" through mesh gateway {host_port(*dial.address)}" if dial.via is not None else ""
-        log.info("session with %s%s does not respond; opening another", session.name, through)
+        log.info("session with %s%s does not respond", session.name, through)
         if dial.via is not None:
             self._gateways.suspect(dial.address)
-        peer.suspect_stall()
+        peer.probe_all()
         watchdog = self._watchdogs[session]
         self.reconnector.start(dial.key, watchdog.silent_since, peer.connect_timeout_s, watchdog.round_trip_s)
 
@@ -224,7 +226,10 @@ class SessionPool:
         """Try to replace the sessions to an endpoint that does not respond. Their calls continue."""
         peer = self._peers[key]
         old_sessions = peer.unresponsive()
-        result = await self._try_dial(key, timeout_s, http2=False)
+        dial = self._start_dial(key, peer, timeout_s, http2=False)
+        if dial is None:
+            return
+        result = await dial
         if isinstance(result, NonMuxChannel):
             result.abort()
         if not isinstance(result, ConnectFailed):
@@ -245,26 +250,31 @@ class SessionPool:
         return peer.pick() if peer is not None else None
 
     def _open_extra(self, key: Key) -> None:
-        """Open another session to an endpoint in the background, within the limits for all endpoints."""
+        """Open another session to an endpoint in the background, within its limits and those for all endpoints."""
         peer = self._peers.get(key)
         has_room = len(self._extra) + self._pending_extra < EXTRA_SESSIONS_MAX
-        if peer is not None and has_room and self._pending_extra < PENDING_EXTRA_MAX:
+        if peer is not None and has_room and self._pending_extra < PENDING_EXTRA_MAX and peer.try_spread():
             self._pending_extra += 1
-            peer.extra_dials += 1
             self._tasks.spawn(self._dial_extra(key, peer))
 
     async def _dial_extra(self, key: Key, peer: SessionGroup) -> None:
+        succeeded = False
         try:
             result = await self._try_dial(key, peer.connect_timeout_s, http2=False)
+            if isinstance(result, NonMuxChannel):
+                result.abort()
+            elif isinstance(result, MuxSession) and not result.closed:
+                self._extra.add(result)
+                succeeded = True
         finally:
             self._pending_extra -= 1
-            peer.extra_dials -= 1
-        if isinstance(result, MuxSession) and not result.closed:
-            self._extra.add(result)
-            return
-        peer.no_extra_until = time.monotonic() + EXTRA_BACKOFF_S
-        if isinstance(result, NonMuxChannel):
-            result.abort()
+            peer.policy.host.finish(succeeded=succeeded, round_trip_s=peer.round_trip_s)
+
+    def _group(self, key: Key) -> SessionGroup:
+        if key not in self._peers:
+            host = self._handshake_budgets.setdefault((key.cluster, key.address), HandshakeBudget(time.monotonic))
+            self._peers[key] = SessionGroup(SessionPolicy(host, time.monotonic), partial(self._open_extra, key))
+        return self._peers[key]
 
     def lacks_mux(self, key: Key) -> bool:
         """Return whether the endpoint has been found to have no mux, so that any connection to it reaches its app."""
@@ -280,7 +290,8 @@ class SessionPool:
         :class:`ConnectFailed`.
         """
         loop = asyncio.get_running_loop()
-        peer = self._peers.setdefault(key, SessionGroup(partial(self._open_extra, key)))
+        deadline = loop.time() + timeout_s
+        peer = self._group(key)
         peer.via, peer.connect_timeout_s = via, timeout_s
         while True:
             if (session := self.ready(key)) is not None:
@@ -288,21 +299,22 @@ class SessionPool:
             if peer.no_mux_until > loop.time():
                 return await self._dial(key, timeout_s, offer_mux=False, http2=http2)
             material = self._material
-            if peer.dialing is None:
-                task = peer.dialing = self._tasks.spawn(self._try_dial(key, timeout_s, http2=http2))
+            task, is_dialer = peer.dialing, peer.dialing is None
+            if task is None:
+                task = peer.dialing = self._start_dial(key, peer, timeout_s, http2=http2)
+                if task is None:
+                    await self._wait_for_change(key, peer, deadline, timeout_s)
+                    continue
                 task.add_done_callback(lambda _: setattr(peer, "dialing", None))
-                is_dialer = True
-            else:
-                task, is_dialer = peer.dialing, False
             # Other calls share the dial, so cancelling this call must not cancel it.
-            outcomes: list[asyncio.Future[Any]] = [task, peer.next_usable()] if peer.sessions else [task]
+            outcomes: list[asyncio.Future[Any]] = [task, peer.next_change()] if peer.sessions else [task]
             try:
                 await asyncio.wait(outcomes, return_when=asyncio.FIRST_COMPLETED)
             except asyncio.CancelledError:
                 if is_dialer:
                     task.add_done_callback(_close_unclaimed)
                 raise
-            if not task.done():  # a stalled session has recovered, or was replaced
+            if not task.done():  # a stalled session has recovered, or was replaced or lost
                 if is_dialer:
                     task.add_done_callback(_close_unclaimed)
                 continue
@@ -324,6 +336,40 @@ class SessionPool:
                     return result
             if isinstance(result, NonMuxChannel) and is_dialer:
                 return result
+
+    async def _wait_for_change(self, key: Key, peer: SessionGroup, deadline: float, timeout_s: float) -> None:
+        """Wait until a silent endpoint's sessions change. Raises :class:`ConnectFailed` at the deadline."""
+        changed, _ = await asyncio.wait([peer.next_change()], timeout=deadline - asyncio.get_running_loop().time())
+        if not changed:
+            raise ConnectFailed("timeout", f"{key.address}:{key.port} did not respond in {timeout_s:.3g} s")
+        if self._peers.get(key) is not peer:
+            raise ConnectFailed("gone", f"{key.instance} left the catalog while it did not respond")
+
+    def _start_dial(
+        self, key: Key, peer: SessionGroup, timeout_s: float, *, http2: bool
+    ) -> asyncio.Task[MuxSession | NonMuxChannel | ConnectFailed] | None:
+        """Start a dial; return None if the peer is silent, and has had its ration of handshakes."""
+        silent_sessions = peer.silent_peer_sessions()
+        if not silent_sessions:
+            return self._tasks.spawn(self._try_dial(key, timeout_s, http2=http2))
+        if not peer.policy.try_replace(through_gateways=peer.via is not None):
+            return None
+        if peer.via is None:
+            timeout_s = peer.connect_timeout_s  # no other attempt follows soon
+        return self._tasks.spawn(self._dial_silent_peer(key, peer, silent_sessions, timeout_s, http2=http2))
+
+    async def _dial_silent_peer(
+        self, key: Key, peer: SessionGroup, sessions: list[MuxSession], timeout_s: float, *, http2: bool
+    ) -> MuxSession | NonMuxChannel | ConnectFailed:
+        """Dial, and return the ration if the response shows that these sessions were silent, not the peer."""
+        through_gateways = peer.via is not None
+        reads = [session.reads for session in sessions]
+        result = await self._try_dial(key, timeout_s, http2=http2)
+        timed_out = isinstance(result, ConnectFailed) and result.cause == "timeout"
+        if not timed_out and reads == [session.reads for session in sessions]:
+            peer.policy.refund_replacement(through_gateways=through_gateways)
+            peer.wake_calls()
+        return result
 
     async def _try_dial(
         self, key: Key, timeout_s: float, *, http2: bool
@@ -546,7 +592,7 @@ class SessionPool:
                 "instance": key.instance,
                 "streams": len(session.core.streams),
                 "takes_streams": session.takes_calls(),
-                "spread": self._peers[key].spread_reason if key in self._peers else "",
+                "spread": self._peers[key].policy.spread_reason if key in self._peers else "",
             }
             for session, (key, _) in self._live.items()
         ]

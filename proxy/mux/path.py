@@ -35,16 +35,23 @@ class PathMonitor:
         self._queued_samples = 0
         self._losses = 0
         self._segments = 0
+        self._was_silent = False
 
-    def record_losses(self, sample: TcpSample) -> bool:
-        """Record the kernel's counters; return whether they show a lossy path."""
+    def record_losses(self, sample: TcpSample, *, is_stalled: bool) -> bool:
+        """Record the kernel's counters; return whether they show a lossy path.
+
+        What is retransmitted during a silence, or to recover from it, does not count: a paused host causes that too.
+        """
+        is_silent = is_stalled or sample.has_timed_out
+        is_outage = is_silent or self._was_silent
+        self._was_silent = is_silent
         losses = sample.retransmitted + sample.out_of_order - self._losses
-        if losses < LOSSES_MIN:
+        if losses < LOSSES_MIN and not is_outage:
             return False
         segments = sample.segments - self._segments
         self._losses += losses
         self._segments += segments
-        return losses >= segments * LOSS_RATIO
+        return not is_outage and losses >= segments * LOSS_RATIO
 
     def record_transfer(self, bulk_bytes: int, calls: int, queue_delay_s: float, now: float) -> bool:
         """Record the session's totals and its ping's delay; return whether they show congestion."""

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from proxy.clusters import session_group, session_pool
+from proxy.clusters import session_group, session_policy, session_pool
 from tests.e2e.test_proxy_undelivered import Backend, request
 from tests.support.loops import with_mesh
 from tests.support.sidecars import Mesh, hang_up, until
@@ -15,6 +15,7 @@ from tests.support.sidecars import Mesh, hang_up, until
 @pytest.fixture(autouse=True)
 def everything_is_distant(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session_group, "DISTANT_S", 0.0)
+    monkeypatch.setattr(session_policy, "BUSY_HANDSHAKE_S", 60.0)
 
 
 @pytest.mark.parametrize("version", ["http", "http2"])
@@ -42,7 +43,7 @@ async def test_pooled_requests_move_to_a_free_session_which_closes_when_unused(m
 
 
 @pytest.mark.parametrize(
-    ("module", "name", "limit"), [(session_group, "DISTANT_SESSIONS", 3), (session_pool, "EXTRA_SESSIONS_MAX", 2)]
+    ("module", "name", "limit"), [(session_policy, "DISTANT_SESSIONS", 3), (session_pool, "EXTRA_SESSIONS_MAX", 2)]
 )
 @with_mesh
 async def test_the_number_of_sessions_is_bounded(

@@ -124,12 +124,34 @@ async def test_the_only_instance_keeps_its_calls_during_a_pause(mesh: Mesh, capl
 
 
 @with_mesh
-async def test_a_dead_connection_is_replaced(mesh: Mesh) -> None:
+async def test_a_silent_peer_gets_one_handshake_however_many_calls_wait(mesh: Mesh) -> None:
+    near = await backend(mesh, "near")
+    client = await caller(mesh, near)
+    pool, key = client.sidecar.context.pool, key_of(near.endpoint)
+    session = await pool.connect(key)
+    near.passing.clear()
+    session._keepalive()
+    await until(lambda: bool(pool.reconnector.unresponsive))
+    for _ in range(3):
+        with pytest.raises(ConnectFailed, match=r"did not respond in 0\.2 s"):
+            await pool.connect(key, 0.2)
+    assert near.connections == 2
+
+    waiting = asyncio.ensure_future(pool.connect(key, LEAVE_S))
+    near.passing.set()
+    await waiting
+    assert await asyncio.gather(*(client.ask() for _ in range(10))) == [b"near\n"] * 10
+    assert near.connections == 2
+
+
+@with_mesh
+async def test_each_dead_connection_is_replaced(mesh: Mesh) -> None:
     near = await backend(mesh, "near")
     client = await caller(mesh, near)
     assert await client.ask() == b"near\n"
-    near.first_passing = near.connections
-    await until_served_by(client, b"near")
+    for _ in range(2):
+        near.first_passing = near.connections
+        await until_served_by(client, b"near")
 
 
 @with_mesh
@@ -192,7 +214,7 @@ async def test_a_call_during_a_stall_waits_for_a_new_session_with_small_packets(
     old._keepalive()
     await until(lambda: old.is_stalled)
     call = asyncio.ensure_future(client.ask())
-    await until(lambda: pool._peers[key_of(near.endpoint)].dialing is not None)
+    await until(lambda: pool._peers[key_of(near.endpoint)]._changed is not None)
     near.passing.set()
     assert await call == b"near\n"
     assert has_small_segments(list(pool._live)[-1]._transport._tcp._fd)

@@ -6,8 +6,8 @@ import struct
 
 import pytest
 
-from proxy.clusters import session_group
-from proxy.clusters.session_group import DISTANT_SESSIONS, EXTRA_DIALS_MAX, SPREAD_S, SessionGroup
+from proxy.clusters.session_group import SessionGroup
+from proxy.clusters.session_policy import SPREAD_S, HandshakeBudget, SessionPolicy
 from proxy.mux import frames
 from proxy.mux.congestion import QUEUE_BYTES_MAX, QUEUE_BYTES_MIN, parse_tcp_info
 from proxy.mux.flow import INITIAL_WINDOW_BYTES, MAX_WINDOW_BYTES, GrowthBudget, MemoryBudget, ReceiveWindow
@@ -17,6 +17,7 @@ from tests.unit.proxy.test_stall_watchdog import Watched
 
 OFFSETS = {
     "retransmits": 2,
+    "rtt": 68,
     "total_retrans": 100,
     "pacing_rate": 104,
     "min_rtt": 148,
@@ -33,13 +34,18 @@ def tcp_info(**fields: int) -> bytearray:
     return info
 
 
-def group_of(count: int, **fields: int) -> tuple[SessionGroup, list[Watched]]:
-    """Return a group whose sessions have one call each, and whose extra dials never finish."""
+class Clock:
+    def __init__(self) -> None:
+        self.now = 0.0
 
-    def open_extra() -> None:
-        group.extra_dials += 1
+    def __call__(self) -> float:
+        return self.now
 
-    group = SessionGroup(open_extra)
+
+def group_of(count: int, clock: Clock | None = None, **fields: int) -> tuple[SessionGroup, list[Watched]]:
+    """Return a group whose sessions have one call each."""
+    clock = clock or Clock()
+    group = SessionGroup(SessionPolicy(HandshakeBudget(clock), clock), lambda: None)
     members = [Watched() for _ in range(count)]
     for member in members:
         member.tcp_info = tcp_info(**fields)
@@ -61,17 +67,51 @@ def group_of(count: int, **fields: int) -> tuple[SessionGroup, list[Watched]]:
 )
 async def test_only_a_bad_path_gets_more_sessions_and_no_call_waits(fields: dict[str, int], reason: str) -> None:
     group, (member,) = group_of(1, **fields)
-    dials = {"": 0, "distance": DISTANT_SESSIONS - 1, "loss": EXTRA_DIALS_MAX}
     assert {group.pick() for _ in range(100)} == {member.session}
-    assert (group.spread_reason, group.extra_dials) == (reason, dials[reason])
+    assert (group.policy.spread_reason, group.try_spread()) == (reason, bool(reason))
 
 
-async def test_spreading_ends_after_the_evidence(monkeypatch: pytest.MonkeyPatch) -> None:
-    group, (member,) = group_of(1, total_retrans=5)
-    later = session_group.monotonic() + SPREAD_S
-    monkeypatch.setattr(session_group, "monotonic", lambda: later)
+async def test_spreading_ends_after_the_evidence() -> None:
+    clock = Clock()
+    group, (member,) = group_of(1, clock, total_retrans=5)
+    clock.now = SPREAD_S
     group.review(member.session)
-    assert (group.spread_reason, member.session.core.has_alternatives) == ("", False)
+    assert (group.policy.spread_reason, member.session.core.has_alternatives) == ("", False)
+
+
+@pytest.mark.parametrize("retransmits", [0, 3], ids=["paused-process", "paused-host"])
+async def test_a_pause_of_the_peer_spreads_no_calls(retransmits: int) -> None:
+    group, (member,) = group_of(1)
+    member.tcp_info = tcp_info(retransmits=retransmits, total_retrans=retransmits)
+    member.advance(3)
+    group.review(member.session)
+    assert group.pick() is None
+    assert group.silent_peer_sessions() == ([] if retransmits else [member.session])
+    member.tcp_info = tcp_info(total_retrans=10 * retransmits)
+    member.session.data_received(frames.frame(frames.PONG, 0) * member.session.core.pings)
+    for _ in range(3):
+        member.advance(0.5)
+        group.review(member.session)
+        assert not group.policy.spread_reason
+
+
+async def test_no_session_is_added_on_a_bad_path_while_another_is_silent() -> None:
+    group, (first, second) = group_of(2, total_retrans=5)
+    second.advance(2)
+    assert group.pick() is first.session
+    assert not group.try_spread()
+
+
+@pytest.mark.parametrize(("rtt_us", "reason"), [(100, ""), (30_000, "congestion")], ids=["busy-peer", "full-link"])
+async def test_slow_pings_are_congestion_only_if_the_kernel_agrees(rtt_us: int, reason: str) -> None:
+    group, (member,) = group_of(1, rtt=rtt_us)
+    member.session.round_trip_s = 0.001
+    member.session._last_round_trip_s = 0.5
+    for _ in range(2):
+        group.sessions[member.session]._sampled_at -= 0.5
+        member.session.core.bulk_bytes += 5_000_000
+        group.review(member.session)
+    assert group.policy.spread_reason == reason
 
 
 async def test_a_call_avoids_bulk_transfers_and_then_other_calls() -> None:
@@ -92,7 +132,7 @@ async def test_no_call_goes_to_a_session_that_is_stalled_or_retransmitting() -> 
     first.tcp_info = tcp_info(retransmits=1)
     first.session._awaiting_since -= 1
     assert group.pick() is None
-    recovered = group.next_usable()
+    recovered = group.next_change()
     first.session.data_received(frames.window(1, 1))
     first.tcp_info = tcp_info()
     group.review(first.session)
