@@ -25,8 +25,8 @@ from proxy.http.options import (
     REQUEST_HEADERS_MAX,
     HttpOptions,
 )
-from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import Channel
+from proxy.net.memory_budget import MemoryBudget
 from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
 from proxy.router.mirror import Mirrors

@@ -19,9 +19,9 @@ from proxy.http.options import HttpOptions, OutboundOptions
 from proxy.logs.limited_log import LimitedLog
 from proxy.mux import frames
 from proxy.mux.core import MuxStream, StreamOwner
-from proxy.mux.flow import MemoryBudget
 from proxy.mux.session import MuxSession
 from proxy.net.channel import Channel
+from proxy.net.memory_budget import MemoryBudget
 from proxy.net.mypyc_hints import mypyc_attr
 from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks

@@ -30,6 +30,7 @@ from proxy.http.h2.frames import FRAME_BYTES_MAX
 from proxy.http.h2.response import status_field
 from proxy.message.headers import Headers
 from proxy.net.channel import Data
+from proxy.net.memory_budget import MIN_WINDOW_BYTES
 
 _UNLIMITED: Final = 1 << 30
 _HEAD: Final = Http1Request(b"HEAD", b"", http10=False, keep_alive=True)
@@ -134,9 +135,13 @@ class TranslatedRequest(Upstream):
                 self.server.channel.write(data)
             self._request_sent = end
 
+    def _window_bytes(self) -> int:
+        """Return how much of the response may wait for the client."""
+        return MIN_WINDOW_BYTES if self._pool.cluster.memory.is_scarce else STREAM_WINDOW_BYTES
+
     def acknowledge(self, stream_id: int, size: int) -> None:
         self._unacknowledged -= size
-        if self._paused and self._unacknowledged <= STREAM_WINDOW_BYTES // 2 and self.server is not None:
+        if self._paused and self._unacknowledged <= self._window_bytes() // 2 and self.server is not None:
             self._paused = False
             self.server.channel.resume_reading()
 
@@ -214,7 +219,7 @@ class TranslatedRequest(Upstream):
                 break
         if trailers and self._exchange is not None:
             owner.response_trailers(exchange, FieldList(Headers(None, b"\r\n" + trailers[:-2]).fields()))
-        if self._unacknowledged > STREAM_WINDOW_BYTES and not self._paused and self.server is not None:
+        if self._unacknowledged > self._window_bytes() and not self._paused and self.server is not None:
             self._paused = True
             self.server.channel.pause_reading()
         self._flusher.add(owner, size)

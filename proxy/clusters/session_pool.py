@@ -35,10 +35,10 @@ from proxy.identity.resumption import CachedSession, CacheKey, SessionCache
 from proxy.mux import ALPN, ALPN_VERSIONS, frames
 from proxy.mux.congestion import HostRoundTrip
 from proxy.mux.core import MAX_STREAMS
-from proxy.mux.flow import MemoryBudget
 from proxy.mux.session import MuxSession
 from proxy.mux.watchdog import StallWatchdog
 from proxy.net.descriptors import RESOURCE_ERRORS
+from proxy.net.memory_budget import MemoryBudget
 from proxy.net.namespace import NamespaceLink
 from proxy.net.poller import Poller
 from proxy.net.small_segments import small_segment_socket
@@ -95,13 +95,13 @@ class SessionPool:
         memory: MemoryBudget | None = None,
         poller: Poller | None = None,
     ) -> None:
-        self.poller = poller or Poller()
+        self.memory = memory or MemoryBudget()
+        self.poller = poller or Poller(self.memory)
         self.app_namespace: NamespaceLink | None = None
         """The local app's network, for upstreams that resolve to the app itself."""
         self._metrics = metrics
         self._tasks = tasks
         self._max_streams = max_streams
-        self.memory = memory or MemoryBudget()
         self._material: TlsMaterial | None = None
         self._trust_domain = ""
         self._revoked = Revoked()
@@ -513,6 +513,7 @@ class SessionPool:
             max_streams=self._max_streams,
             memory=self.memory,
             poller=self.poller,
+            alpn=handshake.alpn,
         )
         session.core.sends_dialed = handshake.alpn != ALPN
         self._live[session] = (key, handshake)

@@ -14,7 +14,7 @@ from proxy.http.pipeline import NO_FILTERS, Pipeline
 from proxy.http.timeouts import NEVER
 from proxy.logs.limited_log import BurstLog
 from proxy.message.local_reply import UPSTREAM_FAILED, LocalReply
-from proxy.mux.flow import MemoryBudget
+from proxy.net.memory_budget import MemoryBudget
 from proxy.net.tasks import Tasks
 
 log = logging.getLogger("lictor.proxy.http")

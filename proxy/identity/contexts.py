@@ -27,7 +27,7 @@ from proxy.identity.peer import Revoked, TrustBundle, Validity, check_peer, chec
 from proxy.identity.renewal import Prover, proven_identity
 from proxy.identity.resumption import ServerContext
 from proxy.identity.trust_domains import TrustDomains
-from proxy.mux import ALPN_RENEWAL, ALPN_VERSIONS
+from proxy.mux import ALPN_RENEWAL, ALPN_SMALL_WINDOWS, ALPN_VERSIONS
 from proxy.net.memory_file import memory_file
 from raftstate.model.rows.certificates import Leaf
 from raftstate.model.rows.linked_trust import LinkedTrust
@@ -72,7 +72,7 @@ class TlsMaterial(NamedTuple):
 
     def renewal_proof(self, handshake: HandshakeResult) -> bytes:
         """Return the proof of our certificate for a session; empty if its peer needs or understands none."""
-        if handshake.alpn != ALPN_RENEWAL or handshake.own_der == self.prover.chain_der[0]:
+        if handshake.alpn not in (ALPN_RENEWAL, ALPN_SMALL_WINDOWS) or handshake.own_der == self.prover.chain_der[0]:
             return b""
         return self.prover.prove(handshake.own_der, handshake.chain_der[0])
 

@@ -28,8 +28,8 @@ from proxy.listeners.mesh_port import MeshPort
 from proxy.logs.limited_log import BurstLog
 from proxy.mux import ALPN_VERSIONS, frames
 from proxy.mux.core import MAX_STREAMS
-from proxy.mux.flow import MemoryBudget
 from proxy.mux.session import MuxSession
+from proxy.net.memory_budget import MemoryBudget
 from proxy.net.tasks import Tasks
 from proxy.net.tls import TlsTransport
 from proxy.telemetry.metrics import Metrics
@@ -189,6 +189,7 @@ class MeshListener:
             memory=self._memory,
             poller=self._poller,
             certificate_sha256=handshake.sha256,
+            alpn=handshake.alpn,
         )
         self.sessions[session] = handshake
         caller.hand_over_to(session)

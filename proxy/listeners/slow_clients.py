@@ -66,8 +66,7 @@ class SlowClients:
                 connection.codec.client_is_reading()
             # A client's kernel accepts data in bursts, so a surplus counts toward the next window.
             self._keep_watching(connection, now, min(max(surplus, 0), MIN_RATE_BYTES))
-        memory = self._upstream.cluster.memory
-        if memory.used * 2 > memory.limit:
+        if self._upstream.cluster.memory.is_scarce:
             self._free_memory(now)
 
     def _keep_watching(self, connection: HttpAppConnection, now: float, credit_bytes: int = 0) -> None:

@@ -17,5 +17,7 @@ ALPN_DIALED = "lictor-mux/2"
 """The same protocol, except that OPEN may also carry the host and port that the app dialed."""
 ALPN_RENEWAL = "lictor-mux/3"
 """Version 2, and the RENEWAL frame."""
-ALPN_VERSIONS = (ALPN_RENEWAL, ALPN_DIALED, ALPN)
+ALPN_SMALL_WINDOWS = "lictor-mux/4"
+"""Version 3, but streams begin with the smallest window, so that all further credit is counted when it is granted."""
+ALPN_VERSIONS = (ALPN_SMALL_WINDOWS, ALPN_RENEWAL, ALPN_DIALED, ALPN)
 """In order of preference."""

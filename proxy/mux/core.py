@@ -16,9 +16,10 @@ from typing import Any, Final, Protocol
 
 from proxy.errors import MuxError, StreamClosed, StreamRefused
 from proxy.mux import frames
-from proxy.mux.flow import GrowthBudget, MemoryBudget, ReceiveWindow, SendCredit
+from proxy.mux.flow import BASE_WINDOW_BYTES, GrowthBudget, ReceiveWindow, SendCredit
 from proxy.net.channel import NO_PEER as NO_PEER
 from proxy.net.channel import Channel, Data
+from proxy.net.memory_budget import BUFFERS_FULL, MemoryBudget
 from proxy.net.protocol import ChannelProtocol
 
 MAX_STREAMS: Final = 4096
@@ -68,8 +69,8 @@ class MuxStream:
         self._calls = 1
         core.calls += 1
         core.calls_started += 1
-        self._credit = SendCredit()
-        self._window = ReceiveWindow(core.growth, core.memory)
+        self._credit = SendCredit(core.initial_window)
+        self._window = ReceiveWindow(core.growth, core.memory, core.initial_window)
         self._header = b""
         """The header of the last DATA frame. ``_header_size`` is that frame's payload size."""
         self._header_size = -1
@@ -104,10 +105,8 @@ class MuxStream:
             if self.pending is None:
                 self.pending = deque()
             self.pending.append(data)
-            core.memory.used += size
-            if core.memory.is_exceeded:
-                self._drop_for_memory()
-            elif credit.left and len(self.pending) == 1:
+            core.memory.hold(size)
+            if credit.left and len(self.pending) == 1:
                 core.enqueue(self, is_small=size <= SMALL_BYTES)
             return
         credit.left -= size
@@ -168,6 +167,8 @@ class MuxStream:
         if not self.closed and not self.accepted:
             self.accepted = True
             self._core.send_control(frames.frame(frames.ACCEPT, self.id))
+            if self._core.widens_windows and not self.fin_in:
+                self.widen_window()
 
     def refuse(self, code: int, text: str) -> None:
         """Refuse the stream. Call this only if none of its data has reached the app."""
@@ -182,6 +183,11 @@ class MuxStream:
             self._core.remove_stream(self)
 
     # Used by the core
+
+    def widen_window(self) -> None:
+        """Grant a new stream more than its initial window now, which saves a distant peer a round trip."""
+        if credit := self._window.widen():
+            self._core.send_control(frames.window(self.id, credit))
 
     def send_pending(self, budget: int) -> bool:
         """Send up to ``budget`` pending bytes; return whether there is more to send in another turn."""
@@ -198,7 +204,7 @@ class MuxStream:
                 pending.popleft()
             credit.left -= allowed
             budget -= allowed
-            core.memory.used -= allowed
+            core.memory.hold(-allowed)
             self.data_sent = True
             core.send_data(self.id, data, allowed)
         if pending:
@@ -238,7 +244,7 @@ class MuxStream:
         self.peer.write(payload)
         if credit and not self.closed:
             self._core.send_control(frames.window(self.id, credit))
-        elif not self._window.reading and self._core.memory.is_exceeded and not self.closed:
+        elif not window.reading and window.has_implied_credit and self._core.memory.is_exceeded and not self.closed:
             self._drop_for_memory()
 
     def on_fin(self) -> None:
@@ -256,7 +262,7 @@ class MuxStream:
             self._core.enqueue(self, is_small=False)
 
     def _drop_for_memory(self) -> None:
-        """Drop the stream that made this process exceed its memory budget."""
+        """Drop a stream whose peer, of an older release, has exceeded the memory budget with its initial window."""
         self._core.memory.overruns += 1
         peer, text = self.peer, "sidecar is buffering too much for slow readers"
         self.reset(frames.TOO_MANY, text)
@@ -272,7 +278,7 @@ class MuxStream:
         self.closed = True
         self.peer = NO_PEER  # breaks the reference cycle, so that both are freed without the garbage collector
         if self.pending:
-            self._core.memory.used -= sum(map(len, self.pending))
+            self._core.memory.hold(-sum(map(len, self.pending)))
             self.pending.clear()
         self._window.close()
 
@@ -294,7 +300,11 @@ class MuxCore:
         memory: MemoryBudget | None = None,
     ) -> None:
         self.memory = memory or MemoryBudget()
-        """Shared by all sessions of the process."""
+        """Shared by all sessions of the sidecar."""
+        self.initial_window = BASE_WINDOW_BYTES
+        """The credit with which each direction of a stream begins. It depends on the protocol's version."""
+        self.widens_windows = False
+        """Whether new streams get more credit at once; set by the session."""
         self.streams: dict[int, MuxStream] = {}
         self.out: list[Data] = []
         self.out_bytes = 0
@@ -412,6 +422,8 @@ class MuxCore:
         self.streams[stream.id] = stream
         name = f"{service}\0{dialed}" if dialed and self.sends_dialed else service
         self.send_control(frames.frame(frames.OPEN, stream.id, name.encode()))
+        if self.widens_windows:
+            stream.widen_window()
         return stream
 
     @property
@@ -571,7 +583,7 @@ class MuxCore:
             )
         elif len(self.streams) >= self.max_streams or self.memory.is_low:
             full = len(self.streams) >= self.max_streams
-            text = f"session has {self.max_streams} streams already" if full else "sidecar's buffers are nearly full"
+            text = f"session has {self.max_streams} streams already" if full else BUFFERS_FULL
             self.send_control(frames.frame_with_code(frames.REFUSE, stream_id, frames.TOO_MANY, text))
         else:
             stream = MuxStream(self, stream_id, service, NO_PEER, None)

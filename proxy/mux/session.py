@@ -13,10 +13,11 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from proxy.errors import MuxError, StreamClosed
-from proxy.mux import frames
+from proxy.mux import ALPN, ALPN_SMALL_WINDOWS, frames
 from proxy.mux.congestion import QUEUE_BYTES_MIN, parse_tcp_info
 from proxy.mux.core import MAX_STREAMS, OUT_HIGH_BYTES, MuxCore, MuxStream
-from proxy.mux.flow import NEAR_WINDOW_BYTES, MemoryBudget, window_for
+from proxy.mux.flow import NEAR_WINDOW_BYTES, window_for
+from proxy.net.memory_budget import MIN_WINDOW_BYTES, MemoryBudget
 from proxy.net.poller import PEER_TIMEOUT_S, Poller
 from proxy.net.protocol import Transport, TransportProtocol
 from proxy.net.tls import TlsTransport
@@ -36,6 +37,8 @@ UNBATCHED_STREAMS_MAX: Final = 2
 """With at most this many open streams, frames are sent immediately: there is nothing to batch."""
 INITIAL_PINGS: Final = 4
 """The number of pings that a new session sends to measure the round-trip time. Each keepalive sends one more."""
+NEAR_S: Final = 0.001
+"""With a shorter round trip, waiting for the first credit costs less than an additional frame for every stream."""
 CLOSE_WAIT_S: Final = 1.0
 """How long the accepting side of a finished session waits for the dialing side to close it."""
 WRITE_HIGH_BYTES: Final = 512 * 1024
@@ -88,6 +91,7 @@ class MuxSession(TransportProtocol):
         memory: MemoryBudget | None = None,
         certificate_sha256: str = "",
         poller: Poller | None = None,
+        alpn: str = ALPN,
     ) -> None:
         self.identity = identity
         """The peer's identity, from its certificate."""
@@ -99,6 +103,9 @@ class MuxSession(TransportProtocol):
         accept = None if acceptor is None else lambda stream: acceptor(self, stream)
         self.core: MuxCore = SessionCore(self, accept, max_streams, memory)
         self.core.on_pong = self._pong
+        if alpn == ALPN_SMALL_WINDOWS:
+            self.core.initial_window = MIN_WINDOW_BYTES
+            self.core.widens_windows = True
         self.core.growth.window_max = NEAR_WINDOW_BYTES
         self.core.growth.clock = _monotonic
         self.opened_at = _monotonic()
@@ -338,6 +345,8 @@ class MuxSession(TransportProtocol):
         self.core.growth.round_trip_s = self.round_trip_s
         self._ping_sent_at = None
         self.core.growth.window_max = window_for(self.round_trip_s)
+        if self.round_trip_s < NEAR_S:
+            self.core.widens_windows = False
         if self.core.pongs < INITIAL_PINGS:
             self._ping()
 

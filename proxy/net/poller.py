@@ -21,6 +21,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import Any, Final
 
+from proxy.net.memory_budget import MemoryBudget
 from proxy.net.mypyc_hints import mypyc_attr
 from proxy.net.protocol import TransportProtocol
 
@@ -113,10 +114,13 @@ class Poller:
         "_wait_state",
         "flushes",
         "in_batch",
+        "memory",
         "peer_timeout_s",
     )  # fmt: skip
 
-    def __init__(self) -> None:
+    def __init__(self, memory: MemoryBudget | None = None) -> None:
+        self.memory = memory or MemoryBudget()
+        """The sidecar's budget. Its sockets read less at a time while that is scarce."""
         self.peer_timeout_s = PEER_TIMEOUT_S
         """How long the peer of a connection or mux session may fail to respond before it is considered gone."""
         self._backlog: deque[tuple[Handler, int, int]] = deque()

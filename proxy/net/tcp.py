@@ -233,6 +233,8 @@ class TcpTransport(Handler):
             and not (self._queued or self._paused or self._read_until_empty)
         ):
             # By far the most frequent case.
+            if self._read_bytes > READ_FIRST_BYTES:
+                self._limit_read_size()
             try:
                 data = _read(self._fd, self._read_size_boxed)
             except BlockingIOError:
@@ -340,8 +342,16 @@ class TcpTransport(Handler):
         self._read_size_boxed = self._read_bytes
         self._poller.mark_readable(self)
 
+    def _limit_read_size(self) -> None:
+        """Read little while memory is scarce: whatever is read may have to wait for a slow reader."""
+        if self._poller.memory.is_scarce:
+            self._read_bytes = READ_FIRST_BYTES
+            self._read_size_boxed = READ_FIRST_BYTES
+
     def _receive(self) -> bytes:
         """Read once, and handle the end of the data and errors."""
+        if self._read_bytes > READ_FIRST_BYTES:
+            self._limit_read_size()
         try:
             data = _read(self._fd, self._read_size_boxed)
         except BlockingIOError:

@@ -11,7 +11,7 @@ from proxy.config.configuration import Configuration
 from proxy.listeners.namespace_sockets import NamespaceSockets
 from proxy.listeners.ports import ListenerPorts
 from proxy.listeners.socket_store import SocketStore
-from proxy.mux.flow import MemoryBudget
+from proxy.net.memory_budget import MemoryBudget
 from proxy.net.namespace import NamespaceLink
 from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
@@ -34,7 +34,7 @@ class ProxyContext:
         self.tasks = Tasks("sidecar")
         self.telemetry = CallTelemetry(options, self.config, self.tasks)
         self.memory = MemoryBudget(options.buffer_bytes)
-        self.poller = Poller()
+        self.poller = Poller(self.memory)
         self.pool = SessionPool(self.metrics, self.tasks, memory=self.memory, poller=self.poller)
         self.namespace = NamespaceLink(options.namespace_fd) if options.namespace_fd >= 0 else None
         """The app's network, if it is not this process's."""

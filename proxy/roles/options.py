@@ -15,7 +15,7 @@ from proxy.errors import PortUnavailable
 from proxy.identity.ticket_keys import TicketSecret
 from proxy.listeners.socket_store import SocketStore
 from proxy.listeners.sockets import FIRST_ADMIN_PORT
-from proxy.mux.flow import BUFFER_BYTES
+from proxy.net.memory_budget import BUFFER_BYTES
 from proxy.telemetry.otlp_headers import Headers
 from raftstate.model.values.address import LOOPBACK
 

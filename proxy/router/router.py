@@ -12,6 +12,7 @@ from proxy.http.outcomes import ERROR
 from proxy.http.route import RouteSettings
 from proxy.http.timeouts import Timeouts
 from proxy.message.local_reply import CIRCUIT_BREAKER, ENVOY_OVERLOADED, UPSTREAM_UNAVAILABLE, LocalReply
+from proxy.net.memory_budget import BUFFERS_FULL
 from proxy.router.route import PlanRoute
 from proxy.router.routes import Routing
 from proxy.telemetry.upstream import UpstreamTelemetry
@@ -96,6 +97,9 @@ class Router:
             return self.overflow(
                 f"has {limits.in_flight} requests in flight already (Limits.MaxConcurrentRequests)", route
             )
+        if self.cluster.memory.refuses_calls:
+            self.count_unattempted(route)
+            return self.overflow(BUFFERS_FULL, route)
         return None
 
     def count_unattempted(self, route: RouteSettings | None) -> None:

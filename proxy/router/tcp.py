@@ -26,6 +26,7 @@ from proxy.mux.core import MuxStream
 from proxy.mux.session import MuxSession
 from proxy.net.address_lists import AddressLists
 from proxy.net.channel import Channel, Data, join
+from proxy.net.memory_budget import BUFFERS_FULL
 from proxy.net.trusted_proxies import normalize_address
 from proxy.router.request_hash import hash_connection
 from proxy.router.route import InstancePicker, PlanRoute, unavailable_kind
@@ -249,6 +250,9 @@ class TcpCall:
         reason, limit = router.unavailable(), self._cluster.options.connections_max
         if not reason and len(connections) > limit:
             reason, self._is_overflow = f"more than {limit} connections (Limits.MaxConnections)", True
+        if not reason and self._cluster.memory.refuses_calls:
+            reason = BUFFERS_FULL
+            self._is_overflow = True
         if reason:
             self._refusal_kind = router.unavailable_kind()
             # Deferred by one iteration, so that the app's connect() succeeds before it sees the reset.

@@ -6,11 +6,18 @@ import asyncio
 import gc
 import weakref
 
+import pytest
+
 from proxy.admission.call import Call
 from proxy.clusters.app_channel import AppChannel
+from proxy.identity import contexts
+from proxy.mux import ALPN_RENEWAL, ALPN_SMALL_WINDOWS
 from proxy.mux.core import MuxCore, MuxStream
+from proxy.mux.flow import BASE_WINDOW_BYTES
 from proxy.mux.session import MuxSession
+from proxy.net.memory_budget import MIN_WINDOW_BYTES, MemoryBudget, ProcessMemory
 from proxy.router import tcp as tcp_call
+from tests.e2e.test_proxy_undelivered import Backend, request
 from tests.support.loops import with_mesh
 from tests.support.sidecars import Mesh, until
 
@@ -64,29 +71,66 @@ async def test_a_finished_call_leaks_nothing(mesh: Mesh) -> None:
     assert len(server.sidecar.context.tasks) <= 4
 
 
-@with_mesh
-async def test_total_buffering_for_slow_readers_is_bounded(mesh: Mesh) -> None:
-    async def flood(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if await reader.readline() == b"flood\n":
-            while True:
-                writer.write(b"x" * 65536)
-                await writer.drain()
-        writer.write(b"quick\n")
+DOWNLOAD = bytes(range(256)) * 4096
 
-    client, _, _ = await mesh.pair(flood)
-    memory = client.sidecar.context.memory
-    memory.limit = 1024 * 1024
-    slow = [await client.dial() for _ in range(12)]
+
+@pytest.mark.parametrize("alpn", [ALPN_SMALL_WINDOWS, ALPN_RENEWAL])
+@with_mesh
+async def test_slow_readers_wait_within_the_budget(mesh: Mesh, monkeypatch: pytest.MonkeyPatch, alpn: str) -> None:
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if await reader.readline() == b"download\n":
+            writer.write(DOWNLOAD)
+            await writer.drain()
+        writer.write(b"end\n")
+
+    monkeypatch.setitem(contexts._CLIENT_ALPN, (True, False), (alpn,))
+    client, server, _ = await mesh.pair(serve)
+    budgets = [member.sidecar.context.memory for member in (client, server)]
+    count = 12
+    limit = 1024 * 1024 if alpn == ALPN_SMALL_WINDOWS else 2 * count * BASE_WINDOW_BYTES
+    for budget in budgets:
+        ProcessMemory(limit).share([budget])
+    slow = [await client.dial() for _ in range(count)]
+    await until(lambda: server.sidecar.live_calls() == count)
+    for call in client.sidecar.upstreams.by_name["backend"].connections:
+        call.app.transport.limit_unsent(1)  # type: ignore[attr-defined]  # or the kernel would take all of it
+    (session,) = server.sidecar._mesh.sessions  # type: ignore[union-attr]
     for _, writer in slow:
-        writer.write(b"flood\n")
-        # The kernel must not take it all: this is about what we hold.
         writer.transport.pause_reading()  # type: ignore[attr-defined]
-    await until(lambda: memory.overruns >= 3)
-    assert memory.used <= memory.limit + 512 * 1024
+        writer.write(b"download\n")
+    (receiver,) = client.sidecar.context.pool._live
+    await until(lambda: not any(stream._window.reading for stream in receiver.core.streams.values()))
+    await until(lambda: all(stream.pending and not stream._credit.left for stream in session.core.streams.values()))
+    assert 0 < max(budget.used for budget in budgets) <= limit + count * MIN_WINDOW_BYTES
+
     for _, writer in slow:
-        writer.transport.abort()
-    await until(lambda: memory.used == 0)
-    assert await client.ask(b"now\n") == b"quick\n"
+        writer.transport.resume_reading()  # type: ignore[attr-defined]
+    for reader, writer in slow:
+        assert await reader.read() == DOWNLOAD + b"end\n"
+        writer.close()
+    await until(lambda: not any(budget.used or budget.granted for budget in budgets))
+
+
+@pytest.mark.parametrize("protocol", ["tcp", "http"])
+@pytest.mark.parametrize("side", ["caller", "callee"])
+@with_mesh
+async def test_at_the_limit_only_the_heaviest_sidecar_refuses_calls(mesh: Mesh, side: str, protocol: str) -> None:
+    async def succeeds() -> bool:
+        if protocol == "tcp":
+            return await client.ask() == b"hi\n"
+        return await request(client, "http") == 200
+
+    client, server, _ = await (mesh.pair() if protocol == "tcp" else mesh.pair(Backend().http))
+    await client.route("backend", server.endpoint, protocol=protocol)
+    memory = (client if side == "caller" else server).sidecar.context.memory
+    neighbor = MemoryBudget()
+    ProcessMemory(100_000).share([memory, neighbor])
+    memory.hold(50_000)
+    neighbor.hold(30_000)
+    assert not await succeeds()
+    memory.hold(-20_000)
+    neighbor.hold(20_000)
+    assert await succeeds()
 
 
 _MARK = 4095

@@ -16,8 +16,8 @@ from proxy.http.h1.scanner import HeadScanner
 from proxy.http.h1.upstream import UpstreamConnection
 from proxy.http.options import HttpOptions
 from proxy.message.octets import printable_end
-from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import Data
+from proxy.net.memory_budget import MemoryBudget
 
 OPTIONS = HttpOptions(
     head_bytes_max=400, header_count_max=8, response_head_bytes_max=400, response_header_count_max=8

@@ -10,24 +10,29 @@ from proxy.errors import MuxError
 from proxy.mux import frames
 from proxy.mux.core import MuxCore, MuxStream
 from proxy.mux.flow import (
-    INITIAL_WINDOW_BYTES,
+    BASE_WINDOW_BYTES,
     MAX_WINDOW_BYTES,
     GrowthBudget,
-    MemoryBudget,
     ReceiveWindow,
     SendCredit,
 )
 from proxy.net.channel import Channel, Data
+from proxy.net.memory_budget import MIN_WINDOW_BYTES, MemoryBudget
 
 OVERRUN_BYTES = 4 * 1024 * 1024
 """More than a window reaches in these tests."""
 
 
-@given(st.lists(st.tuples(st.integers(1, 300_000), st.booleans()), max_size=40))
-def test_window_and_credit_agree_and_stay_bounded(steps: list[tuple[int, bool]]) -> None:
+@given(
+    st.lists(st.tuples(st.integers(1, 300_000), st.booleans()), max_size=40),
+    st.sampled_from([MIN_WINDOW_BYTES, BASE_WINDOW_BYTES]),
+    st.sampled_from([0, 1 << 20, 1 << 30]),
+)
+def test_window_and_credit_agree_and_stay_bounded(steps: list[tuple[int, bool]], initial: int, limit: int) -> None:
     """What the sender may send is exactly what the receiver will take, at most the largest window."""
     budget = GrowthBudget(1 << 20)
-    credit, window = SendCredit(), ReceiveWindow(budget, MemoryBudget())
+    memory = MemoryBudget(limit)
+    credit, window = SendCredit(initial), ReceiveWindow(budget, memory, initial)
     for wanted, taking in steps:
         if taking:
             credit.grant(window.resume())
@@ -42,13 +47,13 @@ def test_window_and_credit_agree_and_stay_bounded(steps: list[tuple[int, bool]])
         if taking:
             assert credit.left > 0, "an app that takes is never starved"
     window.close()
-    assert budget.left == 1 << 20
+    assert (budget.left, memory.granted, memory.used) == (1 << 20, 0, 0)
 
 
 def test_sending_beyond_the_window_is_an_error() -> None:
-    window = ReceiveWindow(GrowthBudget(0), MemoryBudget())
+    window = ReceiveWindow(GrowthBudget(0), MemoryBudget(), BASE_WINDOW_BYTES)
     window.pause()
-    window.received(INITIAL_WINDOW_BYTES)
+    window.received(BASE_WINDOW_BYTES)
     with pytest.raises(MuxError, match="beyond"):
         window.received(1)
 
@@ -112,7 +117,7 @@ class Taker:
         assert stream is not None
         return [
             bytes(self.sink.got), self.error, b"".join(core.out), core.out_bytes, sorted(core.streams), stream.closed,
-            (core.memory.used, core.memory.growth_left, core.memory.overruns, core.growth.left),
+            (core.memory.used, core.memory.granted, core.memory.overruns, core.growth.left),
         ]  # fmt: skip
 
 
@@ -154,7 +159,7 @@ def test_the_single_frame_fast_path_matches_the_general_path(steps: list[tuple[s
 @given(st.lists(data_steps, max_size=40))
 def test_a_streams_inline_accounting_matches_its_window(steps: list[tuple[str, int]]) -> None:
     taker, growth, memory = Taker(), GrowthBudget(64 * 1024 * 1024), MemoryBudget(400_000)
-    twin = ReceiveWindow(growth, memory)
+    twin = ReceiveWindow(growth, memory, BASE_WINDOW_BYTES)
     stream = taker.sink.stream
     assert stream is not None
     for action, size in steps:
@@ -174,6 +179,6 @@ def test_a_streams_inline_accounting_matches_its_window(steps: list[tuple[str, i
             return
         granted = b"".join(taker.core.take_output())
         assert granted == (frames.window(1, wanted) if wanted else b"")
-        assert (taker.core.memory.used, taker.core.memory.growth_left) == (memory.used, memory.growth_left)
+        assert (taker.core.memory.used, taker.core.memory.granted) == (memory.used, memory.granted)
     if not stream.closed:
         assert taker.overrun() == f"peer sent {OVERRUN_BYTES - twin.left} bytes beyond the stream's window"

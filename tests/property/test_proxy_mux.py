@@ -13,15 +13,15 @@ from proxy.errors import MuxError, StreamClosed
 from proxy.mux import frames
 from proxy.mux.core import OUT_HIGH_BYTES, OUT_MAX_BYTES, TURN_BYTES, MuxCore, MuxStream
 from proxy.mux.flow import (
-    INITIAL_WINDOW_BYTES,
+    BASE_WINDOW_BYTES,
     MAX_WINDOW_BYTES,
     NEAR_WINDOW_BYTES,
     GrowthBudget,
-    MemoryBudget,
     ReceiveWindow,
     window_for,
 )
 from proxy.net.channel import Channel, Data
+from proxy.net.memory_budget import MemoryBudget, ProcessMemory
 
 control_kinds = st.sampled_from([frames.FIN, frames.WINDOW, frames.OPEN, frames.ACCEPT, frames.REFUSE, frames.RESET])
 
@@ -246,17 +246,17 @@ def test_a_paused_stream_buffers_no_more_than_its_window() -> None:
     while not slow.paused:
         slow.stream.write(bytes(50_000))
         wire.settle()
-    assert len(wire.servers[0].got) <= INITIAL_WINDOW_BYTES
-    assert 0 < wire.server.memory.used <= INITIAL_WINDOW_BYTES
+    assert len(wire.servers[0].got) <= BASE_WINDOW_BYTES
+    assert 0 < wire.server.memory.used <= BASE_WINDOW_BYTES
     assert wire.client.memory.used >= 1
     quick.stream.write(b"still moving")
     wire.settle()
     assert bytes(wire.servers[1].got) == b"still moving"
 
 
-def test_streams_over_the_memory_budget_are_dropped_and_the_budget_is_restored() -> None:
+def test_an_older_peer_cannot_exceed_the_memory_budget_with_its_initial_windows() -> None:
     wire = Wire()
-    wire.server.memory.limit = 3 * INITIAL_WINDOW_BYTES
+    ProcessMemory(3 * BASE_WINDOW_BYTES).share([wire.server.memory])
     sides = [wire.open() for _ in range(6)]
     wire.settle()
     for server in wire.servers:
@@ -264,9 +264,9 @@ def test_streams_over_the_memory_budget_are_dropped_and_the_budget_is_restored()
         server.stream.pause_reading()
     for side in sides:
         assert side.stream is not None
-        side.stream.write(bytes(INITIAL_WINDOW_BYTES))
+        side.stream.write(bytes(BASE_WINDOW_BYTES))
         wire.settle()
-    assert wire.server.memory.used <= wire.server.memory.limit
+    assert wire.server.memory.used <= 3 * BASE_WINDOW_BYTES
     dropped = [side for side in sides if side.error is not None]
     assert len(dropped) == wire.server.memory.overruns == 3
     late = wire.open()
@@ -277,7 +277,7 @@ def test_streams_over_the_memory_budget_are_dropped_and_the_budget_is_restored()
         side.stream.abort()
     wire.settle()
     assert (wire.server.memory.used, wire.client.memory.used) == (0, 0)
-    assert wire.server.memory.growth_left == wire.client.memory.growth_left
+    assert wire.server.memory.granted == wire.client.memory.granted == 0
 
 
 def test_windows_grow_to_the_bandwidth_delay_product() -> None:
@@ -286,7 +286,7 @@ def test_windows_grow_to_the_bandwidth_delay_product() -> None:
     assert window_for(0.05) == window_for(float("inf")) == MAX_WINDOW_BYTES
     budget = GrowthBudget(1 << 30)
     budget.window_max = NEAR_WINDOW_BYTES
-    window = ReceiveWindow(budget, MemoryBudget())
+    window = ReceiveWindow(budget, MemoryBudget(), BASE_WINDOW_BYTES)
     for _ in range(10):
         window.received(window.size // 2 + 1)
     assert window.size == NEAR_WINDOW_BYTES
@@ -300,7 +300,7 @@ def test_a_lone_stream_sends_at_once_and_competing_streams_take_turns(streams: i
     wire.client.blocked = True
     for side in sides:
         assert side.stream is not None
-        side.stream.write(b"d" * INITIAL_WINDOW_BYTES)
+        side.stream.write(b"d" * BASE_WINDOW_BYTES)
     wire.client.blocked = False
     sent: list[tuple[int, int]] = []
     while wire.client.waiting:
@@ -309,10 +309,10 @@ def test_a_lone_stream_sends_at_once_and_competing_streams_take_turns(streams: i
         sent += [(stream_id, len(payload)) for kind, stream_id, payload in parsed if kind == frames.DATA]
     ids = [side.stream.id for side in sides if side.stream is not None]
     if streams == 1:
-        assert sent == [(ids[0], INITIAL_WINDOW_BYTES)]
+        assert sent == [(ids[0], BASE_WINDOW_BYTES)]
         return
     turns = sent[:streams]
     assert [stream_id for stream_id, _ in turns] == ids
     assert {size for _, size in turns} == {TURN_BYTES}
     for stream_id in ids:
-        assert sum(size for each, size in sent if each == stream_id) == INITIAL_WINDOW_BYTES
+        assert sum(size for each, size in sent if each == stream_id) == BASE_WINDOW_BYTES

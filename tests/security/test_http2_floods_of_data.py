@@ -11,7 +11,7 @@ from hpack import Encoder
 
 from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES, UNREAD_BYTES_MAX
 from proxy.http.h2.frames import frame
-from proxy.mux.flow import MemoryBudget
+from proxy.net.memory_budget import MemoryBudget
 from tests.security.support_http2_floods import (
     attacked,
     both,

@@ -14,7 +14,7 @@ from proxy.clusters.external.connector import ExternalConnector
 from proxy.clusters.external.endpoints import SELECTED_MAX, NoSuchHost, authority
 from proxy.errors import ConnectFailed
 from proxy.message.headers import Headers
-from proxy.mux.flow import MemoryBudget
+from proxy.net.memory_budget import MemoryBudget
 from proxy.net.tasks import Tasks
 from proxy.telemetry.metrics import Metrics
 

@@ -24,8 +24,8 @@ from proxy.http.h1.scanner import HeadScanner
 from proxy.http.options import HEAD_BYTES_MAX, HttpOptions
 from proxy.message.headers import Field
 from proxy.message.local_reply import BAD_REQUEST, HEADER_LIMIT, OUT_OF_MEMORY, UNEXPECTED_TLS
-from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import Data
+from proxy.net.memory_budget import MemoryBudget
 
 SLICE_BYTES: Final = 16 * 1024
 """Bytes parsed at a time; limits what pipelined requests and an incomplete head can hold."""

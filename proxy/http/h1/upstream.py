@@ -19,8 +19,8 @@ from proxy.http.h1.scanner import HeadScanner
 from proxy.http.options import HttpOptions
 from proxy.message.headers import Field
 from proxy.mux.core import NO_PEER
-from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import Channel, Data
+from proxy.net.memory_budget import MemoryBudget
 from proxy.net.protocol import ChannelProtocol
 
 SLICE_BYTES: Final = 64 * 1024

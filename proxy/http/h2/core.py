@@ -254,7 +254,7 @@ class Http2Core(FrameSender):
     def _end_received(self, stream: Stream) -> None:
         stream.end_received = True
         if stream.end_sent:
-            del self._streams[stream.id]
+            self._remove_stream(stream.id)
             if not self._client:
                 # curl 7.88 notices that it has the whole response only when a frame arrives after its upload.
                 self._frame(PING, 0, 0, _WAKE_UP_PAYLOAD)
@@ -353,7 +353,7 @@ class Http2Core(FrameSender):
             raise frame_size_error("RST_STREAM must be 4 bytes long")
         if not stream_id or self._is_idle(stream_id):
             raise protocol_error("RST_STREAM on an idle stream")
-        if self._streams.pop(stream_id, None) is not None:
+        if self._remove_stream(stream_id):
             self._resets.add(stream_id, by_us=False)
             events.append(StreamReset(stream_id, uint32_at(payload, 0)))
 

@@ -17,8 +17,8 @@ from proxy.http.h2.exchange import StreamPeer
 from proxy.http.h2.fields import FieldList
 from proxy.http.h2.frames import STREAM_ID_MAX, goaway
 from proxy.http.h2.window_growth import GROWTH_RTT_S_MIN, WindowGrowth
-from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import NO_PEER, Channel, Data
+from proxy.net.memory_budget import MemoryBudget
 
 STREAMS_MAX: Final = 128
 STREAM_WINDOW_BYTES: Final = 128 * 1024
@@ -82,7 +82,6 @@ class Http2Endpoint(StreamPeer):
         self._settings_timer: asyncio.TimerHandle | None = None
         """Runs from our first bytes until SETTINGS were exchanged and acknowledged."""
         self._settings_sent_at = 0.0
-        self._memory = memory
         self._growth: WindowGrowth | None = None
         """Set if the SETTINGS exchange showed a long round-trip time."""
         self._on_events = on_events
@@ -96,6 +95,7 @@ class Http2Endpoint(StreamPeer):
             stream_window=STREAM_WINDOW_BYTES,
             list_bytes_max=list_bytes_max,
         )
+        self.core.memory = memory
 
     def flush(self) -> None:
         """Send what the core has produced."""
@@ -146,8 +146,11 @@ class Http2Endpoint(StreamPeer):
         if self._growth is not None:
             self._growth.grow(stream_id)
 
+    def has_implied_credit(self, stream_id: int) -> bool:
+        return self.core.has_implied_credit(stream_id)
+
     def stream_ended(self, stream_id: int) -> None:
-        """Release the memory budget that a stream's enlarged window reserved."""
+        """Let other streams have the growth of a stream's window."""
         if self._growth is not None:
             self._growth.release(stream_id)
 
@@ -204,9 +207,8 @@ class Http2Endpoint(StreamPeer):
         self.closed = True
         self._settings_timeout_s = 0.0
         self._stop_settings_timer()
-        if self._growth is not None:
-            self._growth.release_all()
-            self._growth = None
+        self._growth = None
+        self.core.release_windows()
         self._on_events = _ignore_events
         self._on_end = _ignore_end
         self._on_writable = _ignore_writable
@@ -238,8 +240,8 @@ class Http2Endpoint(StreamPeer):
     def _settings_exchanged(self) -> None:
         self._stop_settings_timer()
         round_trip_s = monotonic() - self._settings_sent_at
-        if self._memory is not None and round_trip_s >= GROWTH_RTT_S_MIN:
-            self._growth = WindowGrowth(self.core, self._memory, round_trip_s)
+        if self.core.memory is not None and round_trip_s >= GROWTH_RTT_S_MIN:
+            self._growth = WindowGrowth(self.core, round_trip_s)
 
     def write_eof(self) -> None:
         """Handle EOF from the peer, which in HTTP/2 ends the connection."""

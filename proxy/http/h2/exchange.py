@@ -47,6 +47,10 @@ class StreamPeer:
     def grow_stream_window(self, stream_id: int) -> None:
         """Let a stream's window grow, because all of its data has been forwarded."""
 
+    def has_implied_credit(self, stream_id: int) -> bool:
+        """Whether a stream has credit that the memory budget does not cover."""
+        return False
+
 
 class Upstream(StreamPeer):
     """The server side of an exchange: an HTTP/2 connection, or a translator to HTTP/1.1."""

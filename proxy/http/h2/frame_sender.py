@@ -29,6 +29,7 @@ from proxy.http.h2.frames import (
 )
 from proxy.http.h2.hpack import Encoder
 from proxy.http.h2.streams import WINDOW_MAX, Resets, Stream, Window
+from proxy.net.memory_budget import MIN_WINDOW_BYTES, MemoryBudget
 
 _INITIAL_WINDOW: Final = 65535
 """Initial size of every window (section 6.9.2)."""
@@ -66,6 +67,8 @@ class FrameSender:
         """Frames with fields or data, in both directions."""
         self.data_bytes = 0
         """Bytes of data, in both directions."""
+        self.memory: MemoryBudget | None = None
+        """Counts the credit that streams are granted, and limits it. Without one, windows keep their size."""
         self._send_preface(list_bytes_max)
 
     def _send_preface(self, list_bytes_max: int) -> None:
@@ -173,24 +176,43 @@ class FrameSender:
         """
         self._replenish_connection_window(size)
         stream = self._streams.get(stream_id) if stream_id else None
-        if stream is not None and not stream.end_received:
-            increment = stream.replenish(size)
-            if increment:
-                self._update_window(stream_id, increment)
+        if stream is not None and not stream.end_received and stream.release(size):
+            self._renew_window(stream)
+
+    def _renew_window(self, stream: Stream) -> None:
+        if self.memory is not None:
+            stream.fit_window(self.memory)
+        if increment := stream.renew():
+            self._update_window(stream.id, increment)
+
+    def has_implied_credit(self, stream_id: int) -> bool:
+        """Whether a stream has credit that the memory budget does not cover."""
+        stream = self._streams.get(stream_id)
+        return stream is not None and stream.size_max > MIN_WINDOW_BYTES + stream.counted
+
+    def release_windows(self) -> None:
+        """Return the credit of all streams to the memory budget, when the connection has ended."""
+        if self.memory is not None:
+            self.memory.release_window(sum([stream.counted for stream in self._streams.values()]))
+            self.memory = None
 
     def filled_window(self, stream_id: int) -> int:
-        """Return a stream's window size if the peer has sent at least a full window and is still sending, else 0."""
+        """Return a stream's window size if the peer has sent at least a full window and is still sending, else 0.
+
+        It is also 0 while the memory budget keeps the window smaller than wanted.
+        """
         stream = self._streams.get(stream_id)
         if stream is None or stream.end_received or stream.received < stream.size_max:
             return 0
-        return stream.size_max
+        return stream.size_max if stream.size_max >= stream.wanted else 0
 
     def grow_window(self, stream_id: int, extra: int) -> None:
-        """Enlarge the receive window of an open stream, and the connection's window, by ``extra`` bytes."""
+        """Enlarge the receive window of an open stream, and the connection's window, by up to ``extra`` bytes."""
         if increment := self._window.grow(extra):
             self._update_window(0, increment)
-        if increment := self._streams[stream_id].grow(extra):
-            self._update_window(stream_id, increment)
+        stream = self._streams[stream_id]
+        stream.wanted += extra
+        self._renew_window(stream)
 
     def shrink_window(self, extra: int) -> None:
         """Reduce the connection's receive window, after the end of a stream whose window grew by ``extra``."""
@@ -208,7 +230,7 @@ class FrameSender:
             self._update_window(0, increment)
 
     def _send_reset(self, stream_id: int, code: int) -> None:
-        self._streams.pop(stream_id, None)
+        self._remove_stream(stream_id)
         self._resets.add(stream_id, by_us=True)
         self._frame(RST_STREAM, 0, stream_id, uint32(code))
 
@@ -224,4 +246,11 @@ class FrameSender:
     def _end_sent(self, stream: Stream) -> None:
         stream.end_sent = True
         if stream.end_received:
-            del self._streams[stream.id]
+            self._remove_stream(stream.id)
+
+    def _remove_stream(self, stream_id: int) -> bool:
+        """Forget a stream, and return its credit to the memory budget. Return whether it was open."""
+        stream = self._streams.pop(stream_id, None)
+        if stream is not None and stream.counted and self.memory is not None:
+            self.memory.release_window(stream.counted)
+        return stream is not None

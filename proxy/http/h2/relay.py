@@ -26,6 +26,7 @@ from proxy.http.manager import ConnectionManager
 from proxy.http.timeouts import IDLE, NEVER, NOT_EXPIRED, Timeouts
 from proxy.message.headers import headers_of
 from proxy.message.local_reply import ABORTED, IDLE_STREAM, LocalReply
+from proxy.net.memory_budget import MIN_WINDOW_BYTES
 
 RESPONDED_EARLY_MAX: Final = 16
 """How many streams may keep uploading after their response was sent. Beyond this limit, the oldest is reset."""
@@ -218,7 +219,7 @@ class StreamRelay(ExchangeOwner):
             self._update_memory_usage(exchange)
 
     def _update_memory_usage(self, exchange: StreamExchange) -> None:
-        """Charge the exchange's buffers to the memory budget; drop the exchange if the budget is exceeded."""
+        """Charge the exchange's buffers to the memory budget; drop it if its initial window exceeds the budget."""
         buffered = exchange.head_bytes + exchange.waiting_bytes
         if exchange.replay is not None:
             buffered += exchange.replay.size
@@ -227,8 +228,8 @@ class StreamRelay(ExchangeOwner):
             return
         exchange.counted_bytes = buffered
         memory = self._manager.memory
-        memory.used += growth
-        if growth > 0 and memory.is_exceeded:
+        memory.hold(growth)
+        if growth > 0 and memory.is_exceeded and self._fills_implied_credit(exchange):
             memory.overruns += 1
             text = f"dropped a request from {self.client.name}: the proxy's buffer limit is exceeded"
             self._manager.burst_log.warning(text)
@@ -236,6 +237,14 @@ class StreamRelay(ExchangeOwner):
             self._release_server(exchange, ErrorCodes.CANCEL)
             self._endpoint.reset(exchange.client_stream_id, ErrorCodes.ENHANCE_YOUR_CALM)
             self._remove(exchange)
+
+    def _fills_implied_credit(self, exchange: StreamExchange) -> bool:
+        """Whether an exchange holds data for which the memory budget has not made room."""
+        if exchange.counted_bytes - exchange.head_bytes <= MIN_WINDOW_BYTES:
+            return False
+        if not exchange.to_client:
+            return self._endpoint.has_implied_credit(exchange.client_stream_id)
+        return exchange.server is not None and exchange.server.has_implied_credit(exchange.server_stream_id)
 
     def _response_sent(self, exchange: StreamExchange) -> None:
         """End the exchange: all of its response was sent."""
@@ -445,7 +454,7 @@ class StreamRelay(ExchangeOwner):
             exchange.to_server = []
         if exchange.to_client:
             exchange.to_client = []
-        self._manager.memory.used -= exchange.counted_bytes
+        self._manager.memory.hold(-exchange.counted_bytes)
         exchange.counted_bytes = 0
         exchange.pipeline.on_close(exchange)
         self._exchange_ended(exchange)

@@ -8,6 +8,7 @@ from h2.errors import ErrorCodes
 
 from proxy.http.h2.errors import Http2Error, malformed
 from proxy.http.h2.fields import UNKNOWN
+from proxy.net.memory_budget import MemoryBudget
 
 WINDOW_MAX: Final = (1 << 31) - 1
 _RESET_HISTORY: Final = 1024
@@ -30,14 +31,17 @@ class Window:
             raise Http2Error(ErrorCodes.FLOW_CONTROL_ERROR, "the data exceeds the flow-control window")
 
     def replenish(self, size: int) -> int:
-        """Count consumed bytes; return the window increment to send now, or 0.
+        """Count consumed bytes; return the window increment to send now, or 0."""
+        return self.renew() if self.release(size) else 0
 
-        An update is sent once half of the window has been consumed, or when the window is exhausted.
-        """
+    def release(self, size: int) -> bool:
+        """Count consumed bytes; return whether an update is due: half of the window is consumed, or none is left."""
         self._consumed += size
         exhausted = self.size == 0 and self._consumed > min(1024, self.size_max // 4)
-        if not exhausted and self._consumed < self.size_max // 2:
-            return 0
+        return exhausted or self._consumed >= self.size_max // 2
+
+    def renew(self) -> int:
+        """Return the increment that gives all consumed bytes back to the sender."""
         increment = min(self._consumed, self.size_max - self.size)
         self._consumed = 0
         self.size += increment
@@ -77,6 +81,16 @@ class Stream(Window):
         self._length = UNKNOWN
         self.received = 0
         """Bytes of the body so far."""
+        self.wanted = window
+        """The size of the receive window, unless the memory budget allows less."""
+        self.counted = 0
+        """The part of ``size_max`` that is counted in the memory budget."""
+
+    def fit_window(self, memory: MemoryBudget) -> None:
+        """Resize the receive window before it is renewed."""
+        before = self.size_max
+        self.size_max, self.counted = memory.resize_window(before, self.counted, self.wanted, self._consumed)
+        self._consumed += self.size_max - before
 
     def expect(self, length: int, *, end: bool) -> None:
         """Set the declared length of the body. Raises :class:`~proxy.http.h2.errors.StreamError`.

@@ -25,8 +25,8 @@ from proxy.http.h2.exchange import ExchangeOwner, StreamExchange, Upstream
 from proxy.http.h2.fields import FieldList
 from proxy.http.options import HEAD_BYTES_MAX
 from proxy.mux.core import set_calls
-from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import NO_PEER, Channel
+from proxy.net.memory_budget import MemoryBudget
 
 STREAMS_BEFORE_SETTINGS: Final = 8
 """How many streams may be opened before the server's SETTINGS specify its limit.
@@ -142,6 +142,9 @@ class Http2UpstreamConnection(Upstream):
 
     def grow_stream_window(self, stream_id: int) -> None:
         self.endpoint.grow_stream_window(stream_id)
+
+    def has_implied_credit(self, stream_id: int) -> bool:
+        return self.endpoint.has_implied_credit(stream_id)
 
     def open(self, exchange: StreamExchange) -> bool:
         stream_id = self.endpoint.core.open()

@@ -1,7 +1,7 @@
 """Growth of the receive windows of an HTTP/2 connection.
 
 A stream carries at most one window for each round trip. Its window doubles while the receiver keeps up, to a size
-that depends on the round-trip time. Growth is charged to the process's memory budget until the stream ends.
+that depends on the round-trip time, as far as the memory budget allows.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import Final
 
 from proxy.http.h2.core import Http2Core
-from proxy.mux.flow import MemoryBudget
 
 GROWTH_RTT_S_MIN: Final = 0.005
 """Windows do not grow for a peer with a shorter round-trip time."""
@@ -23,9 +22,8 @@ CONNECTION_GROWTH_BYTES_MAX: Final = 24 * 1024 * 1024
 class WindowGrowth:
     """Grows the stream windows of one connection, and tracks by how much."""
 
-    def __init__(self, core: Http2Core, memory: MemoryBudget, round_trip_s: float) -> None:
+    def __init__(self, core: Http2Core, round_trip_s: float) -> None:
         self._core = core
-        self._memory = memory
         self._window_max = min(STREAM_WINDOW_BYTES_MAX, int(round_trip_s * BYTES_PER_S))
         self._remaining = CONNECTION_GROWTH_BYTES_MAX
         self._growth_by_stream: dict[int, int] = {}
@@ -36,22 +34,15 @@ class WindowGrowth:
         window = self._core.filled_window(stream_id)
         if not window:
             return
-        extra = min(self._window_max - window, self._remaining, self._memory.growth_for(window))
-        if extra > 0 and not self._memory.is_low:
+        extra = min(self._window_max - window, self._remaining, window)
+        if extra > 0:
             self._remaining -= extra
-            self._memory.growth_left -= extra
             self._growth_by_stream[stream_id] = self._growth_by_stream.get(stream_id, 0) + extra
             self._core.grow_window(stream_id, extra)
 
     def release(self, stream_id: int) -> None:
-        """Release the budget reserved by a stream that has ended."""
+        """Take back the growth of a stream that has ended."""
         if stream_id in self._growth_by_stream:
             extra = self._growth_by_stream.pop(stream_id)
             self._remaining += extra
-            self._memory.growth_left += extra
             self._core.shrink_window(extra)
-
-    def release_all(self) -> None:
-        """Release the budget reserved by all streams, when the connection has ended."""
-        for stream_id in list(self._growth_by_stream):
-            self.release(stream_id)

@@ -10,8 +10,9 @@ from proxy.clusters.session_group import SessionGroup
 from proxy.clusters.session_policy import SPREAD_S, HandshakeBudget, SessionPolicy
 from proxy.mux import frames
 from proxy.mux.congestion import QUEUE_BYTES_MAX, QUEUE_BYTES_MIN, parse_tcp_info
-from proxy.mux.flow import INITIAL_WINDOW_BYTES, MAX_WINDOW_BYTES, GrowthBudget, MemoryBudget, ReceiveWindow
+from proxy.mux.flow import BASE_WINDOW_BYTES, MAX_WINDOW_BYTES, GrowthBudget, ReceiveWindow
 from proxy.mux.path import PathMonitor
+from proxy.net.memory_budget import MemoryBudget
 from tests.property.test_proxy_mux import Wire
 from tests.unit.proxy.test_stall_watchdog import Watched
 
@@ -171,7 +172,7 @@ def test_a_small_write_overtakes_waiting_bulk_data() -> None:
     wire.client.batch_bytes = QUEUE_BYTES_MIN
     wire.client.blocked = True
     for stream in bulk:
-        stream.write(bytes(INITIAL_WINDOW_BYTES))
+        stream.write(bytes(BASE_WINDOW_BYTES))
     small.write(b"request")
     wire.client.blocked = False
     wire.client.pump()
@@ -184,10 +185,11 @@ def test_a_window_follows_the_rate_up_and_down() -> None:
     budget, memory = GrowthBudget(1 << 30), MemoryBudget()
     budget.round_trip_s = 0.1
     budget.clock = lambda: now
-    window = ReceiveWindow(budget, memory)
-    for rate, expected in ((10**7, 3_000_000), (10**9, MAX_WINDOW_BYTES), (10**5, INITIAL_WINDOW_BYTES)):
+    window = ReceiveWindow(budget, memory, BASE_WINDOW_BYTES)
+    for rate, expected in ((10**7, 3_000_000), (10**9, MAX_WINDOW_BYTES), (10**5, BASE_WINDOW_BYTES)):
         for _ in range(1000):
             now += 65536 / rate
             window.received(65536)
         assert window.size == pytest.approx(expected, rel=0.01)
-    assert memory.growth_left == MemoryBudget().growth_left
+    window.close()
+    assert memory.granted == 0

@@ -30,9 +30,9 @@ from node.processes.sidecar.successor import Predecessor, get_predecessor
 from node.processes.sidecar.takeover import CONFIGURATION_TIMEOUT_S
 from proxy.errors import PortUnavailable
 from proxy.logs.sidecar_logs import label_logs
-from proxy.mux.flow import BUFFER_BYTES
 from proxy.net.descriptors import raise_limit
 from proxy.net.malloc import tune_collector
+from proxy.net.memory_budget import ProcessMemory
 from proxy.runtime.proxy import Proxy
 from proxy.telemetry.metrics import Snapshot
 
@@ -61,6 +61,7 @@ class SharedProxy:
         """Set by a signal, or once another process has taken over."""
         self._signal_count = 0
         self._changes = 0
+        self._memory = ProcessMemory()
 
     async def run(self) -> int:
         """Run until a signal arrives or the process is replaced. Raises UserFacingError."""
@@ -173,10 +174,7 @@ class SharedProxy:
             gc.collect()
 
     def _share_memory(self) -> None:
-        """Divide one process's buffer limit equally. Each listing repeats this, for shares that were still in use."""
-        proxies = [proxy for _, proxy in self._proxies()]
-        for proxy in proxies:
-            proxy.context.memory.resize(BUFFER_BYTES // len(proxies))
+        self._memory.share([proxy.context.memory for _, proxy in self._proxies()])
 
     async def _serve_metrics(self) -> None:
         if self._settings.metrics_address is None:

@@ -1,4 +1,4 @@
-"""The shared proxy's flags, its choice of tokens and its memory shares."""
+"""The shared proxy's flags and its choice of tokens."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from cli.local.cluster.processes import LICTOR
 from cli.main import main
 from cli.terminal.flags import Args
 from node.host.host_tokens import save_tokens
-from proxy.mux.flow import INITIAL_WINDOW_BYTES, GrowthBudget, MemoryBudget, ReceiveWindow
 from tests.support import fake_agent
 
 
@@ -79,17 +78,3 @@ def test_the_hosts_tokens_go_only_to_its_own_agent(host: Path) -> None:
     tokens = ServiceTokens(Args({"http-addr": "127.0.0.1:8502"}, [], []))
     assert token(tokens, "web", "web-1") == ""
     assert [api.token for api in tokens.for_listing()] == [""]
-
-
-def test_a_smaller_memory_share_drops_no_stream_and_shrinks_no_window() -> None:
-    memory = MemoryBudget(64 << 20)
-    memory.used, memory.growth_left = 10 << 20, 0
-    memory.resize(4 << 20)
-    assert not memory.is_low
-    window = ReceiveWindow(GrowthBudget(1 << 30), memory)
-    assert window.received(INITIAL_WINDOW_BYTES) == INITIAL_WINDOW_BYTES
-    memory.used = 0
-    memory.resize(4 << 20)
-    assert memory.limit == 4 << 20
-    memory.resize(64 << 20)
-    assert (memory.limit, memory.growth_left) == (64 << 20, 0)

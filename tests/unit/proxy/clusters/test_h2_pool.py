@@ -13,8 +13,8 @@ from proxy.clusters.cluster import Cluster
 from proxy.clusters.h2_pool import Http2Pool
 from proxy.errors import ConnectFailed
 from proxy.http.h2.frames import frame
-from proxy.mux.flow import MemoryBudget
 from proxy.mux.session import MuxSession
+from proxy.net.memory_budget import MemoryBudget
 from proxy.net.tasks import Tasks
 from raftstate.model.proxy.sidecar import Endpoint
 from raftstate.model.values.identity import Identity

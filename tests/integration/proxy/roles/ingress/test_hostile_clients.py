@@ -15,6 +15,7 @@ from proxy.http.h2.frames import PREFACE
 from proxy.limits.fair_shares import FairShares, client_of
 from proxy.listeners import ingress_upstream, slow_clients
 from proxy.listeners.ingress import IngressListener
+from proxy.net.memory_budget import ProcessMemory
 from raftstate.model.proxy.sidecar import GatewayListener
 from tests.support.apps import serving_http
 from tests.support.gateways import Gateway, Mirror, certificate_for, gateway, https, to_all
@@ -226,11 +227,11 @@ async def test_the_client_with_the_most_buffered_data_is_dropped_when_memory_is_
     await until(all_wait)  # no more is buffered
 
     def cut() -> bool:
-        memory.limit = max(memory.used * 2, 2) - 1  # a little more than half of it is in use
+        ProcessMemory(max(memory.used * 2, 2) - 1).share([memory])  # a little more than half of it is in use
         return refusals(edge, "client-holds-memory") > 0
 
     await until(cut)
-    memory.limit = 1 << 29
+    ProcessMemory().share([memory])
     for _, writer in pairs:
         writer.close()
     assert (await edge.curl("/", "--http2-prior-knowledge"))[0] == 200

@@ -12,8 +12,8 @@ from proxy.http.counters import HttpCounters
 from proxy.http.h1.head import Http1Request
 from proxy.http.h1.upstream import UpstreamConnection
 from proxy.http.options import HttpOptions
-from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import NO_PEER, Channel, Data
+from proxy.net.memory_budget import MemoryBudget
 from proxy.router.h1_app import AppHttp1Connection
 from tests.support.http_filter import ALLOW_ALL, WEB
 from tests.support.inbound import Caller, InboundHttp
@@ -119,7 +119,7 @@ async def test_a_new_request_is_rejected_while_memory_is_low() -> None:
     _, filling = made.connect()
     filling.write(HEAD + b"a: " + b"x" * 12_000)
     filling.write(b"x" * 14_000)
-    made.memory.used += 60_000
+    made.memory.hold(60_000)
     assert made.memory.is_low
     late, connection = made.connect()
     connection.write(HEAD)

@@ -10,7 +10,7 @@ import pytest
 
 from proxy.http.h1.parser import RequestParser
 from proxy.http.options import HttpOptions
-from proxy.mux.flow import MemoryBudget
+from proxy.net.memory_budget import MemoryBudget
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.support.http_filter import Answer, App, Seen, policy_of, rig, simple
 from tests.support.promises import PATIENCE_S

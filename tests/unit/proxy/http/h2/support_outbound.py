@@ -26,8 +26,8 @@ from proxy.http.manager import ConnectionManager
 from proxy.http.options import HttpOptions, OutboundOptions
 from proxy.http.pipeline import Filter, Pipeline
 from proxy.http.route import PrefixRewrite
-from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import Channel
+from proxy.net.memory_budget import MemoryBudget
 from proxy.net.tasks import Tasks
 from proxy.router.h2 import RoutedHttp2Connection
 from proxy.router.route import Destination, HeaderEdits, PlanRoute

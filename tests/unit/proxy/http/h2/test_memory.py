@@ -9,7 +9,7 @@ from hyperframe.frame import DataFrame, PingFrame, SettingsFrame
 
 from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES
 from proxy.http.h2.exchange import COALESCE_BYTES, Part, ReplayBuffer, add_data
-from proxy.mux.flow import MemoryBudget
+from proxy.net.memory_budget import MemoryBudget
 from tests.unit.proxy.http.h2.support_inbound import Setting, setting
 
 
@@ -62,7 +62,7 @@ async def test_streams_over_the_budget_are_dropped_and_new_ones_refused_while_me
         assert memory.used == 0
 
 
-async def test_only_the_stream_that_exceeds_the_budget_is_dropped() -> None:
+async def test_only_the_stream_whose_initial_window_exceeds_the_budget_is_dropped() -> None:
     async with setting() as s:
         memory = s.side.manager.memory = MemoryBudget(200_000)
         first, second, third = (s.request("/up", end=False) for _ in range(3))

@@ -7,11 +7,10 @@ import asyncio
 import h2.events
 import pytest
 
-from proxy.http.h2.core import Http2Core
 from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES
 from proxy.http.h2.streams import Window
-from proxy.http.h2.window_growth import GROWTH_RTT_S_MIN, STREAM_WINDOW_BYTES_MAX, WindowGrowth
-from proxy.mux.flow import SCARCE_WINDOW_BYTES, MemoryBudget
+from proxy.http.h2.window_growth import GROWTH_RTT_S_MIN, STREAM_WINDOW_BYTES_MAX
+from proxy.net.memory_budget import MIN_WINDOW_BYTES, ProcessMemory
 from tests.unit.proxy.http.h2.support_inbound import Setting, setting
 
 ROUND_TRIP_S = 26 * GROWTH_RTT_S_MIN
@@ -36,48 +35,52 @@ async def upload(s: Setting, stream_id: int, round_trips: int, *, app_reads: boo
 
 
 @pytest.mark.parametrize(
-    ("budget", "app_reads", "largest"),
+    ("limit", "app_reads", "largest"),
     [
         (1 << 30, True, STREAM_WINDOW_BYTES_MAX),
-        (1 << 26, True, SCARCE_WINDOW_BYTES),
-        (100_000, True, STREAM_WINDOW_BYTES + 100_000),
+        (1 << 23, True, (1 << 21) + MIN_WINDOW_BYTES),
         (1 << 30, False, STREAM_WINDOW_BYTES),
     ],
 )
 async def test_the_window_of_a_distant_client_grows_while_the_app_keeps_up(
-    budget: int, app_reads: bool, largest: int
+    limit: int, app_reads: bool, largest: int
 ) -> None:
     async with setting() as s:
         memory = s.side.memory
-        memory.growth_left = budget
+        ProcessMemory(limit).share([memory])
         await asyncio.sleep(ROUND_TRIP_S)  # the client's distance: it acknowledges our SETTINGS this late
         stream_id = s.request(end=False)
         await s.step()
         assert largest // 2 < await upload(s, stream_id, 9, app_reads=app_reads) <= largest
-        assert memory.growth_left == budget - (largest - STREAM_WINDOW_BYTES)
+        assert s.client.conn.local_flow_control_window(stream_id) <= MIN_WINDOW_BYTES + memory.granted
         s.client.conn.reset_stream(stream_id)
         await s.step()
-        assert memory.growth_left == budget
+        assert memory.granted == 0
 
 
-async def test_growth_is_returned_when_the_connection_is_lost() -> None:
+async def test_credit_is_returned_when_the_connection_is_lost() -> None:
     async with setting() as s:
         memory = s.side.memory
-        budget = memory.growth_left
-        await asyncio.sleep(ROUND_TRIP_S)
         stream_id = s.request(end=False)
         await s.step()
         await upload(s, stream_id, 2, app_reads=True)
-        assert memory.growth_left < budget
+        assert memory.granted == STREAM_WINDOW_BYTES - MIN_WINDOW_BYTES
         s.client.peer.abort()
-        assert memory.growth_left == budget
+        assert memory.granted == 0
 
 
-def test_a_stream_that_is_not_open_does_not_grow() -> None:
-    memory = MemoryBudget()
-    budget = memory.growth_left
-    WindowGrowth(Http2Core(client=False, streams_max=1, stream_window=1, list_bytes_max=1), memory, 1.0).grow(1)
-    assert memory.growth_left == budget
+async def test_without_credit_to_spare_a_window_shrinks_but_keeps_moving_and_recovers() -> None:
+    async with setting() as s:
+        memory = s.side.memory
+        _, hoarded = memory.resize_window(MIN_WINDOW_BYTES, 0, memory.process.limit, 0)
+        ProcessMemory(2 * hoarded).share([memory])
+        stream_id = s.request(end=False)
+        await s.step()
+        await upload(s, stream_id, 3, app_reads=True)
+        for _ in range(3):
+            assert MIN_WINDOW_BYTES // 2 <= await upload(s, stream_id, 1, app_reads=True) <= MIN_WINDOW_BYTES
+        memory.release_window(hoarded)
+        assert await upload(s, stream_id, 3, app_reads=True) >= STREAM_WINDOW_BYTES // 2
 
 
 def test_a_window_returns_to_its_size_however_often_it_grows() -> None:
