@@ -44,7 +44,8 @@ class NoLeader(NodeError):
     code = "not-leader"
 
     def __init__(self, message: str = "", *, leader: str | None = None, lost_quorum: bool = False) -> None:
-        self.leader, self.lost_quorum = leader, lost_quorum
+        self.leader = leader
+        self.lost_quorum = lost_quorum
         """``lost_quorum`` means that too many servers are down to elect a leader."""
         self.reason = reasons.LOST_QUORUM if lost_quorum else reasons.NO_LEADER
         super().__init__(message or "No cluster leader: retry once an election has ended")
@@ -197,7 +198,8 @@ class ConfigErrors(NodeError):
     code = "config"
 
     def __init__(self, path: str, problems: list[str]) -> None:
-        self.path, self.problems = path, tuple(problems)
+        self.path = path
+        self.problems = tuple(problems)
         self.listing = f"{len(problems)} problem(s)\n" + "\n".join(f"  - {line}" for line in problems)
         super().__init__(f"{path}: {self.listing}")
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 LICTOR_VERSION = "0.8.0"
 """The version of this release; ``pyproject.toml`` reads it from here."""
-CONSUL_VERSION, CONSUL_BUILD_DATE = "1.20.0", "2025-01-01T00:00:00Z"
+CONSUL_VERSION = "1.20.0"
+CONSUL_BUILD_DATE = "2025-01-01T00:00:00Z"
 """The Consul version whose API and CLI Lictor implements; clients use it to detect features."""
 ENVOY_VERSIONS = ("1.40.2", "1.39.3")
 """The versions of Envoy that agents can configure, the tested one first. Nomad uses the first."""

@@ -64,7 +64,8 @@ class LocalAgent:
     """One node's agent. Use on one event loop; ``await start()`` first, ``await stop()`` at the end."""
 
     def __init__(self, backend: Backend, options: AgentOptions) -> None:
-        self.backend, self.options = backend, options
+        self.backend = backend
+        self.options = options
         directory = options.data_dir / "agent"
         self.store = AgentStore(directory)
         self.local = LocalState(options.node, options.datacenter)
@@ -182,7 +183,9 @@ class LocalAgent:
     def reload(self, node: NodeConfig) -> None:
         """Apply reloaded settings."""
         options = self.options
-        options.address, options.zone, options.meta = node.advertise_address, node.zone, node.meta
+        options.address = node.advertise_address
+        options.zone = node.zone
+        options.meta = node.meta
         options.external_checks = node.external_checks
         self.sync.mark(NODE_ITEM)
         self.streams.refresh()
@@ -200,7 +203,8 @@ class LocalAgent:
             meta[CAPABILITIES_META] = capabilities
         if options.zone:
             meta.setdefault("zone", options.zone)
-        address, wan = options.address, options.wan_address or options.address
+        address = options.address
+        wan = options.wan_address or options.address
         tagged = dict(options.tagged_addresses)
         for tag, advertised in (("lan", address), ("wan", wan)):
             tagged[tag] = advertised
@@ -219,7 +223,8 @@ class LocalAgent:
 
         A changed text is pushed at once. That of a measurement changes all the time, and waits for the periodic sync.
         """
-        check_id, now = NODE_WARNING + name, asyncio.get_running_loop().time()
+        check_id = NODE_WARNING + name
+        now = asyncio.get_running_loop().time()
         if text:
             if check_id not in self.local.checks:
                 definition = CheckDefinition(check_id=check_id, name=f"Node Warning: {name}", status=WARNING)
@@ -301,7 +306,8 @@ def token_users(agent: LocalAgent, access: AccessControl) -> Iterator[TokenUser]
 
     The accessor ID is empty if this process has not resolved the token.
     """
-    services, tokens = agent.local.services, access.tokens
+    services = agent.local.services
+    tokens = access.tokens
     for kind, secret_hash in access.agent_tokens.in_use().items():
         yield TokenUser("agent", kind, tokens.accessor_of(secret_hash), tokens.expiry_of(secret_hash))
     for service_id, service in services.items():
@@ -312,5 +318,6 @@ def token_users(agent: LocalAgent, access: AccessControl) -> Iterator[TokenUser]
             expires_at = tokens.expiry_of(agent.sidecar_tokens.hash_of(service_id))
             yield TokenUser(kind, instance or service_id, accessor_id, expires_at, proxy.destination_service_name)
         elif service.token:
-            key, name = lookup_key(service.token), service.row.service
+            key = lookup_key(service.token)
+            name = service.row.service
             yield TokenUser("registration", service_id, tokens.accessor_of(key), tokens.expiry_of(key), name)

@@ -23,7 +23,8 @@ HUNG = "hung"
 """The cause in a probe's result."""
 WAITS_S = (0.1, 0.6, 1.8)
 """The pauses between observations. An application is hung if it accepts nothing during all of them."""
-_LISTEN, _CONNECTED = "0A", ("01", "08")
+_LISTEN = "0A"
+_CONNECTED = ("01", "08")
 _NO_INODE = "0"
 
 

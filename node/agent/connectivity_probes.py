@@ -77,7 +77,8 @@ async def _probe_from_agent(
     from proxy.clusters.probe import probe_instances  # imported lazily: it loads the cryptography package
     from proxy.identity.peer import Revoked
 
-    leaf, bundle = leaves.cached(request.service, request.instance), leaves.roots()
+    leaf = leaves.cached(request.service, request.instance)
+    bundle = leaves.roots()
     if leaf is None or bundle is None:
         return (ProbeResult("certificate", f"the agent has no certificate for {request.instance}"),) * len(callees)
     linked: list[LinkedTrust] = []

@@ -101,7 +101,8 @@ class _RunningCheck:
 
     def is_due(self, now: float) -> bool:
         """Whether the latest result should be written to the catalog."""
-        current, result = self.assigned.check, self.result
+        current = self.assigned.check
+        result = self.result
         if result is None or self.writing or (current.status, current.output) == (result.status, result.output):
             return False
         if not current.status and result.status == CRITICAL:
@@ -113,9 +114,11 @@ class ExternalChecker:
     """Runs this agent's share of the external checks."""
 
     def __init__(self, backend: Backend, options: AgentOptions) -> None:
-        self._backend, self._options = backend, options
+        self._backend = backend
+        self._options = options
         self._running: dict[tuple[str, str], _RunningCheck] = {}
-        self._version = self._announced = ""
+        self._version = ""
+        self._announced = ""
         self._fetching = False
         self._tasks = Tasks("external checks")
 
@@ -166,7 +169,8 @@ class ExternalChecker:
             running.task.cancel()
 
     def _start_check(self, key: tuple[str, str], assigned: AssignedCheck) -> None:
-        running = self._running[key] = _RunningCheck(assigned)
+        running = _RunningCheck(assigned)
+        self._running[key] = running
 
         def report(status: str, output: str) -> None:
             self._record_result(key, running, CheckResult(status, output))
@@ -213,7 +217,8 @@ class ExternalChecker:
             self._tasks.spawn(self._write(key, running))
 
     async def _write(self, key: tuple[str, str], running: _RunningCheck) -> None:
-        result, written = running.result, False
+        result = running.result
+        written = False
         assert result is not None
         node, check_id = key
         try:

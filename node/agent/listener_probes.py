@@ -37,7 +37,8 @@ async def probe_listener(listeners: Mapping[str, SidecarUpstream], name: str, ho
     """
     spec = listeners[name]
     ip = {"": LOOPBACK, "0.0.0.0": LOOPBACK, "::": "::1"}.get(spec.bind_address, spec.bind_address)
-    address, stage = host_port(ip, spec.bind_port), _CONNECTING
+    address = host_port(ip, spec.bind_port)
+    stage = _CONNECTING
     if not is_ip(ip) or spec.listener is None:
         return ProbeResult(address=address)
     if host and spec.listener.tls is not None and (selected := _selected(listeners, spec.bind_port, host)) != name:
@@ -76,7 +77,8 @@ def _selected(listeners: Mapping[str, SidecarUpstream], port: int, host: str) ->
 
 async def _handshake(sock: socket.socket, listener: GatewayListener, host: str) -> tuple[str, str]:
     """Return the cause of a failure, if any, and a description. Raises OSError."""
-    loop, tls = asyncio.get_running_loop(), listener.tls
+    loop = asyncio.get_running_loop()
+    tls = listener.tls
     if listener.accept_proxy_protocol and sock.getsockname()[0] in TrustedProxies(listener.trusted_proxies):
         await loop.sock_sendall(sock, b"PROXY UNKNOWN\r\n")
     if tls is not None:
@@ -93,9 +95,12 @@ async def _tls_handshake(sock: socket.socket, tls: ListenerTls, host: str) -> tu
         return "", "TLS is not tested: with TLS 1.2, the handshake needs a client certificate"
     # The clients' CAs are unknown, so the chain is not verified. Nothing is sent over this connection.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     context.set_ciphers("ALL")
-    loop, incoming, outgoing = asyncio.get_running_loop(), ssl.MemoryBIO(), ssl.MemoryBIO()
+    loop = asyncio.get_running_loop()
+    incoming = ssl.MemoryBIO()
+    outgoing = ssl.MemoryBIO()
     try:
         session = context.wrap_bio(incoming, outgoing, server_hostname=host)
     except (ValueError, TypeError):
@@ -135,7 +140,8 @@ def _check_certificate(der: bytes, host: str, now: float) -> tuple[str, str]:
     description = (
         f"it serves a certificate for {join_names(sorted(names) or ['no host'])} (serial {leaf.serial_number:x})"
     )
-    not_before, not_after = leaf.not_valid_before_utc, leaf.not_valid_after_utc
+    not_before = leaf.not_valid_before_utc
+    not_after = leaf.not_valid_after_utc
     if not certificate_covers(names, host):
         return "certificate", f"{description}, which is not valid for {host}"
     if not not_before <= datetime.fromtimestamp(now, UTC) < not_after:

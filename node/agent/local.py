@@ -112,7 +112,8 @@ class LocalState:
     """The node's services and checks."""
 
     def __init__(self, node: str, datacenter: str = "") -> None:
-        self.node, self._datacenter = node, datacenter
+        self.node = node
+        self._datacenter = datacenter
         self.services: dict[str, LocalService] = {}
         self.checks: dict[str, LocalCheck] = {}
         self.ports: Counter[int] = Counter()
@@ -219,11 +220,13 @@ class LocalState:
         """Add or replace a check. A replaced check keeps its status and output."""
         service = self.services.get(definition.service_id)
         row = definition.to_row(self.node, service.row if service else None)
-        before, critical_since = self.checks.get(definition.check_id), None
+        before = self.checks.get(definition.check_id)
+        critical_since = None
         pending_since = time.monotonic() if row.status == CRITICAL or row.interval else None
         if before is not None and before.row.service_id == row.service_id:
             row = msgspec.structs.replace(row, status=before.row.status, output=before.row.output)
-            critical_since, pending_since = before.critical_since, before.pending_since
+            critical_since = before.critical_since
+            pending_since = before.pending_since
         check = LocalCheck(definition, row, critical_since, standalone, pending_since=pending_since)
         if before is not None:
             check.down_reason = before.down_reason
@@ -254,7 +257,8 @@ class LocalState:
             return False
         check.awaits_first_run = False
         if status != CRITICAL:
-            check.critical_since = check.pending_since = None
+            check.critical_since = None
+            check.pending_since = None
         elif check.critical_since is None:
             check.critical_since = now
         status_before = check.row.status
@@ -289,7 +293,8 @@ class LocalState:
 
     def _explain(self, check: LocalCheck) -> bool:
         """If it is known why a sidecar cannot start, publish that as its check's failure, and return True."""
-        row, service = check.row, self.services.get(check.row.service_id)
+        row = check.row
+        service = self.services.get(check.row.service_id)
         if service is None or row.type in ("alias", TYPE_MAINTENANCE) or row.check_id.endswith(TOKEN_CHECK_SUFFIX):
             return False
         conflict = self.claims.conflict(row.service_id)
@@ -358,4 +363,6 @@ class LocalState:
 def worst(statuses: Iterable[str]) -> str:
     """Return the worst status; passing if ``statuses`` is empty."""
     distinct = set(statuses)
-    return CRITICAL if CRITICAL in distinct else WARNING if WARNING in distinct else PASSING
+    if CRITICAL in distinct:
+        return CRITICAL
+    return WARNING if WARNING in distinct else PASSING

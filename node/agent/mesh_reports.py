@@ -65,8 +65,11 @@ class MeshReports:
     def __init__(
         self, backend: Backend, local: LocalState, leaves: LeafManager, traffic: TrafficReports, probes: SidecarProbes
     ) -> None:
-        self._backend, self._local, self._leaves = backend, local, leaves
-        self._traffic, self._probes = traffic, probes
+        self._backend = backend
+        self._local = local
+        self._leaves = leaves
+        self._traffic = traffic
+        self._probes = probes
         self._calls: deque[TappedCall] = deque(maxlen=CALLS_MAX)
         self._calls_queued = asyncio.Event()
         self._tasks = Tasks("probes")
@@ -79,7 +82,8 @@ class MeshReports:
         self.denied_lookups = FailingTargets()
         """What ACLs hide from this agent's DNS servers."""
         self.token_users: Callable[[], Iterable[TokenUser]] = tuple
-        traffic.on_calls, traffic.on_failure = self._queue_calls, self._report_now
+        traffic.on_calls = self._queue_calls
+        traffic.on_failure = self._report_now
 
     async def run(self) -> None:
         """Report until cancelled."""
@@ -180,7 +184,8 @@ class MeshReports:
             proxy = service.row.proxy
             if service.row.kind != KIND_CONNECT_PROXY or proxy is None:
                 continue
-            name, instance = proxy.destination_service_name, proxy.destination_service_id
+            name = proxy.destination_service_name
+            instance = proxy.destination_service_id
             # The alias check reflects the app, not the sidecar.
             checks = [check.row for check in self._local.checks_of(sidecar_id) if check.definition.type() != "alias"]
             leaf = self._leaves.cached(name, instance)

@@ -10,7 +10,8 @@ from raftstate.model.rows.catalog import ServiceInstance
 
 Ranks = dict[str, int]
 """By ``PortClaim.key``: the order of registration. The lowest rank owns the port."""
-UNKNOWN_RANK, BOUND_RANK = 0, -1
+UNKNOWN_RANK = 0
+BOUND_RANK = -1
 """For a port that a release up to 0.4.0 has saved, and for such a port once its sidecar has connected with it."""
 
 

@@ -71,8 +71,13 @@ class Registrations:
         streams: SidecarStreams,
         ttl_states: TtlStates,
     ) -> None:
-        self._options, self._store, self._local, self._sync = options, store, local, sync
-        self._checks, self._streams, self._ttl_states = checks, streams, ttl_states
+        self._options = options
+        self._store = store
+        self._local = local
+        self._sync = sync
+        self._checks = checks
+        self._streams = streams
+        self._ttl_states = ttl_states
         self._changes: set[asyncio.Future[None]] = set()
         self._reserved_ports: list[int] = []
         """The sidecar ports of the registrations in progress."""
@@ -135,7 +140,8 @@ class Registrations:
         if sidecar is None:
             # A sidecar that has registered itself inherits tags and metadata, because subsets filter on them.
             port = before.service.port or default_port(before.service.ports) if before is not None else 0
-            sidecar_update, replace_checks = self._streams.definitions.updated_sidecar(service_id, port), False
+            sidecar_update = self._streams.definitions.updated_sidecar(service_id, port)
+            replace_checks = False
             if sidecar_update is None:
                 return
             sidecar, origin = sidecar_update
@@ -247,7 +253,8 @@ class Registrations:
         return self._options.register_wait_s if wait_s is None else wait_s
 
     def _apply_service(self, saved: SavedService) -> None:
-        service_id, checks = saved.service.service_id(), saved.checks
+        service_id = saved.service.service_id()
+        checks = saved.checks
         changed_ids = self._local.put_service(saved.service, saved.token, saved.origin, saved.port_ranks)
         self._local.services[service_id].upstream_ports = saved.upstream_ports
         check_ids = {check.check_id for check in checks}
@@ -415,5 +422,6 @@ class Registrations:
     def _lock(self, name: str) -> asyncio.Lock:
         lock = self._locks.get(name)
         if lock is None:
-            lock = self._locks[name] = asyncio.Lock()
+            lock = asyncio.Lock()
+            self._locks[name] = lock
         return lock

@@ -19,7 +19,8 @@ from raftstate.state.commands import RenameNode
 
 log = logging.getLogger("lictor.agent.sync")
 
-RETRY_MIN_S, RETRY_MAX_S = 0.5, 3.0
+RETRY_MIN_S = 0.5
+RETRY_MAX_S = 3.0
 
 
 class Certificate(Protocol):
@@ -40,7 +41,9 @@ class NodeRenamer:
     """Renames this node in the catalog if its name there differs from the configured one."""
 
     def __init__(self, backend: Backend, node: str, node_id: Callable[[], str]) -> None:
-        self._backend, self._node, self._node_id = backend, node, node_id
+        self._backend = backend
+        self._node = node
+        self._node_id = node_id
         self.certificate: Certificate | None = None
         """None on a server, whose certificate contains its Raft ID and does not change."""
         self.token: Callable[[], str] = lambda: ""
@@ -72,7 +75,8 @@ class NodeRenamer:
         while not self.done:
             try:
                 await self._rename(on_change)
-                self.done, self.old_name = True, ""
+                self.done = True
+                self.old_name = ""
             except (NodeError, OSError) as error:
                 if last_error != str(error):
                     last_error = str(error)

@@ -50,7 +50,8 @@ log = logging.getLogger("lictor.agent.sync")
 
 PUSHES_MAX = 16
 """Maximum number of writes in flight. Each item has at most one."""
-RETRY_MIN_S, RETRY_MAX_S = 0.5, 3.0
+RETRY_MIN_S = 0.5
+RETRY_MAX_S = 3.0
 PUSH_TIMEOUT_S = 10.0
 PAUSE_FACTOR = 20
 """The pause after a comparison, as a multiple of its duration. This limits comparisons to 5% of a CPU."""
@@ -75,7 +76,10 @@ class AntiEntropy:
         *,
         interval_s: float = 60.0,
     ) -> None:
-        self._backend, self._local, self._node_row, self._renaming = backend, local, node_row, renaming
+        self._backend = backend
+        self._local = local
+        self._node_row = node_row
+        self._renaming = renaming
         self._views = ViewSet(views, self._compare_soon)
         self._interval_s = interval_s
         self.default_token: Callable[[], str] = lambda: ""
@@ -98,7 +102,8 @@ class AntiEntropy:
         """Whether the next comparison removes rows not registered here. The first one and the periodic ones do."""
         self._next_compare_at = 0.0
         """Loop time of the earliest next comparison."""
-        self._adopted = self._muted = False
+        self._adopted = False
+        self._muted = False
         self._leaving = False
         self._owns_name = False
         """Whether the catalog has no other host under this node's name. False until the first comparison."""
@@ -351,7 +356,8 @@ class AntiEntropy:
         ``is_settled`` means that no write can be in flight, so check outputs are compared too.
         """
         self._compare_due = False
-        catalog, health = self._catalog, self._health
+        catalog = self._catalog
+        health = self._health
         if catalog is None or health is None or not (catalog.connected and health.connected):
             return
         if self._renaming.is_due:
@@ -369,7 +375,8 @@ class AntiEntropy:
         if not self._adopted:
             self._adopt(health)
         if not self._owns_name:
-            self._owns_name, self.conflicting_host_id = True, ""
+            self._owns_name = True
+            self.conflicting_host_id = ""
             self._rejections.clear()  # the other host may have caused them
             self._start_pushes()
         # Skip a view that does not show our own writes yet, because comparing it would undo or repeat them.

@@ -32,7 +32,9 @@ class TableReader:
 
     def __init__(self, path: str, table: Any, problems: list[str], directory: Path) -> None:
         """``directory``: the file's directory, from which relative paths are resolved."""
-        self._path, self.problems, self.directory = path, problems, directory
+        self._path = path
+        self.problems = problems
+        self.directory = directory
         self._seen: set[str] = set()
         if not isinstance(table, Mapping):
             self.add_error("", f"must be a table, like [{path}]")

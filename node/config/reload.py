@@ -41,7 +41,8 @@ def _with_live_keys(table: str, running: S, loaded: S, role: str) -> S:
 
 
 def _differences(old: ClusterConfig, new: ClusterConfig, name: str) -> tuple[str, ...]:
-    before, after = _values(old, name), _values(new, name)
+    before = _values(old, name)
+    after = _values(new, name)
     return tuple(sorted(key for key in before.keys() | after.keys() if before.get(key) != after.get(key)))
 
 

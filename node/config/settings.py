@@ -36,7 +36,8 @@ CLIENT: Final = "client"
 RPC_PORT = 8300
 ROLES = (SERVER, CLIENT)
 YEAR_S = 8760 * 3600.0
-LEAF_TTL_S_MIN, LEAF_TTL_S_MAX = 60.0, YEAR_S
+LEAF_TTL_S_MIN = 60.0
+LEAF_TTL_S_MAX = YEAR_S
 """The allowed range for the lifetime of service certificates."""
 COMMAND_BYTES_MAX = 8 * 1024 * 1024
 RAFT_MULTIPLIER_MAX = 10
@@ -163,7 +164,8 @@ class DnsSettings(msgspec.Struct, frozen=True):
 
     def service_ttl_s(self, service: str) -> int:
         """Return how long clients may cache an answer about a service."""
-        name, ttls = service.lower(), self.service_ttls_s
+        name = service.lower()
+        ttls = self.service_ttls_s
         if name in ttls:
             return int(ttls[name])
         prefixes = [key for key in ttls if key.endswith("*") and name.startswith(key[:-1])]

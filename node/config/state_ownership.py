@@ -22,7 +22,8 @@ from node.host.files import sync_directory, write_private
 
 log = logging.getLogger("lictor.node")
 
-_CERTIFIED, _SECTION = "certified-name", "section"
+_CERTIFIED = "certified-name"
+_SECTION = "section"
 """Files stored next to the node ID. The first holds the name in the node's certificate. The second holds the name of
 its ``[nodes.NAME]`` section in ``cluster.toml``, if that differs from the node's name.
 """

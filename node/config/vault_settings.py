@@ -19,7 +19,8 @@ from node.errors import BadRequest
 from raftstate.model.values.durations import format_duration, parse_duration_s
 from raftstate.model.values.input_warnings import warn
 
-VAULT, BUILT_IN = "vault", "consul"
+VAULT = "vault"
+BUILT_IN = "consul"
 HIDDEN = "hidden"
 """What the API shows in place of a secret. Sent back, it stands for the stored secret."""
 TTL_S_MIN = 3600.0
@@ -125,7 +126,8 @@ def fold(key: str) -> str:
 
 def _by_field(kind: type[msgspec.Struct], table: Mapping[str, Any], prefix: str) -> dict[str, Any]:
     """Return the values of a struct's fields by their canonical names, and warn of other keys."""
-    names, known = {fold(field.encode_name): field.encode_name for field in fields(kind)}, {}
+    names = {fold(field.encode_name): field.encode_name for field in fields(kind)}
+    known = {}
     for key, value in table.items():
         if fold(key) in names:
             if value not in (None, ""):
@@ -150,7 +152,8 @@ def parse_vault(config: Mapping[str, Any], prefix: str = "Config.") -> VaultSett
         raise BadRequest(f"IntermediateCertTTL: {error}") from None
     if ttl_s < TTL_S_MIN:
         raise BadRequest("IntermediateCertTTL must be at least 1h")
-    address, path = settings.address.rstrip("/"), settings.root_pki_path.strip("/")
+    address = settings.address.rstrip("/")
+    path = settings.root_pki_path.strip("/")
     settings = replace(settings, address=address, root_pki_path=path, ttl=format_duration(ttl_s))
     if problem := _problem(settings):
         raise BadRequest(problem)

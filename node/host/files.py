@@ -39,7 +39,9 @@ class Unwritable(NodeError, OSError):
         advice = "free some disk space" if is_full else "check the disk and the directory's permissions"
         self._message = f"cannot write to {path.parent}: {error.strerror}; {advice}, then try again"
         super().__init__(self._message)
-        self.errno, self.strerror, self.filename = error.errno, error.strerror, str(path)
+        self.errno = error.errno
+        self.strerror = error.strerror
+        self.filename = str(path)
 
     def __str__(self) -> str:
         return self._message

@@ -10,7 +10,8 @@ from node.errors import NodeError
 from node.host.directory import HostDirectory
 from node.host.files import update_private
 
-MANAGEMENT, DNS = "management", "dns"
+MANAGEMENT = "management"
+DNS = "dns"
 _FILE_NAME = "[A-Za-z0-9_][A-Za-z0-9_.-]{0,199}"
 _TOKEN_NAME = re.compile(f"{MANAGEMENT}|{DNS}|(service|instance)/{_FILE_NAME}")
 

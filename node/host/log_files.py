@@ -54,8 +54,10 @@ class RotatedFile(LineFile):
         if settings.path.endswith("/") or path.is_dir():
             path /= FILE_NAME
         super().__init__(str(path), mode, create_directory=True)
-        self._path, self._settings = path, settings
-        self._started_at, self._retry_at = time.time(), 0.0
+        self._path = path
+        self._settings = settings
+        self._started_at = time.time()
+        self._retry_at = 0.0
 
     def write(self, lines: memoryview) -> int:
         """Like :meth:`LineFile.write`. A file that cannot be renamed keeps growing."""
@@ -76,7 +78,8 @@ class RotatedFile(LineFile):
 
     def write_all(self, lines: bytes) -> None:
         """Append all of the data or none of it, without rotating. Raises OSError."""
-        size, remaining = self.size(), memoryview(lines)
+        size = self.size()
+        remaining = memoryview(lines)
         try:
             while remaining:
                 remaining = remaining[os.write(self._descriptor, remaining) :]
@@ -96,7 +99,8 @@ class RotatedFile(LineFile):
 
     def is_due(self) -> bool:
         """Whether the file is too large or too old."""
-        now, settings = time.time(), self._settings
+        now = time.time()
+        settings = self._settings
         if not self.is_regular() or now < self._retry_at:
             return False
         is_old = settings.rotate_after_s and now - self._started_at > settings.rotate_after_s
@@ -106,7 +110,8 @@ class RotatedFile(LineFile):
         """Rename the file, and delete the oldest ones. Raises OSError."""
         timestamp = utc_now().strftime("%Y%m%dT%H%M%S.%f")
         self._path.rename(self._path.with_name(f"{self._path.stem}-{timestamp}{self._path.suffix}"))
-        self._started_at, self._retry_at = time.time(), 0.0
+        self._started_at = time.time()
+        self._retry_at = 0.0
         if self._settings.files_max:
             old = rotated_files(self._path)[::-1]
             for file in old[max(self._settings.files_max, 0) :]:

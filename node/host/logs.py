@@ -54,7 +54,8 @@ class RecentLogs(logging.Handler):
         return records[max(0, len(records) - count) :]
 
 
-RECENT_LINES, RECENT_CHARS = 1000, 2000
+RECENT_LINES = 1000
+RECENT_CHARS = 2000
 recent_logs = RecentLogs()
 
 

@@ -65,7 +65,8 @@ def inherited_sockets() -> dict[str, socket.socket]:
 
     Only the first call returns them, and child processes do not inherit them.
     """
-    descriptors, names = stored_descriptors(), os.environ.get("LISTEN_FDNAMES", "").split(":")
+    descriptors = stored_descriptors()
+    names = os.environ.get("LISTEN_FDNAMES", "").split(":")
     for variable in ("LISTEN_FDS", "LISTEN_PID", "LISTEN_FDNAMES"):
         os.environ.pop(variable, None)
     sockets: dict[str, socket.socket] = {}

@@ -237,7 +237,8 @@ def make_access(
     """Add the RPCs for ACL writes and logins. Return the authorizer for agents' calls, and its token requirement."""
     from node.server.acl.logins import Logins  # imported late: JWT verification takes 1 MiB
 
-    config, apply = core.config, core.backend.apply
+    config = core.config
+    apply = core.backend.apply
     logins = Logins(
         core.backend, secrets, config.datacenter, core.is_secondary, events.logged_in, core.proxy_environment
     )

@@ -147,10 +147,12 @@ class ServerNode:
     ) -> None:
         """`data_dir_locked_at`: a `boot_clock` time; see `RaftCore`."""
         self._admission = admission or HostAdmission()
-        self.config, self.node = config, node
+        self.config = config
+        self.node = node
         self._member = node
         """This server's configuration under its Raft ID: the name in its certificate, which survives a rename."""
-        self._on_failure, self._data_dir_locked_at = on_failure, data_dir_locked_at
+        self._on_failure = on_failure
+        self._data_dir_locked_at = data_dir_locked_at
         self.faults = FaultFilter(enabled=config.fault_injection)
         self.limits = ConfiguredLimits(config, node.name, is_server=True)
         self._tasks = Tasks("server")
@@ -166,9 +168,12 @@ class ServerNode:
 
     async def start(self) -> None:
         """Start storage, listener and replica. Raises NodeError, RaftError (damaged data), OSError (port in use)."""
-        config, node, files = self.config, self.node, self._files
+        config = self.config
+        node = self.node
+        files = self._files
         ring = KeyRing(load_cluster_key(files.cluster_key), lambda: key_state(self.nodes.store).active)
-        disk, directory = RealDisk(), node.data_dir / "raft"
+        disk = RealDisk()
+        directory = node.data_dir / "raft"
         rejoin = RejoinMarker(disk, node.data_dir)
         marker = await asyncio.to_thread(rejoin.resume)
         journal = await asyncio.to_thread(Journal, disk, str(directory / "journal"))
@@ -177,7 +182,8 @@ class ServerNode:
         members = await asyncio.to_thread(stored_members, journal, snapshots)
         id = await asyncio.to_thread(local_raft_id, node, members)
         cluster = with_raft_ids(config, node, id, members)
-        self._member = member = cluster.node(id)
+        member = cluster.node(id)
+        self._member = member
         remembered = await asyncio.to_thread(RememberedMembers, files.members(id))
         self.audit_log = AuditLog(config, node, lambda: self.replica.machine.store)
         self.transport = self._make_transport()
@@ -291,7 +297,8 @@ class ServerNode:
     # -- components -----------------------------------------------------------------------------------------------
 
     def _make_transport(self) -> TlsPeerTransport:
-        config, member = self.config, self._member
+        config = self.config
+        member = self._member
         return TlsPeerTransport(
             member.name,
             client_context(self._files, member.name, *RAFT_PROTOCOLS),
@@ -362,7 +369,8 @@ class ServerNode:
 
     def _make_core(self, ring: KeyRing, keys: GatewayKeys) -> components.ServerCore:
         """Create the backend and its parts. The lambdas are calls back up, to what is built on them."""
-        config, replica = self.config, self.replica
+        config = self.config
+        replica = self.replica
         route = LeaderRoute(replica, self.peers, unreachable=self.transport.unreachable)
         reads = StoreReads(replica.machine, replica.watches, lambda: replica.applied_index)
         self.level = FeatureLevel(
@@ -427,10 +435,13 @@ class ServerNode:
 
     def _make_services(self, startup: RaftStartup, ring: KeyRing) -> dict[Job, Work]:
         """Create everything above the replica, each after its dependencies; return their jobs."""
-        config, node, secrets = self.config, self.node, TokenSecrets(ring)
+        config = self.config
+        node = self.node
+        secrets = TokenSecrets(ring)
         keys = GatewayKeys(lambda: self.nodes.store, secrets)
         core = self._make_core(ring, keys)
-        handlers, authority = core.handlers, self.backend.authority
+        handlers = core.handlers
+        authority = self.backend.authority
         handlers.add(GetBootstrapStatus, startup.bootstrap_status)
         self.consensus = ConsensusMonitor(self.replica, self.directory, self.peers, self.nodes.server_names)
         handlers.add(GetUnreachable, self.peers.unreachable)

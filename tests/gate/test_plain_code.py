@@ -10,17 +10,7 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 PLAIN = (
     "cli",
-    "node/api/client",
-    "node/api/desired_state",
-    "node/observability/diagnosis",
-    "node/multicluster/federation",
-    "node/migration/importing",
-    "node/processes/kubernetes",
-    "node/multicluster/links",
-    "node/migration",
-    "node/multicluster/peering",
-    "node/processes/sidecar",
-    "node/processes/sidecar/wrapped",
+    "node",
     "packaging/plugins",
     "proxy/http_client",
     "proxy/redirect",

@@ -33,7 +33,8 @@ def _context(skip_verify: bool, protocols: tuple[str, ...]) -> ssl.SSLContext:
     """Create a context only once: loading the system CAs blocks the event loop for tenths of a second."""
     if skip_verify:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
     else:
         context = tls_client_context()
     if protocols:

@@ -59,20 +59,20 @@ async def request(
     ``context`` creates the TLS context for each https URL, including redirects, and ``resolve`` resolves its host.
     Raises OSError, ValueError.
     """
-    target, request_headers = (
-        parse_url(url),
-        {name.lower(): (name, tuple(values)) for name, values in headers.items()},
-    )
+    target = parse_url(url)
+    request_headers = {name.lower(): (name, tuple(values)) for name, values in headers.items()}
     for _ in range(REDIRECTS_MAX + 1):
         response = await _exchange(method, target, request_headers, body, context, server_name, body_max, resolve)
         if not (redirects and response.location and response.status in (301, 302, 303, 307, 308)):
             return response
         base = f"{'https' if target.tls else 'http'}://{host_port(target.host, target.port)}{target.path}"
-        previous, target = target, parse_url(urljoin(base, response.location))
+        previous = target
+        target = parse_url(urljoin(base, response.location))
         if target.host != previous.host:
             request_headers = {key: value for key, value in request_headers.items() if key not in _SAME_HOST_HEADERS}
         if response.status < 304 and method != "HEAD":
-            method, body = "GET", b""
+            method = "GET"
+            body = b""
     raise ConnectionError(f"stopped after {REDIRECTS_MAX} redirects")
 
 
@@ -86,7 +86,8 @@ async def _exchange(
     body_max: int,
     resolve: Resolve,
 ) -> Response:
-    head, tls = _encode_head(method, target, headers, body), context() if target.tls else None
+    head = _encode_head(method, target, headers, body)
+    tls = context() if target.tls else None
     async with open_connection(resolve, target.host, target.port, tls, server_name, LINE_BYTES_MAX) as (
         reader,
         writer,

@@ -34,7 +34,9 @@ def http2_probe(definition: CheckDefinition, resolve: Resolve = all_addresses) -
         target, _, service = definition.grpc.partition("/")
         use_tls = definition.grpc_use_tls
     else:
-        target, service, use_tls = definition.h2ping, "", definition.h2ping_use_tls
+        target = definition.h2ping
+        service = ""
+        use_tls = definition.h2ping_use_tls
 
     async def probe() -> CheckResult:
         host, port = split_host_port(target)
@@ -52,7 +54,8 @@ class _Session:
     """An HTTP/2 connection that carries one request."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._reader, self._writer = reader, writer
+        self._reader = reader
+        self._writer = writer
         self._h2 = h2.connection.H2Connection(h2.config.H2Configuration(client_side=True, header_encoding="utf-8"))
         self._h2.initiate_connection()
 
@@ -76,7 +79,8 @@ class _Session:
         ]
         self._h2.send_headers(stream, headers)
         self._h2.send_data(stream, pack_request(service), end_stream=True)
-        body, trailers = b"", dict[str, str]()
+        body = b""
+        trailers = dict[str, str]()
         while True:
             for event in await self._exchange():
                 if isinstance(event, h2.events.ResponseReceived | h2.events.TrailersReceived):

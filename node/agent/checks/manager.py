@@ -56,7 +56,10 @@ class CheckManager:
         options: AgentOptions,
         ttl_states: TtlStates,
     ) -> None:
-        self._local, self._views, self._reap, self._options = local, views, reap, options
+        self._local = local
+        self._views = views
+        self._reap = reap
+        self._options = options
         self._ttl_states = ttl_states
         self.route: Callable[[CheckDefinition, Probe], Probe] = lambda definition, probe: probe
         """Wraps each probe, so that a sidecar can run it in the agent's place."""
@@ -188,7 +191,8 @@ class CheckManager:
         if kind == "check":
             service_id = self._services.pop(name, "")
             if (check := self._local.checks.get(name)) is not None:
-                service_id = self._services[name] = check.row.service_id
+                service_id = check.row.service_id
+                self._services[name] = service_id
         groups = [self._aliases.get(service_id, set())] if service_id else self._aliases.values()
         for check_id in [alias for group in groups for alias in group if alias != name]:
             self._update_alias(check_id)
@@ -197,7 +201,8 @@ class CheckManager:
         check = self._local.checks.get(check_id)
         if check is None:
             return
-        node, service_id = check.definition.alias_node, check.definition.alias_service
+        node = check.definition.alias_node
+        service_id = check.definition.alias_service
         if node and node != self._local.node:
             aliased_node = self._aliased[check_id]
             if not (aliased_node.checks.is_loaded and aliased_node.rows.is_loaded):

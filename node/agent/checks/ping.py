@@ -17,9 +17,11 @@ from node.agent.checks.runner import CheckResult, Probe
 from node.errors import reason_of
 from raftstate.model.rows.catalog import CRITICAL, PASSING
 
-ALIVE_OUTPUT, UNREACHABLE_OUTPUT = "Node alive or reachable", "Node not live or unreachable"
+ALIVE_OUTPUT = "Node alive or reachable"
+UNREACHABLE_OUTPUT = "Node not live or unreachable"
 """The same output as consul-esm."""
-ATTEMPTS, REPLY_TIMEOUT_S = 3, 1.5
+ATTEMPTS = 3
+REPLY_TIMEOUT_S = 1.5
 """A single lost packet does not fail the check."""
 _HEADER = struct.Struct("!BBHHH")
 """Type, code, checksum, identifier, sequence number."""
@@ -50,7 +52,8 @@ def ping_probe(address: str, resolve: Resolve) -> Probe:
 
 async def ping(host: str) -> None:
     """Return once the host replies. Raises OSError if it does not."""
-    loop, token = asyncio.get_running_loop(), os.urandom(16)
+    loop = asyncio.get_running_loop()
+    token = os.urandom(16)
     family, _, _, _, destination = (await loop.getaddrinfo(host, 0, type=socket.SOCK_DGRAM))[0]
     with _socket(family) as sock:
         sock.setblocking(False)

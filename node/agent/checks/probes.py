@@ -53,9 +53,7 @@ def http_probe(definition: CheckDefinition, resolve: Resolve = all_addresses) ->
             resolve=resolve,
         )
         text = f"HTTP {method} {definition.target()}: {response.status} {response.reason} Output: "
-        status = (
-            PASSING if 200 <= response.status < 300 else WARNING if response.status == _WARNING_STATUS else CRITICAL
-        )
+        status = _status_of_response(response.status)
         return CheckResult(status, text + response.body.decode(errors="replace"))
 
     return probe
@@ -117,7 +115,8 @@ def script_probe(definition: CheckDefinition) -> Probe:
             return await result_of(process, stdout)
 
     async def result_of(process: asyncio.subprocess.Process, stdout: asyncio.StreamReader) -> CheckResult:
-        output, code = Tail(min(definition.output_max_size, OUTPUT_BYTES_MAX)), None
+        output = Tail(min(definition.output_max_size, OUTPUT_BYTES_MAX))
+        code = None
         try:
             async with asyncio.timeout(timeout_s):
                 while chunk := await stdout.read(65536):
@@ -131,7 +130,7 @@ def script_probe(definition: CheckDefinition) -> Probe:
                 with contextlib.suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)
                 await asyncio.shield(process.wait())
-        return CheckResult(PASSING if code == 0 else WARNING if code == 1 else CRITICAL, output.text())
+        return CheckResult(_status_of_exit(code), output.text())
 
     return probe
 
@@ -174,3 +173,15 @@ def probe_for(definition: CheckDefinition, resolve: Resolve = all_addresses) -> 
 
             return http2_probe(definition, resolve)
     return None
+
+
+def _status_of_response(http_status: int) -> str:
+    if 200 <= http_status < 300:
+        return PASSING
+    return WARNING if http_status == _WARNING_STATUS else CRITICAL
+
+
+def _status_of_exit(code: int) -> str:
+    if code == 0:
+        return PASSING
+    return WARNING if code == 1 else CRITICAL

@@ -18,7 +18,8 @@ OUTPUT_BYTES_MAX = 4096
 """Limit on a script's output or an HTTP response body."""
 RESULT_BYTES_MAX = 2 * OUTPUT_BYTES_MAX
 """Limit on the whole result, including details such as the URL."""
-DEFAULT_TIMEOUT_S, SCRIPT_TIMEOUT_S = 10.0, 30.0
+DEFAULT_TIMEOUT_S = 10.0
+SCRIPT_TIMEOUT_S = 30.0
 JITTER = 0.1
 FIRST_RUN_MAX_S = 1.0
 """The first run starts within this time after the registration, so that a new instance soon has a result."""
@@ -70,9 +71,11 @@ class Thresholds:
     def record(self, status: str) -> str | None:
         """Count one result. Return the check's new status, or None to leave it unchanged."""
         if status != CRITICAL:
-            self._successes, self._failures = self._successes + 1, 0
+            self._successes = self._successes + 1
+            self._failures = 0
             return status if self._successes >= self._passing_threshold else None
-        self._successes, self._failures = 0, self._failures + 1
+        self._failures = self._failures + 1
+        self._successes = 0
         if self._failures >= self._critical_threshold:
             return CRITICAL
         return WARNING if self._failures >= self._warning_threshold else None

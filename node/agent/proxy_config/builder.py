@@ -129,7 +129,8 @@ class ConfigBuilder(ABC):
         self.transparent: TransparentFeed | None = None
         """None for a gateway."""
         self._upstreams: list[UpstreamFeed] = []
-        self._declared, self._mirrors = UpstreamSet(self._new_feed), UpstreamSet(self._new_feed)
+        self._declared = UpstreamSet(self._new_feed)
+        self._mirrors = UpstreamSet(self._new_feed)
         """The registered upstreams, and the targets of mirrored requests."""
         self._external_authz: tuple[ExternalAuthz, ...] = ()
         self._authz_servers = UpstreamSet(self._new_feed)
@@ -177,7 +178,9 @@ class ConfigBuilder(ABC):
 
     def open(self, leaf: LeafEntry) -> None:
         """Acquire the views."""
-        service, acquire, is_ingress = self._service, self._view_set.acquire, self.proxy.gateway in GATEWAYS
+        service = self._service
+        acquire = self._view_set.acquire
+        is_ingress = self.proxy.gateway in GATEWAYS
         self._leaf = leaf
         self._roots = acquire("connect.roots")
         self._defaults = acquire("config.get", {"kind": "service-defaults", "name": service})
@@ -204,7 +207,9 @@ class ConfigBuilder(ABC):
         With ``partial``, a section leaves out what is not known, where that fails closed.
         """
         part = self._build_kind(partial)
-        rules, revocations, linked = self._loaded_rules, self._revocations, self._linked_trust
+        rules = self._loaded_rules
+        revocations = self._revocations
+        linked = self._linked_trust
         bundle = next(iter(self._roots.typed(CARoots)), None)
         self._intentions.watch_peers(self._has_peers)
         intentions = self._intentions.current(with_peers=self.proxy.capabilities.clusters, partial=partial)
@@ -290,8 +295,10 @@ class ConfigBuilder(ABC):
     def _self_section(self, bundle: CARoots, partial: bool) -> SidecarSelf | None:
         if not (self._new_defaults.is_loaded or partial):  # only the cache of an older release lacks it
             return None
-        row, proxy = self.proxy.row, self.proxy.settings
-        defaults, proxy_defaults = self._defaults.row, self._proxy_defaults.row
+        row = self.proxy.row
+        proxy = self.proxy.settings
+        defaults = self._defaults.row
+        proxy_defaults = self._proxy_defaults.row
         config = sidecar_config(normalize_config(proxy.config), defaults, proxy_defaults)
         further_ports = self._further_ports(partial)
         if further_ports is None:
@@ -417,7 +424,8 @@ class DestinationIntentions:
 
         With ``partial``, peers are denied while their intentions are unknown.
         """
-        local, of_peers = self.local, self.of_peers if with_peers else None
+        local = self.local
+        of_peers = self.of_peers if with_peers else None
         if not local.is_loaded or not (of_peers is None or of_peers.is_loaded or partial):
             return None
         if of_peers is None or not of_peers.rows:

@@ -21,7 +21,8 @@ class CallerTrustFeed:
     """Tracks the trusted callers of one sidecar or gateway."""
 
     def __init__(self, service: str, datacenter: str, view_set: ViewSet, *, is_ingress: bool) -> None:
-        self._service, self._is_ingress = service.lower(), is_ingress
+        self._service = service.lower()
+        self._is_ingress = is_ingress
         self._view = view_set.acquire("gateway.trust", {"datacenter": datacenter})
         self._rows: Mapping[str, TrustRow] = {}
         self._external: Sequence[ExternalService] = ()
@@ -39,7 +40,8 @@ class CallerTrustFeed:
         """
         rows = self._view.by_key(TrustRow)
         if EVERY_SERVICE in rows and (rows is not self._rows or external is not self._external):
-            self._rows, self._external = rows, external
+            self._rows = rows
+            self._external = external
             names = sorted(rows.keys() & map(str.lower, map(attrgetter("name"), external)))
             own = (_ingress_trust if self._is_ingress else _caller_trust)(self._service, rows)
             self._trust = replace(own, external={name: _caller_trust(name, rows) for name in names})

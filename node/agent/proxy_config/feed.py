@@ -77,7 +77,9 @@ class SidecarFeed:
     def __init__(
         self, proxy: ProxyState, options: AgentOptions, views: SidecarViews, leaves: LeafManager, key_sets: KeySets
     ) -> None:
-        self.proxy, self._options, self._views = proxy, options, views
+        self.proxy = proxy
+        self._options = options
+        self._views = views
         self._wake = asyncio.Event()
         self.builder = _BUILDERS[proxy.gateway](proxy, options, views, leaves, key_sets, self._wake.set)
         self.sent = SentConfig()
@@ -113,7 +115,8 @@ class SidecarFeed:
     @property
     def unsupported(self) -> str:
         """What does not work because the sidecar runs an older release; empty if everything does."""
-        supports, sent = self.proxy.capabilities, self.sent
+        supports = self.proxy.capabilities
+        sent = self.sent
         problems = (
             ""
             if supports.gateways or supports.is_envoy
@@ -188,7 +191,9 @@ class SidecarFeed:
 
     def update(self, row: ServiceInstance, exposed: Expose, gateway_modes: RegisteredModes) -> None:
         """Apply a changed registration. The sidecar still belongs to the same instance."""
-        self.proxy.row, self.proxy.exposed, self.proxy.gateway_modes = row, exposed, gateway_modes
+        self.proxy.row = row
+        self.proxy.exposed = exposed
+        self.proxy.gateway_modes = gateway_modes
         self._wake.set()
 
     def refresh(self) -> None:
@@ -256,7 +261,8 @@ class SidecarFeed:
         ``takes_over`` means that the sidecar replaces a process that is still serving. It then gets no configuration
         until all sections are known.
         """
-        self._views.is_starting, self._takes_over = True, takes_over
+        self._views.is_starting = True
+        self._takes_over = takes_over
 
     def refetch_keys(self, providers: Iterable[str]) -> None:
         """Refetch the JWKS of providers for which the sidecar received JWTs signed by unknown keys."""
@@ -313,7 +319,8 @@ class SidecarFeed:
                     )
                     continue
                 if self._probe_requests:
-                    probes, self._probe_requests = tuple(self._probe_requests), []
+                    probes = tuple(self._probe_requests)
+                    self._probe_requests = []
                     yield self._update({"probes": probes})
                     continue
                 if self._wants_count:

@@ -23,7 +23,8 @@ from raftstate.entries.kinds.certificates import FILE_SYSTEM_CERTIFICATE, KEY_FI
 from raftstate.model.proxy.sidecar import ListenerCertificate
 
 log = logging.getLogger("lictor.agent")
-RETRY_MIN_S, RETRY_MAX_S = 0.25, 5.0
+RETRY_MIN_S = 0.25
+RETRY_MAX_S = 5.0
 
 SendRequest = Callable[[OpenKeys], Awaitable[dict[str, str]]]
 """Sends the request to a server."""
@@ -56,14 +57,13 @@ class GatewayCertificates:
 
         ``leaf`` is the gateway's leaf certificate, which the listeners of an ``ingress-gateway`` present.
         """
-        self._leaf, self._cache = leaf, cache
-        self._gateway, self._node, self._send_request, self._views, self._changed = (
-            gateway,
-            node,
-            send_request,
-            view_set,
-            changed,
-        )
+        self._leaf = leaf
+        self._cache = cache
+        self._gateway = gateway
+        self._node = node
+        self._send_request = send_request
+        self._views = view_set
+        self._changed = changed
         self._entries: dict[CertificateRef, tuple[View, Callable[[], None]]] = {}
         """Each view, with the function that unsubscribes from it."""
         self._ready: dict[CertificateRef, tuple[ListenerCertificate, ...]] = {}
@@ -139,7 +139,8 @@ class GatewayCertificates:
         elif ref.kind == FILE_SYSTEM_CERTIFICATE.name:
             self._ready[ref] = (ListenerCertificate(certificate, str(view.row[KEY_FIELD]), from_files=True),)
         elif key := self._key(ref, view, certificate):
-            with_key = self._with_keys[ref] = ListenerCertificate(certificate, key)
+            with_key = ListenerCertificate(certificate, key)
+            self._with_keys[ref] = with_key
             if not self._cache_key(view, with_key):
                 return (with_key,)
             self._ready[ref] = (with_key,)

@@ -65,7 +65,9 @@ class IngressGatewayBuilder(ConfigBuilder):
     def open(self, leaf: LeafEntry) -> None:
         """Acquire the views."""
         super().open(leaf)
-        name, views, view_set = self._service, self._views, self._view_set
+        name = self._service
+        views = self._views
+        view_set = self._view_set
         self._address = str(settings_of(self.proxy.settings.config).get("bind_address") or "")
         """Empty if the listeners bind to all addresses."""
         self._certificates = GatewayCertificates(
@@ -107,7 +109,8 @@ class IngressGatewayBuilder(ConfigBuilder):
     def _listener_feeds(self) -> list[UpstreamFeed]:
         """Return the upstream of each listener."""
         spec = self._spec()
-        before, self._feeds = self._feeds, {}
+        before = self._feeds
+        self._feeds = {}
         for listener in self._challenges.listeners_of(spec):
             existing = before.get(listener.name)
             if existing is None or existing[0].port != listener.port:

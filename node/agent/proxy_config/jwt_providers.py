@@ -49,7 +49,9 @@ class JwtProviders:
     """Watches the JWT providers that one sidecar needs."""
 
     def __init__(self, key_sets: KeySets, view_set: ViewSet, changed: Callable[[], None]) -> None:
-        self._key_sets, self._views, self._changed = key_sets, view_set, changed
+        self._key_sets = key_sets
+        self._views = view_set
+        self._changed = changed
         self._entries: dict[str, View] = {}
         self._keys: dict[str, Subscription] = {}
         self._new_defaults: View | None = None
@@ -124,7 +126,8 @@ class JwtProviders:
         if existing is None or existing[0] != (source, issuer):
             keys = self._key_sets.acquire(source, issuer)  # before releasing the old set, which may be the same one
             self._drop_keys(name)
-            existing = self._keys[name] = (source, issuer), keys, keys.listen(self._changed)
+            existing = (source, issuer), keys, keys.listen(self._changed)
+            self._keys[name] = existing
         return existing[1]
 
     def _drop_keys(self, name: str) -> None:

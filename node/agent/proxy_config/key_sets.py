@@ -95,13 +95,16 @@ class KeySet(Observable):
     def _replace(self, text: str) -> None:
         """Replace the keys. Raises BadKeySet, and keeps the current keys, if the text is not a JWKS."""
         try:
-            text, problem = msgspec.json.encode({"keys": [item.jwk for item in read_key_set(text)]}).decode(), ""
+            text = msgspec.json.encode({"keys": [item.jwk for item in read_key_set(text)]}).decode()
+            problem = ""
         except NoSigningKey as error:
-            text, problem = "", str(error)
+            problem = str(error)
+            text = ""
         if (text, problem) != (self.text, self.problem):
             if problem:
                 log.warning("JWTs are rejected: %s", problem)
-            self.text, self.problem = text, problem
+            self.text = text
+            self.problem = problem
             self.notify()
         self.load_error = ""
 
@@ -175,7 +178,8 @@ class KeySet(Observable):
         back_off = retry.retry_policy_back_off if retry is not None else None
         delay_s = (parse_duration_s(back_off.base_interval) if back_off is not None else 0) or BACKOFF_S
         max_delay_s = (parse_duration_s(back_off.max_interval) if back_off is not None else 0) or 10 * delay_s
-        backoff, retries_max = Backoff(delay_s, max_delay_s), retry.num_retries if retry is not None else 0
+        backoff = Backoff(delay_s, max_delay_s)
+        retries_max = retry.num_retries if retry is not None else 0
         while True:
             try:
                 self._replace(await self._download(remote))

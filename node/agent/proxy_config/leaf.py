@@ -48,7 +48,8 @@ RENEW_JITTER = 0.05
 """Renewal jitter, as a fraction of the lifetime."""
 ROTATION_SPREAD_S = 2.0
 """After a root rotation, a node's renewals are spread over this period."""
-RETRY_MIN_S, RETRY_MAX_S = 1.0, 30.0
+RETRY_MIN_S = 1.0
+RETRY_MAX_S = 30.0
 CLOCK_CHECK_S = 60.0
 """How often a leaf's validity is compared with the clock."""
 ROOTS_WAIT_S = 5.0
@@ -93,7 +94,8 @@ class LeafEntry(Observable):
 
     def __init__(self, service: str, instance: str) -> None:
         super().__init__()
-        self.service, self.instance = service, instance
+        self.service = service
+        self.instance = instance
         self.leaf: Leaf | None = None
         self.token = ""
         """Secret of the ACL token that last requested the leaf."""
@@ -158,8 +160,10 @@ class LeafManager:
         self._services = services
         self._is_gone: dict[Key, bool] = {}
         """For each leaf of a whole service that has been registered here: whether it no longer is."""
-        self._is_registered, self._retention_s = is_registered, retention_s
-        self._backend, self._directory = backend, directory
+        self._is_registered = is_registered
+        self._retention_s = retention_s
+        self._backend = backend
+        self._directory = directory
         self._datacenter = datacenter
         self._entries: dict[Key, LeafEntry] = {}
         self._unused_s: dict[Key, float] = {}
@@ -213,7 +217,8 @@ class LeafManager:
                     "Lictor and Consul may reject it; use only letters, digits, '.', '-' and '_' in service names",
                     service,
                 )
-            entry = self._entries[key] = LeafEntry(service, instance)
+            entry = LeafEntry(service, instance)
+            self._entries[key] = entry
             self._tasks.start_job(AgentJob.LEAF_RENEWAL, partial(self._renewal_loop, entry))
         self._unused_s[key] = 0.0
         entry.used_at = asyncio.get_running_loop().time()
@@ -282,7 +287,8 @@ class LeafManager:
         """Publish a change of the external chain under a new index, which ends blocking queries for the leaf."""
         if entry.leaf is not None and (chain := self.external_chain_of(entry.leaf.cert_pem)) != entry.external_chain:
             index = max(entry.leaf.modify_index + 1, self._roots.index)
-            entry.leaf, entry.external_chain = msgspec.structs.replace(entry.leaf, modify_index=index), chain
+            entry.leaf = msgspec.structs.replace(entry.leaf, modify_index=index)
+            entry.external_chain = chain
             entry.notify()
 
     def _is_idle(self, entry: LeafEntry) -> bool:
@@ -337,7 +343,9 @@ class LeafManager:
                     try:
                         service, instance, _, was_registered = msgspec.json.decode(path.read_bytes(), type=_SavedLeaf)
                     except ValueError:
-                        service, instance, was_registered = "", "", False
+                        service = ""
+                        instance = ""
+                        was_registered = False
                     if path == self._path((service, instance)):
                         unused_s[service, instance] = (
                             0.0 if instance or was_registered else time.time() - path.stat().st_mtime
@@ -374,7 +382,8 @@ class LeafManager:
         if entry.leaf is None:
             saved = await asyncio.to_thread(self._load, (entry.service, entry.instance))
             if saved is not None and self._is_current(saved):
-                entry.leaf, entry.leaf_hosts = saved, _leaf_keys().hosts_of(saved.cert_pem)
+                entry.leaf_hosts = _leaf_keys().hosts_of(saved.cert_pem)
+                entry.leaf = saved
                 self._update_chain(entry)
                 entry.may_violate_chain = bool(entry.external_chain and entry.leaf_hosts)
                 entry.notify()
@@ -422,7 +431,9 @@ class LeafManager:
         except OSError as error:
             # The file is needed only after a restart: a full disk must not prevent a renewal.
             log.warning("cannot save the leaf certificate of %s %s: %s", entry.service, entry.instance, error)
-        entry.leaf, entry.leaf_hosts, entry.error = leaf, keys.hosts_of(chain), None
+        entry.leaf_hosts = keys.hosts_of(chain)
+        entry.leaf = leaf
+        entry.error = None
         entry.external_chain = self.external_chain_of(chain)
         entry.may_violate_chain = bool(entry.external_chain and requested_hosts - entry.hosts)
         entry.notify()
@@ -467,7 +478,8 @@ class LeafManager:
         return (_parse_time(leaf.valid_after) - utc_now()).total_seconds()
 
     def _renew_in_s(self, leaf: Leaf) -> float:
-        not_before, not_after = _parse_time(leaf.valid_after), _parse_time(leaf.valid_before)
+        not_before = _parse_time(leaf.valid_after)
+        not_after = _parse_time(leaf.valid_before)
         lifetime_s = (not_after - not_before).total_seconds()
         # Derived from the serial number, so that each call for one leaf returns the same time.
         jitter = random.Random(leaf.serial_number).uniform(-RENEW_JITTER, RENEW_JITTER)

@@ -109,7 +109,8 @@ class MeshGatewayBuilder(ConfigBuilder):
         for _ in rounds():
             with suppress(NodeError):  # no server is reachable, so the last value stays
                 federation = await self._views.call_operator(GetFederation())
-                before, self._dialable = self._dialable, federation.get("Dialable", True)
+                before = self._dialable
+                self._dialable = federation.get("Dialable", True)
                 if before != self._dialable:
                     self._on_change()
             await asyncio.sleep(DIALABLE_RETRY_S if self._dialable is None else DIALABLE_POLL_S)

@@ -105,7 +105,8 @@ class GatewayPaths:
         ``targets``: the service and cluster of each remote target. If the caller sets no ``mode``, a target's
         ``service-defaults`` may. With ``allow_unknown``, gateways that are not known count as absent.
         """
-        before, self._views = self._views, {}
+        before = self._views
+        self._views = {}
         modes: dict[str, str] = {}
         for service, cluster in targets:
             if not mode and not peer_of(cluster):  # a local entry does not describe a peer's service

@@ -30,7 +30,8 @@ def remote_targets(plan: Plan | None) -> list[Target]:
 
 def without_remote_endpoints(upstream: SidecarUpstream) -> SidecarUpstream:
     """Adapt an upstream for release 0.3.0, which knows only the local trust domain. Local targets keep working."""
-    plan, remote = upstream.plan, remote_targets(upstream.plan)
+    plan = upstream.plan
+    remote = remote_targets(upstream.plan)
     if plan is None or not remote:
         return upstream
     resolvers = [node for node in plan.nodes.values() if isinstance(node, ResolverNode)]

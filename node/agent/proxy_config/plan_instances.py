@@ -126,7 +126,8 @@ class PlanInstances:
                 self._registered[service] = instances_by_key(view)
             for id, target in self._by_service.get(service, {}).items():
                 protocol = port_protocol(target, declared_ports(view)) if target.port_protocols else ""
-                protocol = self._protocols[service] = protocol or registered_protocol(view)
+                protocol = protocol or registered_protocol(view)
+                self._protocols[service] = protocol
                 endpoints[id] = self._endpoints_of(id, target, view)
                 current = msgspec.structs.replace(target, protocol=protocol) if protocol else target
                 if id in changed_targets or self.targets.get(id) != current:
@@ -135,10 +136,8 @@ class PlanInstances:
             self._last_routed = None
         self._stale.clear()
         self._dropped.clear()
-        self.endpoints, self.targets = (
-            with_items(self.endpoints, endpoints),
-            with_items(self.targets, changed_targets),
-        )
+        self.endpoints = with_items(self.endpoints, endpoints)
+        self.targets = with_items(self.targets, changed_targets)
         return True
 
     def add_former_endpoints(self, endpoints: Iterable[Endpoint]) -> None:
@@ -168,7 +167,8 @@ class PlanInstances:
             self._release(service)
 
     def _set_targets(self, targets: Mapping[str, Target]) -> None:
-        before, self._plan_targets = self._plan_targets, targets
+        before = self._plan_targets
+        self._plan_targets = targets
         changes = changed_items(before, targets)
         if any(item is not None and item.cluster for id in changes for item in (before.get(id), changes[id])):
             self.remote_services = sorted({(item.service, item.cluster) for item in targets.values() if item.cluster})
@@ -276,7 +276,8 @@ class Departures:
 
         ``registered`` has the registered instances of each watched service.
         """
-        before, self._routed_to = self._routed_to, routed_to
+        before = self._routed_to
+        self._routed_to = routed_to
         departed = before.keys() - routed_to.keys() if before is not routed_to else set()
         unrouted = self._unrouted | {key: before[key] for key in sorted(departed, key=_key_order)}
         self._unrouted = {}

@@ -32,7 +32,8 @@ class RequestRules:
 
     def changed_services(self) -> list[str]:
         """Return the services whose entries have changed since the last call."""
-        before, self._last_rows = self._last_rows, (self._limits.rows, self._tests.rows)
+        before = self._last_rows
+        self._last_rows = (self._limits.rows, self._tests.rows)
         keys = (key for old, new in zip(before, self._last_rows, strict=True) for key in changed_items(old, new))
         return [key.partition(SEPARATOR)[2] for key in keys]
 

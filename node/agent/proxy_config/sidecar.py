@@ -57,7 +57,8 @@ class SidecarBuilder(ConfigBuilder):
         return self.proxy.authorizer()  # set only once the stream is open
 
     def _build_kind(self, partial: bool) -> KindPart:
-        proxy, settings = self.proxy, self.proxy.settings
+        proxy = self.proxy
+        settings = self.proxy.settings
         upstreams = self._fixed_upstreams(partial)
         entries = self._defaults.row, self._proxy_defaults.row
         sections: dict[str, Any] = {}

@@ -41,7 +41,8 @@ class TerminatingGatewayBuilder(ConfigBuilder):
         self._resources.callback(self._external.close)
 
     def _build_kind(self, partial: bool) -> KindPart:
-        external, defaults = self._external, self._proxy_defaults.row
+        external = self._external
+        defaults = self._proxy_defaults.row
         served = filter(external.includes, self._rules.services_with_tests())
         upstreams = self._configure(self._declared_upstreams(served), partial)
         rules = self._loaded_rules if self._linked_trust.is_loaded or partial else None
@@ -64,7 +65,8 @@ class ExternalServices:
     def __init__(self, gateway: str, view_set: ViewSet) -> None:
         self._view_set = view_set
         self._links = view_set.acquire("gateway.services", {"gateway": gateway})
-        self._agents, self._nodes = view_set.acquire("health.agents"), view_set.acquire("catalog.nodes")
+        self._agents = view_set.acquire("health.agents")
+        self._nodes = view_set.acquire("catalog.nodes")
         self._linked: dict[str, GatewayLink] = {}
         self._views: dict[str, tuple[_Views, list[Callable[[], None]]]] = {}
         """The views of each service, with the function that unsubscribes from each view."""
@@ -84,7 +86,8 @@ class ExternalServices:
         if not (self._agents.is_loaded and self._nodes.is_loaded):
             return None
         if not self._hosts_are_current():
-            same_agents, same_nodes = self._agents.unchanged_check(), self._nodes.unchanged_check()
+            same_agents = self._agents.unchanged_check()
+            same_nodes = self._nodes.unchanged_check()
             self._hosts_are_current = lambda: same_agents() and same_nodes()
             agent_nodes = {check.node for check in self._agents.typed(Check)}
             rows = [node for node in self._nodes.typed(Node) if node.node in agent_nodes]
@@ -127,7 +130,8 @@ class ExternalServices:
         for name in known:
             self._stale.remove(name)
             if (service := self._build(name, rules)) != self._by_name.get(name):
-                self._by_name[name], self._services = service, None
+                self._by_name[name] = service
+                self._services = None
                 if requirements := required_by_intentions(service.intentions):
                     self._jwts[name] = requirements
                 else:
@@ -146,7 +150,8 @@ class ExternalServices:
 
     def _build(self, name: str, rules: RequestRules) -> ExternalService:
         views, _ = self._views[name]
-        defaults, instances = views.defaults.row, views.instances.typed(InstanceHealth)
+        defaults = views.defaults.row
+        instances = views.instances.typed(InstanceHealth)
         intentions = tuple(
             row for view in (views.intentions, *self._peer_views(name)) for row in view.typed(Intention)
         )
@@ -156,7 +161,8 @@ class ExternalServices:
         return msgspec.structs.replace(service, limits=rules.limits(name, defaults), tests=rules.tests(name))
 
     def _set_links(self, links: dict[str, GatewayLink]) -> None:
-        before, self._linked = self._linked, links
+        before = self._linked
+        self._linked = links
         for name, link in changed_items(before, links).items():
             if link is None:
                 self._release(name)

@@ -70,7 +70,9 @@ class TransparentFeed:
         authorizer: Callable[[], Authorizer],
     ) -> None:
         """``authorizer`` returns the current permissions of the sidecar's ACL token."""
-        self._options, self._view_set, self._wake = options, view_set, wake
+        self._options = options
+        self._view_set = view_set
+        self._wake = wake
         self._authorizer = authorizer
         self.wanted: tuple[str, ...] = ()
         """The names of the on-demand upstreams."""
@@ -151,7 +153,8 @@ class TransparentFeed:
         """Return some of the services that the app cannot call because the token may not read them."""
         if self._addresses is None:
             return ()
-        rows, visible = self._addresses.typed(MeshService), self._visible[2]
+        rows = self._addresses.typed(MeshService)
+        visible = self._visible[2]
         hidden = {row.name for row in rows} - {row.name for row in visible} if len(visible) < len(rows) else ()
         return tuple(sorted(hidden)[:UNREADABLE_MAX])
 
@@ -195,7 +198,9 @@ class TransparentFeed:
         ``inputs`` is what ``configure`` depends on besides a feed's views. While it stays equal and is not None, only
         the upstreams whose views have changed are recomputed.
         """
-        token, before, self._upstreams = self._authorizer(), self._upstreams, {}
+        token = self._authorizer()
+        before = self._upstreams
+        self._upstreams = {}
         is_unchanged = inputs is not None and (inputs, proxy, token) == self._last_inputs
         self._last_inputs = inputs, proxy, token
         result: list[SidecarUpstream | None] = []
@@ -206,7 +211,8 @@ class TransparentFeed:
             if name in self._routes and token.allows("service", parse_upstream_name(name)[0], READ):
                 result.append(self._routes.upstream(name, token, configure))
                 continue
-            item, routed = before.get(name), self._routed_instances(name)
+            item = before.get(name)
+            routed = self._routed_instances(name)
             if item is None or item.is_stale or not is_unchanged or item.routed != routed:
                 service, cluster = self._locate(parse_upstream_name(name)[0])
                 if not token.allows("service", service, READ):
@@ -293,7 +299,8 @@ class _OnDemand:
         settings = next((item.config for item in declared), {})
         self.feed.update_settings(replace(self._upstream, config=settings), proxy.local_service_port)
         config = configure(self.feed)
-        self.config, self.is_stale = config and self._with_ports(_on_demand(config, self.routed)), config is None
+        self.config = config and self._with_ports(_on_demand(config, self.routed))
+        self.is_stale = config is None
 
     def _with_ports(self, upstream: SidecarUpstream) -> SidecarUpstream:
         """Add the numbers that select a port, unless the upstream's name selects one."""

@@ -48,12 +48,15 @@ class UpstreamFeed:
         self, upstream: Upstream, source: Identity, app_port: int, options: AgentOptions, view_set: ViewSet
     ) -> None:
         """``source`` is the sidecar's identity, and ``app_port`` is the port of its app."""
-        self._upstream, self._source, self._app_port = upstream, source, app_port
+        self._upstream = upstream
+        self._source = source
+        self._app_port = app_port
         self.listener: GatewayListener | None = None
         """Set if the upstream represents a gateway's listener."""
         self.bypasses_chain = False
         """Whether the upstream has all instances of its service, regardless of routers, splitters and resolvers."""
-        self._options, self._view_set = options, view_set
+        self._options = options
+        self._view_set = view_set
         self._by_name: View | None = None
         self._proxies: View | None = None
         """The proxies that serve this name. An external service may have a gateway but no catalog instance."""
@@ -105,7 +108,8 @@ class UpstreamFeed:
 
     def update_settings(self, upstream: Upstream, app_port: int) -> None:
         """Update what can change while the destination stays the same: the listener, settings and app port."""
-        self._upstream, self._app_port = upstream, app_port
+        self._upstream = upstream
+        self._app_port = app_port
 
     def add_former_endpoints(self, endpoints: Iterable[Endpoint]) -> None:
         """Record the instances that the sidecar used before its stream opened."""
@@ -205,7 +209,8 @@ class UpstreamFeed:
 
     def _plain_plan(self, plan: Plan) -> Plan:
         """Return the plan for all instances of the service, with the protocols of its full ``plan``."""
-        service, port = self._resolution.service, self._resolution.port
+        service = self._resolution.service
+        port = self._resolution.port
         plain = plain_plan(service, self._options.datacenter, self._cluster, plan.protocol, port)
         protocols = next((item.port_protocols for item in plan.targets.values() if item.service == service), ())
         if not protocols:
@@ -298,14 +303,16 @@ class UpstreamSet:
 
     def update(self, upstreams: Iterable[Upstream], app_port: int) -> list[UpstreamFeed]:
         """Return the feeds of these upstreams, and close all others. ``app_port`` is the app's port."""
-        before, self._feeds = self._feeds, {}
+        before = self._feeds
+        self._feeds = {}
         occurrences = Counter[tuple[object, ...]]()
         for item in upstreams:
             port = item.destination_port_name or item.destination_port
             destination = item.destination_name, port, item.upstream_name, item.cluster("")
             occurrences[destination] += 1
             key = (*destination, occurrences[destination])
-            feed = self._feeds[key] = before.pop(key) if key in before else self._new_feed(item)
+            feed = before.pop(key) if key in before else self._new_feed(item)
+            self._feeds[key] = feed
             feed.update_settings(item, app_port)
         for feed in before.values():
             feed.close()

@@ -39,7 +39,8 @@ class AccessSettings:
         if not reply.default_intention_policy:
             return
         server = AccessDefaults(True, reply.acl_default_policy, reply.default_intention_policy)
-        previous, self._differing = self._differing, dict(differing(self.own, server))
+        previous = self._differing
+        self._differing = dict(differing(self.own, server))
         for setting in self._differing.keys() - previous.keys():
             if setting == INTENTION_POLICY and reply.settings:
                 continue  # this agent may be about to follow the cluster; otherwise `lictor status` reports it

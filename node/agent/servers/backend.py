@@ -88,7 +88,8 @@ log = logging.getLogger("lictor.rpc")
 
 QUORUM_LOST_AFTER_S = 3.0
 """If no server has known a leader for this long, the quorum is assumed to be lost."""
-RETRY_S_MIN, RETRY_S_MAX = 0.04, 0.25
+RETRY_S_MIN = 0.04
+RETRY_S_MAX = 0.25
 BUSY_RETRY_S_MAX = 4.0
 BUSY_ATTEMPTS_MAX = 4
 
@@ -116,7 +117,8 @@ class RpcBackend:
     """Backend of a client agent. It tracks the highest index seen, so reads stay monotonic across servers."""
 
     def __init__(self, link: ServerLink, *, node: str, faults: FaultFilter, datacenter: str = "dc1") -> None:
-        self.link, self.node = link, node
+        self.link = link
+        self.node = node
         self._datacenter = datacenter.lower()
         self._remote: RemoteBackends | None = None
         self._faults = faults
@@ -163,7 +165,8 @@ class RpcBackend:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
         outcome_unknown = False
-        backoff, busy_count = Backoff(RETRY_S_MIN, RETRY_S_MAX), 0
+        backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
+        busy_count = 0
         failed_reads = 0
         last_error: NodeError = NoLeader()
         while (remaining_s := deadline - loop.time()) > 0:
@@ -293,7 +296,8 @@ class RpcBackend:
         result = cached.result
         if result is None or cached.is_outdated or (cached.applied_index < self._seen_index and self.link.server):
             return None
-        leader, age_ms = self.link.known_leader, self.link.last_contact_ms()
+        leader = self.link.known_leader
+        age_ms = self.link.last_contact_ms()
         return QueryResult(result.index, leader, age_ms, result.raw, "stale", cached.applied_index, result.filtered)
 
     async def _query_stale(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> QueryResult:
@@ -353,7 +357,8 @@ class RpcBackend:
     async def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
         """See Backend.subscribe. When another server sends the whole view, only the difference is passed on."""
         rows: Rows | None = None
-        index, backoff = 0, Backoff(RETRY_S_MIN, RETRY_S_MAX, jitter=0.8)
+        index = 0
+        backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX, jitter=0.8)
         while True:
             rejection: Busy | None = None
             try:

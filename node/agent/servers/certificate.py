@@ -30,8 +30,11 @@ class ClientCertificate:
         on_changed: Callable[[], None],
     ) -> None:
         """``send_request(csr_pem, node)`` asks the servers to sign a CSR for a name."""
-        self._files, self._node, self._datacenter = files, node, datacenter
-        self._send_request, self._on_changed = send_request, on_changed
+        self._files = files
+        self._node = node
+        self._datacenter = datacenter
+        self._send_request = send_request
+        self._on_changed = on_changed
         previous = certified_name(node.data_dir)
         self.name = previous if previous and files.cert(previous).exists() else node.name
         """The node's name in the certificate that it uses."""

@@ -48,7 +48,8 @@ class ClientNode:
         on_copy: Callable[[ClonedHost], None] = lambda error: None,
     ) -> None:
         """``on_moved`` and ``on_copy``: see `CloneGuard`."""
-        self.config, self.node = config, node
+        self.config = config
+        self.node = node
         self.faults = FaultFilter(enabled=config.fault_injection)
         self.limits = ConfiguredLimits(config, node.name, is_server=False)
         self._files = node_tls.TlsFiles(config.tls_dir)

@@ -35,7 +35,8 @@ class CachedQuery:
     """One query and its latest result."""
 
     def __init__(self, name: str, params: Mapping[str, Any]) -> None:
-        self.name, self.params = name, dict(params)
+        self.name = name
+        self.params = dict(params)
         self.result: QueryResult | None = None
         """The last result with rows."""
         self.latest: QueryResult | None = None
@@ -78,7 +79,8 @@ class CachedQuery:
 
     def wake(self) -> None:
         """Wake all waiting readers."""
-        changed, self._changed = self._changed, asyncio.get_running_loop().create_future()
+        changed = self._changed
+        self._changed = asyncio.get_running_loop().create_future()
         changed.set_result(None)
 
     async def wait(self, min_index: int, timeout_s: float) -> None:

@@ -37,8 +37,10 @@ usually busy with other connections, so dialling another server too soon would d
 TIMEOUT_FACTOR_MAX = 4.0
 """Each failed round of dialling doubles the timeout, up to this factor. When all agents reconnect at once, servers
 take longer to accept each agent. With a fixed timeout, agents would give up just before being served."""
-BACKOFF_S_MIN, BACKOFF_S_MAX = 0.05, 1.0
-OVERLOADED_S_MIN, OVERLOADED_S_MAX = 1.0, 4.0
+BACKOFF_S_MIN = 0.05
+BACKOFF_S_MAX = 1.0
+OVERLOADED_S_MIN = 1.0
+OVERLOADED_S_MAX = 4.0
 """The backoff after servers report that they are overloaded."""
 HEARTBEAT_TIMEOUT_S = 1.0
 """A server that sends nothing for this long after a heartbeat is slow or dead; see `ServerLink._is_only_slow`."""
@@ -86,7 +88,8 @@ class ServerLink:
         """What to do about the last round of dialling."""
         self._failures: list[str] = []
         """Why there is no connection: each server's last dial error, or why the previous connection ended."""
-        self._datacenter, self._liveness = datacenter, liveness
+        self._datacenter = datacenter
+        self._liveness = liveness
         self.set_tls_context(context)
         self._node_id = node_id
         self._guard = guard
@@ -215,8 +218,10 @@ class ServerLink:
     # -- staying connected -----------------------------------------------------------------------------------------
 
     async def _maintain_connection(self) -> None:
-        failures = rejections = 0
-        unreachable, overloaded = Backoff(BACKOFF_S_MIN, BACKOFF_S_MAX), Backoff(OVERLOADED_S_MIN, OVERLOADED_S_MAX)
+        failures = 0
+        rejections = 0
+        unreachable = Backoff(BACKOFF_S_MIN, BACKOFF_S_MAX)
+        overloaded = Backoff(OVERLOADED_S_MIN, OVERLOADED_S_MAX)
         while True:
             connection = await self._dial_any(min(2.0**failures, TIMEOUT_FACTOR_MAX))
             if connection is None or not await self._passes_guard(connection):
@@ -399,7 +404,8 @@ class ServerLink:
             if reply.servers and reply.cluster_id != self._cluster_id:
                 self._set_cluster_id(reply.cluster_id)
             await self._learn_servers(reply)
-            self.known_leader, self._reported_contact_ms = reply.known_leader, reply.last_contact_ms
+            self.known_leader = reply.known_leader
+            self._reported_contact_ms = reply.last_contact_ms
             self._last_response_at = asyncio.get_running_loop().time()
             if reply.known_leader:
                 self._leader_known_at = self._last_response_at

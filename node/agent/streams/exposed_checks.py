@@ -43,7 +43,10 @@ class ExposedChecks:
         probes: SidecarProbes,
         health: StreamHealth,
     ) -> None:
-        self._local, self._connected, self._probes, self._health = local, connected, probes, health
+        self._local = local
+        self._connected = connected
+        self._probes = probes
+        self._health = health
         self._own_hosts = {"localhost", "0.0.0.0", "::", node_address, local.node, socket.gethostname()}
 
     def route(self, definition: CheckDefinition, direct: Probe) -> Probe:

@@ -40,7 +40,9 @@ class StreamHealth:
     """Sets the status of the stream checks of this node."""
 
     def __init__(self, options: AgentOptions, local: LocalState, connected: ConnectedSidecars) -> None:
-        self._options, self._local, self._connected = options, local, connected
+        self._options = options
+        self._local = local
+        self._connected = connected
         self._grace: dict[str, asyncio.TimerHandle] = {}
         """By check id."""
         self._closed = False
@@ -139,7 +141,8 @@ class StreamHealth:
         loop = asyncio.get_running_loop()
         timeout_s = self._options.sidecar_ack_timeout_s
         interval_s = timeout_s / ACK_CHECKS_PER_TIMEOUT
-        sidecar.acked_at = checked_at = loop.time()
+        checked_at = loop.time()
+        sidecar.acked_at = checked_at
         for _ in rounds():
             await asyncio.sleep(next_tick(checked_at, interval_s) - checked_at)
             now = loop.time()

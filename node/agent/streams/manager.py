@@ -64,7 +64,9 @@ class SidecarStreams:
         register: Callable[[ServiceDefinition, SidecarOrigin], Awaitable[None]],
         end_drain: Callable[[str], Coroutine[None, None, None]],
     ) -> None:
-        self._local, self._new_feed, self._register = local, new_feed, register
+        self._local = local
+        self._new_feed = new_feed
+        self._register = register
         self._end_drain = end_drain
         self._shutting_down = False
         self._connected: dict[str, ConnectedSidecar] = {}
@@ -127,7 +129,7 @@ class SidecarStreams:
         note = _note(facts, namespace)
         definition = self.definitions.complete(requested, note=note)
         assert definition.proxy is not None, "a complete registration has a Proxy"
-        sidecar = self._connected[sidecar_id] = ConnectedSidecar(
+        sidecar = ConnectedSidecar(
             sidecar_id,
             self._new_feed(definition, capabilities, bool(namespace)),
             owner,
@@ -136,6 +138,7 @@ class SidecarStreams:
             requested,
             asyncio.get_running_loop().time(),
         )
+        self._connected[sidecar_id] = sidecar
         sidecar.note = note
         sidecar.shared = shared
         if previous is not None:
@@ -260,7 +263,8 @@ class SidecarStreams:
         for feed in self._replaced_feeds(sidecar_id):
             if feed.is_leaving:
                 feed.close()  # it opens a stream without a deadline
-        sidecar, registered = self._connected.get(sidecar_id), self._local.services.get(sidecar_id)
+        sidecar = self._connected.get(sidecar_id)
+        registered = self._local.services.get(sidecar_id)
         if sidecar is None or registered is None or (proxy := registered.definition.proxy) is None:
             return
         if registered.origin.overridden:

@@ -26,7 +26,8 @@ class ProxyLogs:
         """Keep the lines that a proxy has sent."""
         if not lines:
             return
-        log = self._logs[service, instance] = self._logs.pop((service, instance), deque(maxlen=LOG_LINES_MAX))
+        log = self._logs.pop((service, instance), deque(maxlen=LOG_LINES_MAX))
+        self._logs[service, instance] = log
         for line in lines[-LOG_LINES_MAX:]:
             self.last_number += 1
             bounded = replace(line, time=min(max(line.time, 0.0), _TIME_MAX), text=line.text[:LOG_CHARS_MAX])

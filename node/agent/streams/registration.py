@@ -35,7 +35,8 @@ class SidecarDefinitions:
     """Builds a sidecar's registration from its own definition, the existing registration and its app's."""
 
     def __init__(self, local: LocalState, connected: ConnectedSidecars) -> None:
-        self._local, self._connected = local, connected
+        self._local = local
+        self._connected = connected
 
     def latest(self, definition: ServiceDefinition) -> tuple[ServiceDefinition, SidecarOrigin]:
         """Return the registration to use when a sidecar opens its stream.
@@ -57,7 +58,8 @@ class SidecarDefinitions:
 
     def complete(self, definition: ServiceDefinition, *, note: str = "") -> ServiceDefinition:
         """Return the registration with its kind and two checks: the stream check, and an alias check for the app."""
-        sidecar_id, proxy = definition.service_id(), definition.proxy
+        sidecar_id = definition.service_id()
+        proxy = definition.proxy
         if proxy is None or not proxy.destination_service_id:
             raise BadDefinition("Proxy.DestinationServiceID must be set to the ID of the sidecar's service instance")
         target = proxy.destination_service_id

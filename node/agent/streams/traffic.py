@@ -77,7 +77,8 @@ class TrafficReports:
         """Record the report that an acknowledgement carries."""
         if ack.calls:
             self.on_calls(ack.calls)
-        sidecar.mirrored, sidecar.external = ack.mirrored, ack.external
+        sidecar.mirrored = ack.mirrored
+        sidecar.external = ack.external
         if ack.traffic is None:
             return
         sidecar.ejected = ack.traffic.ejected
@@ -85,7 +86,8 @@ class TrafficReports:
         sidecar.redirection = ack.traffic.redirection
         if ack.traffic.observations is not None:
             sidecar.observations = merged_observations([ack.traffic.observations])  # applies the size limits
-        counts, times = ack.traffic.routes, (sidecar.acked_at, time.time())
+        counts = ack.traffic.routes
+        times = (sidecar.acked_at, time.time())
         sidecar.routes.record([item for item in counts if item.listener != BY_DESTINATION], *times)
         sidecar.outbound.record([item for item in counts if item.listener == BY_DESTINATION], *times)
         if ack.traffic.breakdown is not None:
@@ -131,11 +133,11 @@ class TrafficReports:
         )
         if (sidecar := self._connected.get(sidecar_id)) is None:
             return msgspec.structs.replace(state, uncounted=NOT_REPORTING if state.ready else "")
-        is_current = sidecar.feed.is_current(sidecar.applied)
+        configuration = "present" if sidecar.feed.is_current(sidecar.applied) else "old"
         return msgspec.structs.replace(
             state,
             mode=sidecar.mode,
-            configuration="" if not sidecar.applied else "present" if is_current else "old",
+            configuration=configuration if sidecar.applied else "",
             ejected=sidecar.ejected[:EJECTED_MAX],
             active_tests=sidecar.feed.sent.describe_tests(time.time())[:MESSAGE_CHARS_MAX],
             tests_entry=next(

@@ -52,7 +52,10 @@ from raftstate.model.values.durations import parse_duration_s
 if TYPE_CHECKING:
     from node.api.dns.datacenters import OtherDatacenters
 
-REFRESH_S, RETRY_S, EXPIRE_S, NEGATIVE_TTL_S = 3600, 600, 86400, 0
+REFRESH_S = 3600
+RETRY_S = 600
+EXPIRE_S = 86400
+NEGATIVE_TTL_S = 0
 NAME_SERVERS_MAX = 3
 CNAMES_MAX = 3
 """The maximum length of a CNAME chain."""
@@ -81,8 +84,11 @@ class Zone:
         others: Callable[[], OtherDatacenters] | None = None,
     ) -> None:
         self._others = others
-        self._directory, self._datacenter, self._node_name = directory, datacenter.lower(), node
-        self._settings, self._resolver = settings or DnsSettings(), resolver
+        self._directory = directory
+        self._datacenter = datacenter.lower()
+        self._node_name = node
+        self._settings = settings or DnsSettings()
+        self._resolver = resolver
         custom_domains = [domain.strip(".").lower() for domain in domains if domain.strip(".")]
         self.domain = (custom_domains or list(BUILTIN_DOMAINS))[0]
         """The domain used in our own records when the query does not include one."""
@@ -151,7 +157,9 @@ class Zone:
         return response
 
     async def _apex(self, question: _Question) -> bool:
-        kind, domain, reply = question.kind, question.domain, question.reply
+        kind = question.kind
+        domain = question.domain
+        reply = question.reply
         if kind in (QTYPE.SOA, QTYPE.ANY):
             reply.answer(QTYPE.SOA, _soa(domain), NEGATIVE_TTL_S)
         if kind in (QTYPE.NS, QTYPE.ANY):
@@ -160,7 +168,8 @@ class Zone:
 
     async def _name_servers(self, reply: Reply, domain: str) -> None:
         """Answer with some of the servers, or with this node if none is known."""
-        servers, ttl_s = await self._directory.instances("consul", "", connect=False), int(self._settings.node_ttl_s)
+        servers = await self._directory.instances("consul", "", connect=False)
+        ttl_s = int(self._settings.node_ttl_s)
         for server in itertools.islice(servers.endpoints(), NAME_SERVERS_MAX):
             name = server.name if server.absolute else server.name + wire_name(domain)
             reply.answer(QTYPE.NS, name, ttl_s)
@@ -183,7 +192,8 @@ class Zone:
             question.reply.edns.depends_on_client = True
             instances, service, ttl = await directory.run_prepared_query(name.name, question.client)
         elif service := await directory.service_name(name.name) or "":
-            instances, ttl = await self._find_instances(directory, name, service), ""
+            instances = await self._find_instances(directory, name, service)
+            ttl = ""
         else:
             return False
         if not instances:
@@ -215,7 +225,8 @@ class Zone:
 
     async def _virtual(self, question: _Question, service: str) -> bool:
         """Answer with a service's virtual address, or with the alias of ``PORT.SERVICE``."""
-        address, ttl_s = await self._directory.virtual_address(service), self._settings.service_ttl_s(service)
+        address = await self._directory.virtual_address(service)
+        ttl_s = self._settings.service_ttl_s(service)
         if address and question.wants(QTYPE.A):
             question.reply.answer(QTYPE.A, ipaddress.ip_address(address).packed, ttl_s)
         if address and question.wants(QTYPE.AAAA):
@@ -240,7 +251,8 @@ class Zone:
         return instances.on_port(name.port) if name.port else instances
 
     async def _addresses(self, question: _Question, instances: Instances, ttl_s: int) -> None:
-        reply, limit = question.reply, self._settings.udp_answers_max if question.limit_answers else -1
+        reply = question.reply
+        limit = self._settings.udp_answers_max if question.limit_answers else -1
 
         def write() -> None:
             for target in instances.hosts():
@@ -286,7 +298,8 @@ class Zone:
 
             def write() -> None:
                 for target in instances.endpoints():
-                    name, addresses = target.name + suffix, (target.address,)
+                    name = target.name + suffix
+                    addresses = (target.address,)
                     if not question.reply.answer_service(target.weight, target.port, name, addresses, ttl_s):
                         return
 
@@ -295,9 +308,11 @@ class Zone:
                 rebuild_with(question.reply.rebuilder(write))
             return
         for target in instances.endpoints():
-            name, addresses = target.name + suffix, [target.address]
+            name = target.name + suffix
+            addresses = [target.address]
             if target.absolute:
-                name, addresses = target.name, await self._resolve_host(target.name, question)
+                name = target.name
+                addresses = await self._resolve_host(target.name, question)
             if not question.reply.answer_service(target.weight, target.port, name, addresses, ttl_s):
                 return
 
@@ -353,7 +368,11 @@ class _Question:
     def __init__(
         self, reply: Reply, kind: int, domain: str, limit_answers: bool, cname_depth: int, client: str
     ) -> None:
-        self.reply, self.kind, self.domain, self.cname_depth, self.client = reply, kind, domain, cname_depth, client
+        self.reply = reply
+        self.kind = kind
+        self.domain = domain
+        self.cname_depth = cname_depth
+        self.client = client
         """``kind`` is the query type (QTYPE)."""
         self.limit_answers = limit_answers
         """Whether to limit the number of addresses for this client."""

@@ -40,7 +40,10 @@ class OtherDatacenters:
     def __init__(
         self, backend: Backend, options: AgentOptions, access: AccessControl | None, fallback: ConsulFallback | None
     ) -> None:
-        self._backend, self._options, self._access, self._fallback = backend, options, access, fallback
+        self._backend = backend
+        self._options = options
+        self._access = access
+        self._fallback = fallback
         self.only_passing = False
         self.max_stale_s = float("inf")
         self._memos: dict[Any, tuple[Any, Any]] = {}
@@ -63,7 +66,8 @@ class OtherDatacenters:
         Raises NoPath if the peer is unreachable.
         """
         if (access := self._access) is not None:
-            token_hash, principal = access.hash_for("", "dns"), await access.principal("", "dns")
+            token_hash = access.hash_for("", "dns")
+            principal = await access.principal("", "dns")
             depend_on(lambda: access.hash_for("", "dns") == token_hash)
             depend_on(lambda: access.tokens.resolve_nowait(token_hash) is principal)
             if not can_read_imports(principal.authorizer):
@@ -89,7 +93,8 @@ class OtherDatacenters:
         if cached is None or cached[0] is not result.raw:
             if len(self._memos) >= MEMOS_MAX:
                 self._memos.clear()
-            cached = self._memos[key] = result.raw, compute()
+            cached = result.raw, compute()
+            self._memos[key] = cached
         return cast(T, cached[1])
 
     def usable(
@@ -115,11 +120,15 @@ class _FederatedDirectory:
     """See `Directory`."""
 
     def __init__(self, shared: OtherDatacenters, datacenter: str, backend: Backend) -> None:
-        self._shared, self._datacenter, self._backend = shared, datacenter, backend
+        self._shared = shared
+        self._datacenter = datacenter
+        self._backend = backend
 
     async def read(self, query: str, params: Mapping[str, Any] = {}) -> QueryResult:
         """Read from a watch, and make the current reply depend on it. Raises NodeError."""
-        shared, backend, token = self._shared, self._backend, self._shared.token
+        shared = self._shared
+        backend = self._backend
+        token = self._shared.token
         with using_token(token):
             result = await backend.query(query, params, mode="stale")
         if result.last_contact_ms > shared.max_stale_s * 1000:
@@ -144,7 +153,8 @@ class _FederatedDirectory:
 
     async def instances(self, service: str, tag: str, *, connect: bool) -> Instances:
         result = await self.read("health.connect" if connect else "health.service", {"service": service})
-        shared, datacenter = self._shared, self._datacenter
+        shared = self._shared
+        datacenter = self._datacenter
         key = datacenter, service, tag, connect, shared.only_passing
         return shared.memo(key, result, lambda: shared.usable(result.decode(list[InstanceHealth]), datacenter, tag))
 
@@ -180,14 +190,16 @@ class _FederatedDirectory:
 
     async def run_prepared_query(self, name: str, client: str) -> tuple[Instances, str, str]:
         depend_on(always_stale)
-        token, datacenter = self._shared.token, self._datacenter
+        token = self._shared.token
+        datacenter = self._datacenter
         with using_token(token):
             try:
                 query = await resolve_query(self._backend, name, "stale")
                 rows = [] if query.token_hash else (await instances(self._backend, query.service, "stale"))[0]
                 if not rows and (query.token_hash or query.service.failover.is_set):
                     found = await execute_on_server(self._backend, name, token, "stale")
-                    rows, datacenter = found.instances, found.dns_suffix
+                    rows = found.instances
+                    datacenter = found.dns_suffix
             except Refused as error:
                 if error.http_status == 403:
                     raise
@@ -222,7 +234,9 @@ class _ConsulDirectory:
     """See `Directory`. Each lookup is a request to the Consul agent."""
 
     def __init__(self, shared: OtherDatacenters, datacenter: str, consul: ConsulFallback) -> None:
-        self._shared, self._datacenter, self._consul = shared, datacenter, consul
+        self._shared = shared
+        self._datacenter = datacenter
+        self._consul = consul
 
     async def service_name(self, name: str) -> str | None:
         return name  # Consul's catalog ignores case

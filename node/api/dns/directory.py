@@ -73,10 +73,13 @@ class ViewDirectory:
         denied: FailingTargets,
         access: AccessControl | None = None,
     ) -> None:
-        self._backend, self._views, self._access = backend, views, access
+        self._backend = backend
+        self._views = views
+        self._access = access
         self._cache = cache
         self._denied = denied
-        self._datacenter, self._local_node = datacenter.lower(), local_node
+        self._datacenter = datacenter.lower()
+        self._local_node = local_node
         self.only_passing = False
         """Whether instances in warning state are excluded."""
         self.translate_wan_addrs = False
@@ -98,7 +101,8 @@ class ViewDirectory:
             return ALLOW_ALL
         if (authorizer := CLIENT_AUTHORIZER.get()) is not None:
             return authorizer
-        access, token_hash = self._access, self._access.hash_for("", "dns")
+        access = self._access
+        token_hash = self._access.hash_for("", "dns")
         principal = await self._cache.principal(access)
         depend_on(
             lambda: access.hash_for("", "dns") == token_hash and access.tokens.resolve_nowait(token_hash) is principal
@@ -244,7 +248,8 @@ class ViewDirectory:
 
     async def reverse_lookup(self, address: str) -> str:
         """Return ``NODE.node`` or ``SERVICE.service`` for the owner of an address; empty if it is unknown."""
-        view, authorizer = await self._view("catalog.nodes"), await self._authorizer()
+        view = await self._view("catalog.nodes")
+        authorizer = await self._authorizer()
         for node in view.memo("by address", lambda: _by_address(view)).get(address, ()):
             if authorizer.allows("node", node.node, READ):
                 return f"{node.node}.node"

@@ -38,7 +38,8 @@ def instance_tags(row: InstanceHealth) -> Mapping[str, Any]:
 
 def instance_wan_tags(row: InstanceHealth, translated: InstanceHealth) -> Mapping[str, Any]:
     """Like `instance_tags`, given an instance before and after its addresses were translated."""
-    node, service = row.node, row.service
+    node = row.node
+    service = row.service
     tagged = with_current_defaults(service.tagged_addresses, service.address, service.port)
     tags = wan_tags(tagged, service.address, translated.service.address)
     if translated.service.address:
@@ -51,7 +52,8 @@ def wan_tags(tagged: Mapping[str, Any], own: str, translated: str) -> dict[str, 
 
     Agents default a service's WAN tag to its own address, which must not override the tag ``wan``.
     """
-    tags, wan = dict(tagged) if translated == own else {}, _host(tagged.get("wan"))
+    tags = dict(tagged) if translated == own else {}
+    wan = _host(tagged.get("wan"))
     for family in _FAMILIES:
         host = _host(tagged.get(f"wan_{family}"))
         is_overridden = host == own and bool(wan) and (":" in wan) == (":" in host)

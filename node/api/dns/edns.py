@@ -10,7 +10,8 @@ import struct
 
 from dnslib import QTYPE, RCODE, DNSRecord
 
-UDP_PLAIN_MAX, UDP_BYTES_MAX = 512, 4096
+UDP_PLAIN_MAX = 512
+UDP_BYTES_MAX = 4096
 """The maximum datagram size for a client without EDNS, and the upper limit for any client."""
 BADVERS = 16
 CLIENT_SUBNET = 8
@@ -50,7 +51,8 @@ class Edns:
 
     def _read_subnet(self, data: bytes) -> None:
         family, bits = (int.from_bytes(data[:2], "big"), data[2]) if len(data) >= 4 else (0, 0)
-        size, address = _ADDRESS_BYTES.get(family, 0), data[4:]
+        size = _ADDRESS_BYTES.get(family, 0)
+        address = data[4:]
         padding_bits = int.from_bytes(address, "big") & ((1 << -bits % 8) - 1)
         if len(address) != (bits + 7) // 8 or len(address) > size or padding_bits or len(data) < 4:
             self.rcode = RCODE.FORMERR

@@ -126,7 +126,8 @@ def _at_wan_address(row: InstanceHealth) -> tuple[InstanceHealth, Mapping[str, A
     The node's name resolves to the node's WAN address. So, as in Consul, the SRV target encodes the address
     (``HEX.addr``) if the instance has its own, or if the node's was translated.
     """
-    translated, node = translate_instance(row), row.node
+    translated = translate_instance(row)
+    node = row.node
     if translated.service.address:
         node = replace(node, address="")
     elif node.address == node.tagged_addresses.get("wan"):  # a Consul agent may have translated it already
@@ -151,7 +152,8 @@ class Instances:
             endpoints.setdefault((target.name, target.port), target)
             for host in [target._replace(address=address) for address in target.by_family] or (target,):
                 hosts.setdefault(host.address.data, host)
-        self._endpoints, self._hosts = _by_distance(endpoints.values()), _by_distance(hosts.values())
+        self._endpoints = _by_distance(endpoints.values())
+        self._hosts = _by_distance(hosts.values())
         self.all_have_ip = all(target.address.kind != QTYPE.CNAME for target in hosts.values())
         """Whether every instance has an IP address rather than a host name."""
         self._by_port: dict[str, Instances] = {}

@@ -18,13 +18,15 @@ from node.api.dns.edns import Edns
 
 HEADER_BYTES = 12
 TCP_MAX = 65535
-NAME_BYTES_MAX, LABEL_BYTES_MAX = 255, 63
+NAME_BYTES_MAX = 255
+LABEL_BYTES_MAX = 63
 _POINTERS_END = 0x4000
 """A compression pointer has 14 bits, so names that begin at or after this offset are written in full."""
 QUESTION_NAME = b"\xc0\x0c"
 """A pointer to the name of the question, which always begins at byte 12."""
 
-_IN, _SRV_KIND = int(CLASS.IN), int(QTYPE.SRV)
+_IN = int(CLASS.IN)
+_SRV_KIND = int(QTYPE.SRV)
 """Constants that every record needs; dnslib would look them up each time."""
 _HEADER = struct.Struct("!6H")
 _RECORD = struct.Struct("!HHIH")
@@ -55,7 +57,8 @@ def wire_name(name: str) -> bytes:
 
 def host_labels(wire: bytes) -> list[bytes]:
     """Return the labels of a name in wire form, without compression."""
-    labels, offset = [], 0
+    labels = []
+    offset = 0
     while length := wire[offset]:
         labels.append(wire[offset + 1 : offset + 1 + length])
         offset += 1 + length
@@ -99,7 +102,9 @@ class Reply:
         self._clear()
 
     def _clear(self) -> None:
-        self._answers, self._authority, self._additional = bytearray(), bytearray(), bytearray()
+        self._answers = bytearray()
+        self._authority = bytearray()
+        self._additional = bytearray()
         self._counts = [0, 0, 0]
         self._resolved: set[bytes] = set()
         self._free_bytes = self._capacity
@@ -192,7 +197,8 @@ class Reply:
 def _question(request: DNSRecord) -> bytes:
     if len(request.questions) != 1:
         return b""
-    question, name = request.questions[0], bytearray()
+    question = request.questions[0]
+    name = bytearray()
     for label in question.qname.label:
         name.append(len(label))
         name += bytes(label)

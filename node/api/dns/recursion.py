@@ -22,7 +22,8 @@ class Recursors:
     """Queries other DNS servers in turn, until one gives a definite answer."""
 
     def __init__(self, servers: Sequence[str], timeout_s: float) -> None:
-        self._servers, self._timeout_s = [recursor_endpoint(server) for server in servers], timeout_s
+        self._servers = [recursor_endpoint(server) for server in servers]
+        self._timeout_s = timeout_s
 
     async def forward(self, request: DNSRecord, *, udp: bool) -> bytes | None:
         """Return a recursor's reply with the client's request ID; None if every recursor fails or refuses."""

@@ -65,7 +65,9 @@ class DnsServer:
         access: AccessControl | None = None,
         fallback: ConsulFallback | None = None,
     ) -> None:
-        self._backend, self._agent, self._domain = backend, agent, domain
+        self._backend = backend
+        self._agent = agent
+        self._domain = domain
         self._directory = ViewDirectory(
             backend,
             agent.views,
@@ -77,7 +79,8 @@ class DnsServer:
         )
         self._directory.translate_wan_addrs = agent.options.translate_wan_addrs
         agent.dns_cache.access = access
-        self._access, self._fallback = access, fallback
+        self._access = access
+        self._fallback = fallback
         self.configure(settings or DnsSettings())
         self._tasks = Tasks("dns")
         self._udp: asyncio.DatagramTransport | None = None
@@ -91,7 +94,8 @@ class DnsServer:
 
     def configure(self, settings: DnsSettings) -> None:
         """Apply these settings to new queries."""
-        self._settings, options = settings, self._agent.options
+        options = self._agent.options
+        self._settings = settings
         options.dns_domain = self._domain
         options.dns_alt_domain = settings.alt_domain
         options.dns_recursors = settings.recursors
@@ -112,7 +116,8 @@ class DnsServer:
         from node.api.dns.datacenters import OtherDatacenters  # imported late: most clusters have no links
 
         others = OtherDatacenters(self._backend, self._agent.options, self._access, self._fallback)
-        others.only_passing, others.max_stale_s = settings.only_passing, settings.max_stale_s
+        others.only_passing = settings.only_passing
+        others.max_stale_s = settings.max_stale_s
         return others
 
     @property

@@ -169,7 +169,8 @@ class FilterChains:
 
         ``instances`` holds the known instances by service. ``services`` lists all services, for wildcard intentions.
         """
-        before, self._access = self._access, access
+        before = self._access
+        self._access = access
         if before is not None and before is not access:
             self._drain(chain for chain in self._chains if access.revokes_from(before, chain))
         self._drain_changed_since_resume()
@@ -193,7 +194,8 @@ class FilterChains:
         admitted = dict.fromkeys([*access.services(), *(item for item in wildcard_services if access.admits(item))])
         current = dict.fromkeys(Caller(item, "") for item in admitted)
         current |= dict.fromkeys(Caller(item, name) for item in admitted for name in sorted(instances.get(item, ())))
-        retained, deregistered = [], []
+        retained = []
+        deregistered = []
         for chain in self._chains:
             if chain in current or (
                 chain.service and chain.service not in instances and access.admits(chain.service)
@@ -243,7 +245,8 @@ class FilterChains:
             return
         changed = [item for item, digest in self._digests.items() if access.digest(item) != digest]
         self._drain(changed)
-        self.access_unchanged, self._digests = not changed, {}
+        self.access_unchanged = not changed
+        self._digests = {}
 
 
 def _unpack(state: str) -> tuple[int, list[tuple[str, str, int, str]]] | None:

@@ -81,7 +81,8 @@ def filters(snapshot: Snapshot) -> dict[str, EnvoyConfig]:
     """Return the configurations of the Lua filters that are needed, by name."""
     configs: dict[str, EnvoyConfig] = {}
     if removes_headers(snapshot):
-        names, matched = protected(snapshot), rbac.matched_headers(snapshot)
+        names = protected(snapshot)
+        matched = rbac.matched_headers(snapshot)
         gateways = snapshot.trust.gateways if snapshot.trust is not None else ()
         allowed = [
             (gateway.name.lower(), lua.set_of(trusted))

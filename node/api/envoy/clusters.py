@@ -386,7 +386,8 @@ _PLAINTEXT = extension(
 
 
 def _upstream_tls(callee: _Callee, snapshot: Snapshot) -> EnvoyConfig:
-    sidecar, issuer = snapshot.self, snapshot.for_cluster(callee.cluster)
+    sidecar = snapshot.self
+    issuer = snapshot.for_cluster(callee.cluster)
     validation = peer_validation(callee.service if issuer is not None else UNMATCHABLE_SERVICE, issuer or snapshot)
     origin = cluster_label(sidecar.trust_domain, sidecar.datacenter) if callee.cluster else ""
     name = caller_name(sidecar.service, sidecar.service_id, origin)

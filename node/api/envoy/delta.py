@@ -92,7 +92,8 @@ class Subscriber:
             raise SubscriptionLimitError(f"subscribed to more than {NAMES_MAX} resources of one type")
         if subscription is None:
             # A first request without names is a wildcard subscription.
-            subscription = self._subscriptions[type_url] = _Subscription(wildcard=not subscribe, needs_response=True)
+            subscription = _Subscription(wildcard=not subscribe, needs_response=True)
+            self._subscriptions[type_url] = subscription
             subscription.sent.update(initial)
         for name in subscribe:
             if name == "*":

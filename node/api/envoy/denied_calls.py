@@ -14,8 +14,10 @@ FLUSH_INTERVAL = "1s"
 """How long a log entry may wait in Envoy."""
 TCP_LOG_INTERVAL = "5s"
 """How often an open TCP connection is logged; it may stay open for weeks."""
-HTTP_FILTER, NETWORK_FILTER = "envoy.filters.http.rbac", "envoy.filters.network.rbac"
-SHADOW, ENFORCED = "shadow_engine_result", "enforced_engine_result"
+HTTP_FILTER = "envoy.filters.http.rbac"
+NETWORK_FILTER = "envoy.filters.network.rbac"
+SHADOW = "shadow_engine_result"
+ENFORCED = "enforced_engine_result"
 """Keys in the metadata of Envoy's RBAC filters."""
 
 

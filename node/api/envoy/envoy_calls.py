@@ -63,7 +63,8 @@ class EnvoyCalls:
         has_log: bool = True,
         logs_failures: bool = False,
     ) -> None:
-        self._snapshot, self._clock = snapshot, clock
+        self._snapshot = snapshot
+        self._clock = clock
         self._since = clock()
         self._counts: dict[str, CallerCounts] = {}
         self._connections: OrderedDict[str, None] = OrderedDict()
@@ -73,7 +74,8 @@ class EnvoyCalls:
         self._logs_failures = logs_failures
         self._failures = failed_calls.EnvoyFailures()
         self._plaintext = EnvoyPlaintextCallers()
-        self._redirection, self._has_log = EnvoyRedirection(), has_log
+        self._redirection = EnvoyRedirection()
+        self._has_log = has_log
 
     def report(self) -> SidecarTraffic:
         """Return all counts so far."""
@@ -99,7 +101,8 @@ class EnvoyCalls:
 
         This is every provider if Envoy has seen a JWT with an unknown key since the last call, and none otherwise.
         """
-        snapshot, saw_unknown_key = self._snapshot(), self._saw_unknown_key
+        snapshot = self._snapshot()
+        saw_unknown_key = self._saw_unknown_key
         self._saw_unknown_key = False
         return (
             tuple(provider.name for provider in snapshot.jwt_providers)

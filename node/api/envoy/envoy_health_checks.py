@@ -28,7 +28,8 @@ This keeps idle connections from using up the limit. An Envoy that was paused fo
 """
 HOLD_TIMEOUT_S = 600.0
 """How long a request is held before it passes. Envoy then sends the next one."""
-FAILED, PASSED = b"HTTP/1.1 503 Withdrawn\r\n", b"HTTP/1.1 200 OK\r\n"
+FAILED = b"HTTP/1.1 503 Withdrawn\r\n"
+PASSED = b"HTTP/1.1 200 OK\r\n"
 _NO_BODY = b"content-length: 0\r\n\r\n"
 CheckKey = tuple[str, str]
 """An Envoy's sidecar ID, and the instance's hostname from :func:`node.api.envoy.withdrawn_endpoints.label`."""
@@ -64,7 +65,8 @@ class HealthChecks:
 
     def withdraw(self, envoy: str, labels: Collection[str]) -> None:
         """Replace the set of instances whose checks fail for an Envoy."""
-        before, current = self._withdrawn.get(envoy, set()), set(labels)
+        before = self._withdrawn.get(envoy, set())
+        current = set(labels)
         self._withdrawn[envoy] = current
         self._acknowledged[envoy] = self._acknowledged.get(envoy, set()) & current
         for label in before - current:
@@ -72,7 +74,8 @@ class HealthChecks:
             self._unacknowledged.pop((envoy, label), None)
         for label in current - before:
             existing = set(self._held.get((envoy, label), ()))
-            self._failed_on[envoy, label], self._unacknowledged[envoy, label] = set(), set(existing)
+            self._failed_on[envoy, label] = set()
+            self._unacknowledged[envoy, label] = set(existing)
             for connection in existing:
                 connection.end_hold()
 
@@ -155,10 +158,12 @@ class CheckConnection(asyncio.Protocol):
     """One Envoy's connection for the checks of one instance."""
 
     def __init__(self, checks: HealthChecks, transport: asyncio.Transport) -> None:
-        self._checks, self._transport = checks, transport
+        self._checks = checks
+        self._transport = transport
         self._parser = httptools.HttpRequestParser(self)
         self._head_bytes = 0
-        self._path, self._host = b"", b""
+        self._path = b""
+        self._host = b""
         self._last_passed = False
         """Whether the last response was a pass, so that the next request is held."""
         self._name: CheckKey | None = None
@@ -205,7 +210,9 @@ class CheckConnection(asyncio.Protocol):
         if self._name is not None:
             raise ValueError("pipelined request while one is held")
         name = (unquote(self._path.decode("latin-1").removeprefix("/")), self._host.decode("latin-1"))
-        self._path, self._host, self._head_bytes = b"", b"", 0
+        self._path = b""
+        self._host = b""
+        self._head_bytes = 0
         if not self._last_passed or self._checks.is_withdrawn(name):
             self._respond(name)
             return

@@ -20,7 +20,8 @@ class CompileFailures:
 
     def restart(self) -> None:
         """Begin the step again. Errors that recur are not logged again."""
-        self._logged, self.errors = self.errors, {}
+        self._logged = self.errors
+        self.errors = {}
 
     @contextmanager
     def isolate(self, part: str) -> Iterator[None]:

@@ -52,7 +52,8 @@ class FilterUpdates:
     def mark_sent(self) -> bool:
         """Record that the configurations were sent. Return whether they were widened, and so must be built again."""
         self._sent = {name: config for name, config in self._sent.items() if name in self._replaced_at} | self._latest
-        widened, self._widened = self._widened, False
+        widened = self._widened
+        self._widened = False
         return widened
 
     def postpone_removals(self, now: float) -> None:

@@ -33,7 +33,8 @@ def _single(rule: EnvoyConfig) -> Grant:
     return Grant([rule], frozenset({json.dumps(rule, sort_keys=True)}))
 
 
-NOTHING, EVERYTHING = Grant([], frozenset()), _single(ANY)
+NOTHING = Grant([], frozenset())
+EVERYTHING = _single(ANY)
 _in_use: WeakValueDictionary[tuple[tuple[Permission, ...], JwtRequirement | None], Grant] = WeakValueDictionary()
 """A grant stays cached while any Envoy's configuration uses it, so a change compiles only the sources that
 changed."""

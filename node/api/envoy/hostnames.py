@@ -24,9 +24,12 @@ from raftstate.model.values.address import host_port
 
 log = logging.getLogger("lictor.xds")
 
-REFRESH_MIN_S, REFRESH_MAX_S = 5.0, 30.0
+REFRESH_MIN_S = 5.0
+REFRESH_MAX_S = 30.0
 """Bounds on the TTL of a DNS answer."""
-HOSTNAMES_MAX, ADDRESSES_MAX, CONCURRENT_LOOKUPS_MAX = 1000, 8, 16
+HOSTNAMES_MAX = 1000
+ADDRESSES_MAX = 8
+CONCURRENT_LOOKUPS_MAX = 16
 HOSTNAME_CHARS_MAX = 254
 
 

@@ -144,7 +144,8 @@ class _RelayEnd(SocketChannel):
     def __init__(self, listener: LazyXdsListener) -> None:
         super().__init__()
         self._listener = listener
-        self.peer = self.early = EarlyBuffer(self)
+        self.early = EarlyBuffer(self)
+        self.peer = self.early
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -161,7 +162,8 @@ class _PendingConnection(_RelayEnd):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        self._first, self._dispatched = b"", False
+        self._first = b""
+        self._dispatched = False
         self._timer = asyncio.get_running_loop().call_later(FIRST_BYTES_TIMEOUT_S, self.abort)
         self._listener.enforce_limit(self)
 
@@ -185,7 +187,8 @@ class _PendingConnection(_RelayEnd):
     def _dispatch(self) -> None:
         self._timer.cancel()
         self._dispatched = True
-        first, self._first = self._first, b""
+        first = self._first
+        self._first = b""
         if not first.startswith(_HEALTH_CHECK_PREFIX):
             super().data_received(first)
         self._listener.dispatch(self, first)

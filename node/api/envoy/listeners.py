@@ -250,7 +250,8 @@ def exposed_listeners(snapshot: Snapshot) -> dict[str, EnvoyConfig]:
         by_port.setdefault(item.listener_port, []).append(item)
     listeners = {}
     for port, paths in by_port.items():
-        name, timeout = f"{types.EXPOSED}{port}", configured_timeout(sidecar, "local_request_timeout_ms")
+        name = f"{types.EXPOSED}{port}"
+        timeout = configured_timeout(sidecar, "local_request_timeout_ms")
         cluster = exposed_cluster(sidecar, paths[0])
         routes = [{"match": {"path": path.path}, "route": {"cluster": cluster, "timeout": timeout}} for path in paths]
         extra = {
@@ -328,7 +329,8 @@ def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str
     Each calling service, and the default chain, gets its own set of filters, with only the policies that apply to it.
     Envoy instantiates filters per chain, which would be slow for hundreds of chains with hundreds of policies each.
     """
-    network, http = types.NETWORK_RBAC_TYPE, types.HTTP_RBAC_TYPE
+    network = types.NETWORK_RBAC_TYPE
+    http = types.HTTP_RBAC_TYPE
     suffix = variant(snapshot, access)
     # The filters that precede RBAC come first, so that they are also updated first.
     configs = {name + suffix: config for name, config in _filters_before_rbac(snapshot).items()}

@@ -207,7 +207,8 @@ class EncodedResources:
 
     def replace(self, resources: Mapping[str, Mapping[str, types.EnvoyConfig]], versions: Versions) -> None:
         """Keep exactly these resources, and encode those that have changed."""
-        before, self._encoded = self._encoded, {}
+        before = self._encoded
+        self._encoded = {}
         for url, rows in resources.items():
             for name, resource in rows.items():
                 key = url, name, versions[url][name]

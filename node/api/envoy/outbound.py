@@ -20,7 +20,9 @@ from raftstate.model.proxy.redirection import RELAY_PRIORITY
 from raftstate.model.proxy.sidecar import SidecarUpstream
 from raftstate.model.proxy.transparent import VIRTUAL_V6, TransparentConfig, ipv6_of, upstream_name
 
-LISTENER, PASSTHROUGH, REJECTED = types.OUTBOUND_LISTENER, "passthrough", "rejected"
+LISTENER = types.OUTBOUND_LISTENER
+PASSTHROUGH = "passthrough"
+REJECTED = "rejected"
 CONNECTIONS_MAX = 50_000
 _NEVER_PASSED = rf"(127|0|24[0-9]|25[0-5])\..*|::1?|{VIRTUAL_V6.network_address}.*"
 """Virtual addresses without an upstream, and loopback addresses, at which the listener would connect to itself."""

@@ -35,7 +35,8 @@ from raftstate.model.values.header_names import folded_name
 
 JOINED = "lictor.headers"
 """The metadata namespace that holds the comma-joined header values."""
-_HEX, _CONTINUATION = "[0-9a-fA-F]", "%[89abAB][0-9a-fA-F]"
+_HEX = "[0-9a-fA-F]"
+_CONTINUATION = "%[89abAB][0-9a-fA-F]"
 PLAIN_PATH = (
     r"(?:[!-$&-\[\]-~]|%(?:2[0-9a-cA-C]|3[a-fA-F]|40|5[bBdDeE]|60|7[b-dB-D]"
     rf"|(?:[cCdD]|[eE]{_HEX}%[89abAB]|[fF]{_HEX}{_CONTINUATION}%[89abAB]){_HEX}{_CONTINUATION}))*"
@@ -119,8 +120,10 @@ def _head_as_get(permissions: tuple[Permission, ...]) -> list[EnvoyConfig]:
     names_head: list[_Step] = []
     as_get: list[_Step] = []
     for permission in permissions:
-        methods, http = _methods(permission), replace(permission.http, methods=())
-        strict_match, loose_match = _conditions(http, deny=False), _conditions(http, deny=True)
+        methods = _methods(permission)
+        http = replace(permission.http, methods=())
+        strict_match = _conditions(http, deny=False)
+        loose_match = _conditions(http, deny=True)
         if not methods:
             names_head.append(_Step(False, loose_match))
         elif "HEAD" in methods:
@@ -165,8 +168,10 @@ def _first_match(steps: list[_Step]) -> list[EnvoyConfig]:
     """
     if len(steps) <= FLAT_STEPS_MAX:
         return [all_of([*step.conditions, *_excluded(steps[:at])]) for at, step in enumerate(steps) if step.allows]
-    first, second = steps[: len(steps) // 2], steps[len(steps) // 2 :]
-    later, excluded = _first_match(second), _excluded(first)
+    first = steps[: len(steps) // 2]
+    second = steps[len(steps) // 2 :]
+    later = _first_match(second)
+    excluded = _excluded(first)
     return _first_match(first) + ([all_of([any_of(later), *excluded])] if later and excluded else later)
 
 
@@ -307,7 +312,8 @@ def _any_element_matches(match: HeaderMatch) -> EnvoyConfig:
 
 def _all_elements_match(match: HeaderMatch) -> EnvoyConfig:
     """Return the condition that the header is present and all of its values match."""
-    element_regex, name = _element_regex(match), _header_name(match)
+    element_regex = _element_regex(match)
+    name = _header_name(match)
     if match.regex or "," in _expected_value(match):
         return all_of([_any_value_matches(name, element_regex), _occurs_once(name)])
     all_match = _joined_value_matches(

@@ -26,7 +26,8 @@ CONNECTIONS_MAX = 10_000
 
 def plaintext_listeners(snapshot: Snapshot, *, report: bool) -> dict[str, EnvoyConfig]:
     """Return the listeners that only plaintext callers use. ``report``: log callers to the agent."""
-    sidecar, found = snapshot.self, dict[str, EnvoyConfig]()
+    sidecar = snapshot.self
+    found = dict[str, EnvoyConfig]()
     if not sidecar.plaintext_port:
         return found
     chain = _chain(snapshot, report=report)
@@ -71,7 +72,8 @@ def with_redirected_calls(mesh: EnvoyConfig, snapshot: Snapshot, *, report: bool
 
 
 def _chain(snapshot: Snapshot, *, report: bool) -> EnvoyConfig:
-    sidecar, claims = snapshot.self, claim_headers.protected(snapshot)
+    sidecar = snapshot.self
+    claims = claim_headers.protected(snapshot)
     if not (is_http(sidecar.protocol) or claims):
         proxy = listeners.tcp_proxy(types.LOCAL_APP, LOG_TAG)
         if report:

@@ -31,7 +31,8 @@ from raftstate.model.values.identity import SpiffeId
 Source = tuple[str, str]
 """(service, instance id); the instance is empty for a whole service, and the service is ``*`` for anyone."""
 
-SUBJECT_KEY, SERIAL_KEY = "lictor.peer_subject", "lictor.peer_serial"
+SUBJECT_KEY = "lictor.peer_subject"
+SERIAL_KEY = "lictor.peer_serial"
 ANY_CALLER: Source = (WILDCARD, "")
 
 
@@ -74,9 +75,10 @@ def decisions(snapshot: Snapshot) -> list[Decision]:
         service, instance = source
         if source in decided_sources or (service, "") in decided_sources or ANY_CALLER in decided_sources:
             continue
-        shadows = (
-            tuple(decided_sources) if source == ANY_CALLER else () if instance else tuple(by_service.get(service, ()))
-        )
+        if source == ANY_CALLER:
+            shadows = tuple(decided_sources)
+        else:
+            shadows = () if instance else tuple(by_service.get(service, ()))
         decided_sources[source] = None
         by_service.setdefault(service, []).append(source)
         grant = NOTHING if action == DENY else grant_of(permissions, jwt)
@@ -125,7 +127,8 @@ def access(snapshot: Snapshot) -> Access:
     headers = any(provider.forwarding != JwtForwarding() for provider in snapshot.jwt_providers)
     all_decisions = decisions(snapshot)
     for item in all_decisions:
-        http, headers = http or item.per_request, headers or bool(item.grant.headers)
+        http = http or item.per_request
+        headers = headers or bool(item.grant.headers)
         if not item.grant.rules:
             continue
         if item.source == ANY_CALLER:
@@ -156,13 +159,7 @@ def revoked(snapshot: Snapshot, service: str = "") -> dict[str, EnvoyConfig]:
     """Return RBAC policies with action DENY for revoked identities. For ``service``, see :func:`policies_for`."""
     policies = {}
     for revocation in snapshot.revocations:
-        revoked_service = (
-            revocation.value
-            if revocation.kind == "service"
-            else revocation.service
-            if revocation.kind == "instance"
-            else ""
-        )
+        revoked_service = {"service": revocation.value, "instance": revocation.service}.get(revocation.kind, "")
         if service and revoked_service not in ("", service):
             continue
         principals = _revoked_principals(revocation, snapshot)
@@ -241,7 +238,9 @@ def _applicable_intentions(snapshot: Snapshot) -> list[Intention]:
 
 
 def _strictness(item: Intention) -> int:
-    return 0 if _action(item) == DENY else 1 if item.permissions else 2
+    if _action(item) == DENY:
+        return 0
+    return 1 if item.permissions else 2
 
 
 def _action(item: Intention) -> str:

@@ -20,7 +20,8 @@ from raftstate.model.proxy.redirection import (
     state_of,
 )
 
-PROBES, PROBE_SINK = "redirection_probes", "redirection_probe_sink"
+PROBES = "redirection_probes"
+PROBE_SINK = "redirection_probe_sink"
 """The cluster that sends the probes, and the filter chain and empty cluster that end them."""
 VALID_S = 4 * PROBE_INTERVAL_S
 """How long a probe counts. Envoy buffers its log for a second."""

@@ -20,7 +20,8 @@ log = logging.getLogger("lictor.xds")
 
 SUMMARY_CHARS_MAX = 500
 """Maximum length of the text about rejected resources in the sidecar's check."""
-REASON_CHARS_MAX, LOGGED_CHARS_MAX = 400, 2000
+REASON_CHARS_MAX = 400
+LOGGED_CHARS_MAX = 2000
 """Maximum length of an Envoy's error message in reports, and in the log."""
 _REGEX_TOO_LONG = "max program size"
 """Part of the error from an Envoy whose bootstrap allows only short regular expressions."""
@@ -73,7 +74,8 @@ class Rejections:
 
     def accept(self, type_url: str, nonce: str, names: Iterable[str]) -> bool:
         """Record an ACK. Return whether a removed listener can be restored as a result."""
-        sent, listener_restored = self._unacknowledged.pop((type_url, nonce), {}), False
+        sent = self._unacknowledged.pop((type_url, nonce), {})
+        listener_restored = False
         for name in names:
             key = type_url, name
             if name in sent:
@@ -109,7 +111,8 @@ class Rejections:
         """
         changed = False
         for name in names:
-            key, resource = (type_url, name), resources.get(type_url, {}).get(name)
+            key = (type_url, name)
+            resource = resources.get(type_url, {}).get(name)
             if (
                 resource is None
                 or not _controls_access(key)
@@ -151,7 +154,8 @@ class Rejections:
         before = self.resumed_access if accepted_version is None else accepted_version.access
         if before is None or access is None:
             return True
-        caller, origin = Caller(_service(key), ""), types.origin_of(key[1])
+        caller = Caller(_service(key), "")
+        origin = types.origin_of(key[1])
         if not origin and access.revokes_from(before, caller):
             return True
         origins = before.remote.keys() if key == _MESH else before.remote.keys() & {origin}

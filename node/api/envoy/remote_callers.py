@@ -23,7 +23,8 @@ from raftstate.model.values.clusters import peer_of
 
 CHAINS_PER_CLUSTER_MAX = 32
 """Services beyond this share the cluster's common chain."""
-_CLUSTER_SEPARATOR, _LABEL_SEPARATOR = ";", ":"
+_CLUSTER_SEPARATOR = ";"
+_LABEL_SEPARATOR = ":"
 
 
 class RemoteChains(NamedTuple):

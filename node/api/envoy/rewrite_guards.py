@@ -13,8 +13,10 @@ from msgspec.structs import replace
 
 from raftstate.model.proxy.plan import Match, Route
 
-_DOT, _SLASH = r"(?:\.|%(?:25)?2[eE])", r"(?:/|\\|%(?:25)?(?:2[fF]|5[cC]))"
-_DOTS, _PARAMETERS = _DOT + "{2}", "(?:(?:;|%3[bB])[^/]*)?"
+_DOT = r"(?:\.|%(?:25)?2[eE])"
+_SLASH = r"(?:/|\\|%(?:25)?(?:2[fF]|5[cC]))"
+_DOTS = _DOT + "{2}"
+_PARAMETERS = "(?:(?:;|%3[bB])[^/]*)?"
 _TRAVERSAL = rf"(?:(?:\.?{_SLASH})*|.*{_SLASH}{_DOTS}{_SLASH}(?:.*{_SLASH})?){_DOTS}(?:(?:{_SLASH}|;).*)?"
 """The rest of a path that starts with ``..``, or has that segment twice."""
 _NOTHING = rf"(?:.*{_SLASH}{_DOTS}{_PARAMETERS}{_SLASH})?(?:{_DOT}?{_PARAMETERS}{_SLASH})*"
@@ -28,7 +30,8 @@ _INNERMOST_GROUP = re.compile(r"\([^()]*\)")
 
 def rejected_before(route: Route, earlier: Sequence[Route]) -> Iterator[Match]:
     """Yield what to reject ahead of a route. ``earlier`` are the routes that take precedence over it."""
-    match, prefix = route.match, route.match.path_prefix
+    match = route.match
+    prefix = route.match.path_prefix
     if not prefix or not route.prefix_rewrite:
         return
     yield replace(match, path_prefix="", path_regex=re.escape(prefix) + _TRAVERSAL)
@@ -76,7 +79,8 @@ def _split(match: Match) -> tuple[str, str]:
     end = f"{_PARAMETERS}(?:{_SLASH}{_DOT}|{_SLASH}.*{_SLASH}{_DOTS})?(?:%00.*)?"
     if not match.path_regex:
         return (match.path_exact, end) if match.path_exact else (match.path_prefix, ".*")
-    outline, count = _ESCAPE_OR_CLASS.sub("", match.path_regex), 1
+    outline = _ESCAPE_OR_CLASS.sub("", match.path_regex)
+    count = 1
     while count:
         outline, count = _INNERMOST_GROUP.subn("", outline)
     parts = _LITERAL_START.fullmatch(match.path_regex)

@@ -56,7 +56,8 @@ LOG_STREAMS_MAX = 256
 """Maximum access log streams; each thread of an Envoy that denies calls has one or two."""
 REPORT_INTERVAL_S = 2.0
 FIRST_REQUEST_TIMEOUT_S = 10.0
-FIRST_LOOKUP_WAIT_S, LOOKUP_WAIT_S = 2.0, 0.25
+FIRST_LOOKUP_WAIT_S = 2.0
+LOOKUP_WAIT_S = 0.25
 """How long a stream's first update, and each later one, waits for the addresses of new hostnames."""
 REQUEST_BYTES_MAX = 4 << 20
 """Maximum request size. The names, versions and registration of an Envoy with 256 callers take about 50 KB."""
@@ -66,7 +67,8 @@ STREAMS_PER_CONNECTION_MAX = 16
 """Maximum streams per connection; an Envoy needs two."""
 LOGGED_CHARS_MAX = 200
 """Maximum length of a client's ID in the log."""
-PING_INTERVAL_S = PING_TIMEOUT_S = 5.0
+PING_INTERVAL_S = 5.0
+PING_TIMEOUT_S = 5.0
 """gRPC keepalive interval and timeout.
 
 A hung Envoy keeps its connection but ignores pings, so its stream ends after the interval plus the timeout.
@@ -101,7 +103,8 @@ class XdsServer:
         self, agent: LocalAgent, access: AccessControl | None = None, checks: HealthChecks | None = None
     ) -> None:
         """``access``, if set, checks ACL tokens. ``checks`` serves the Envoys' health checks."""
-        self._agent, self._access = agent, access
+        self._agent = agent
+        self._access = access
         self._checks = checks or HealthChecks()
         self._server: grpc.aio.Server | None = None
         self._calls: dict[str, EnvoyCalls] = {}
@@ -201,12 +204,13 @@ class XdsServer:
                     on_unapplied,
                 )
                 stream.on_count = functools.partial(self._request_load_report, _target_of(definition))
-                calls = self._calls[first.node.id] = EnvoyCalls(
+                calls = EnvoyCalls(
                     lambda: session.snapshot,
                     time.time,
                     has_log=session.has_agent_cluster,
                     logs_failures=bool(session.failure_log),
                 )
+                self._calls[first.node.id] = calls
                 reporter = asyncio.ensure_future(self._report_counts(first.node.id, calls, stream))
                 reporter.add_done_callback(_log_failure)
                 known_callers = KnownCallers(self._agent.views, stream.wake)
@@ -361,7 +365,10 @@ class _Stream:
         on_unapplied: Callable[[str], None] = lambda text: None,
     ) -> None:
         """``on_unapplied`` is called with a summary of the unapplied configuration, initially and on each change."""
-        self._first, self._requests, self._context, self._feed = first, requests, context, feed
+        self._first = first
+        self._requests = requests
+        self._context = context
+        self._feed = feed
         self._deregistered = deregistered
         self._token_rejected = token_rejected
         self._session = session
@@ -452,7 +459,8 @@ class _Stream:
             ignored = (
                 f"{ignored}: not applied, because rate limits, fault injection and mirroring require a Lictor sidecar"
             )
-        snapshot, no_resolver = self._session.snapshot, ""
+        snapshot = self._session.snapshot
+        no_resolver = ""
         if snapshot is not None and snapshot.transparent is not None and snapshot.transparent.dns_port:
             no_resolver = (
                 f"{DNS_PORT_KEY}: Envoy has no DNS resolver; redirect DNS to the agent with -consul-dns-port"

@@ -57,7 +57,9 @@ class Session:
     ) -> None:
         """``check_address`` is where Envoy reaches ``checks``; None if it cannot send health checks."""
         self._sidecar_id = sidecar_id
-        self._checks, self._check_address, self._clock = checks or HealthChecks(), check_address, clock
+        self._checks = checks or HealthChecks()
+        self._check_address = check_address
+        self._clock = clock
         self._withdrawn_endpoints = WithdrawnEndpoints()
         self._ready: set[str] = set()
         """Clusters that have finished warming."""
@@ -66,7 +68,8 @@ class Session:
         self._initial_versions: dict[str, dict[str, str]] = {}
         """Versions of clusters and endpoints from an earlier stream of the Envoy, not compared yet."""
         self._builder = SnapshotBuilder(sidecar_id)
-        self._access_failures, self._chain_failures = CompileFailures(sidecar_id), CompileFailures(sidecar_id)
+        self._access_failures = CompileFailures(sidecar_id)
+        self._chain_failures = CompileFailures(sidecar_id)
         self._resource_failures = CompileFailures(sidecar_id)
         self._snapshot: Snapshot | None = None
         self.has_agent_cluster = check_address is not None
@@ -78,7 +81,8 @@ class Session:
         self._subscriber = Subscriber()
         self._resources: Resources = {}
         self._versions: dict[str, dict[str, str]] = {}
-        self._chains, self._generations = FilterChains(), UpstreamGenerations()
+        self._chains = FilterChains()
+        self._generations = UpstreamGenerations()
         self._remote_callers = RemoteCallers()
         self._access: CallerAccess | None = None
         self._callers: tuple[list[str], bool] = [], False
@@ -118,9 +122,12 @@ class Session:
             self._filter_updates.postpone_removals(self._clock())
 
     def _on_ack_or_nack(self, request: Any) -> None:
-        url, nonce, rejected = request.type_url, request.response_nonce, request.HasField("error_detail")
+        url = request.type_url
+        nonce = request.response_nonce
+        rejected = request.HasField("error_detail")
         ack = self._subscriber.acknowledge(url, nonce, accepted=not rejected)
-        names = ack.names if ack else ("?",) if rejected else ()
+        unknown_names = ("?",) if rejected else ()
+        names = ack.names if ack else unknown_names
         if self._rejections.accept(url, nonce, () if rejected else names):
             self._build_resources()
         if rejected and names:
@@ -183,7 +190,8 @@ class Session:
 
     def errors(self) -> tuple[ConfigError, ...]:
         """Return the errors of ``rejection_summary``, and those of the upstreams without a usable endpoint."""
-        errors, skipped = self._resource_errors(), self._builder.skipped
+        errors = self._resource_errors()
+        skipped = self._builder.skipped
         for upstream in self._snapshot.upstreams if self._snapshot is not None and skipped else ():
             if upstream.name in skipped and not all(map(any, groups(upstream).values())):
                 errors.append(ConfigError(f"no endpoint is usable: {skipped[upstream.name]}", upstream=upstream.name))
@@ -210,9 +218,11 @@ class Session:
         """
         if not self._builder.apply(update, lookups):
             return False
-        snapshot = self._snapshot = self._builder.snapshot()
+        snapshot = self._builder.snapshot()
+        self._snapshot = snapshot
         if snapshot is not None:
-            previous, self._access = self._access, None
+            previous = self._access
+            self._access = None
             self._access_failures.restart()
             with self._access_failures.isolate(types.MESH_LISTENER):
                 access = CallerAccess(snapshot.enforced())
@@ -233,7 +243,8 @@ class Session:
         """
         if self.callers_unchanged(instances, services):
             return False
-        self._instances, self._services = instances, services
+        self._instances = instances
+        self._services = services
         return self.compile()
 
     @property
@@ -392,7 +403,8 @@ class Session:
         if self._snapshot is None or not (filters := self._early_denials.filters(self._snapshot)):
             return []
         url = types.EXTENSION
-        regular, versions = self._resources[url], self._versions[url]
+        regular = self._resources[url]
+        versions = self._versions[url]
         self._resources[url] = regular | filters
         self._versions[url] = versions | {name: version_of(config) for name, config in filters.items()}
         others = versions.keys() - filters.keys()
@@ -401,7 +413,8 @@ class Session:
         )
         responses = [] if push is None else self._responses_for(push)
         self._denied_early = True
-        self._resources[url], self._versions[url] = regular, versions
+        self._resources[url] = regular
+        self._versions[url] = versions
         return responses
 
     def _responses(self) -> list[Any]:
@@ -443,7 +456,8 @@ class Session:
         A new cluster is ready once Envoy has its endpoints and, if they are checked, their first health check
         results.
         """
-        clusters, now = self._versions[types.ENDPOINTS].keys(), self._clock()
+        clusters = self._versions[types.ENDPOINTS].keys()
+        now = self._clock()
         sent = self._subscriber.sent_names(types.CLUSTER)
         self._ready &= clusters
         warming = {}
@@ -481,8 +495,10 @@ class Session:
 
     def _response(self, push: Push) -> Any:
         """Build the response. Resources that cannot be encoded are omitted, so that they do not delay revocations."""
-        resources, versions = self._resources[push.type_url], self._versions[push.type_url]
-        rows, invalid = [], {}
+        resources = self._resources[push.type_url]
+        versions = self._versions[push.type_url]
+        rows = []
+        invalid = {}
         self._rejections.record_push(push, resources, self._access)
         for name in push.send:
             try:

@@ -136,7 +136,8 @@ class ClusterSettings:
         return priority_groups, LOCALITY_OVERPROVISIONING if tests else 0
 
     def _locality_tests(self) -> list[Callable[[Endpoint], bool]]:
-        node, zone = self._options.prefer_node, self._options.prefer_zone
+        node = self._options.prefer_node
+        zone = self._options.prefer_zone
         tests: list[Callable[[Endpoint], bool]] = []
         if node:
             tests.append(lambda endpoint: endpoint.node == node)
@@ -146,7 +147,8 @@ class ClusterSettings:
 
 
 def _split_by_locality(group: Sequence[Endpoint], tests: list[Callable[[Endpoint], bool]]) -> list[list[Endpoint]]:
-    parts, remaining = [], list(group)
+    parts = []
+    remaining = list(group)
     for is_local in tests:
         parts.append([item for item in remaining if is_local(item)])
         remaining = [item for item in remaining if not is_local(item)]

@@ -128,7 +128,8 @@ class SnapshotBuilder:
     def _dialable(self, upstreams: tuple[SidecarUpstream, ...], lookups: Lookups) -> tuple[SidecarUpstream, ...]:
         """Return the upstreams with the IP addresses that Envoy connects to."""
         self.failures.restart()
-        result, skipped = [], {}
+        result = []
+        skipped = {}
         for upstream in (item for item in upstreams if not item.mirror_only):
             with self.failures.isolate(UPSTREAM + upstream.name):
                 dialable, errors = with_ip_addresses(through_gateways(without_maintenance(upstream)), lookups)

@@ -32,16 +32,24 @@ DEPENDENT_TYPES = (LISTENER, ROUTES)
 
 AGENT_CLUSTER = "lictor_agent"
 """The agent's cluster in Envoy's bootstrap."""
-LEAF_SECRET, TRUST_SECRET, INBOUND_TRUST_SECRET = "leaf", "trust", "trust-inbound"
-MESH_LISTENER, OUTBOUND_LISTENER, LOCAL_APP = "public", "outbound", "local_app"
+LEAF_SECRET = "leaf"  # noqa: S105 - a name
+TRUST_SECRET = "trust"  # noqa: S105 - a name
+INBOUND_TRUST_SECRET = "trust-inbound"  # noqa: S105 - a name
+MESH_LISTENER = "public"
+OUTBOUND_LISTENER = "outbound"
+LOCAL_APP = "local_app"
 UPSTREAM = "upstream:"
 """Name prefix of an upstream's listener, routes and clusters. Its name follows."""
 EXPOSED = "exposed:"
 """Name prefix of the listeners and clusters for exposed paths. The port follows."""
-REVOKED_RBAC, NETWORK_RBAC, HTTP_RBAC = "revoked", "intentions", "intentions-http"
-JOINED_HEADERS, JWT_AUTHN = "joined-headers", "tokens"
+REVOKED_RBAC = "revoked"
+NETWORK_RBAC = "intentions"
+HTTP_RBAC = "intentions-http"
+JOINED_HEADERS = "joined-headers"
+JWT_AUTHN = "tokens"
 """The filters that prepare the metadata for header and JWT permissions."""
-REMOVE_CLAIMS, RESTORE_CLAIMS = "remove-claim-headers", "restore-claim-headers"
+REMOVE_CLAIMS = "remove-claim-headers"
+RESTORE_CLAIMS = "restore-claim-headers"
 
 NETWORK_RBAC_TYPE = _PREFIX + "envoy.extensions.filters.network.rbac.v3.RBAC"
 HTTP_RBAC_TYPE = _PREFIX + "envoy.extensions.filters.http.rbac.v3.RBAC"

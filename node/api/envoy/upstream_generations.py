@@ -94,7 +94,8 @@ class UpstreamGenerations:
     def update(self, snapshot: Snapshot, closes_per_instance: Callable[[str], bool] = lambda name: False) -> None:
         """Apply a new snapshot. ``closes_per_instance`` tests whether an upstream needs no new generation."""
         for upstream in snapshot.upstreams:
-            name, current = cluster_name(upstream), revocations_for(upstream, snapshot.revocations)
+            name = cluster_name(upstream)
+            current = revocations_for(upstream, snapshot.revocations)
             remote = remote_revocations_for(upstream, snapshot)
             current |= remote
             added = current - self._revocations.get(name, current)

@@ -144,7 +144,8 @@ class WithdrawnEndpoints:
             for item in part
             if not rbac.is_endpoint_revoked(item, snapshot)
         }
-        before, self._endpoints[cluster] = self._endpoints.get(cluster, {}), live
+        before = self._endpoints.get(cluster, {})
+        self._endpoints[cluster] = live
         # An instance that is registered again stays withdrawn until its earlier calls have ended: a deregistered
         # sidecar registers again within a tenth of a second.
         withdrawn = self._withdrawn.setdefault(cluster, {})
@@ -177,7 +178,8 @@ class WithdrawnEndpoints:
 
         Returns whether any were removed, and the upstreams whose removal timed out and may still have open calls.
         """
-        removed_any, timed_out = False, set()
+        removed_any = False
+        timed_out = set()
         for name, cluster, key in list(self._entries()):
             overdue = now - self._withdrawn[cluster][key].since >= REMOVAL_TIMEOUT_S
             if name in acknowledged or overdue:

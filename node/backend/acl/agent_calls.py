@@ -54,7 +54,9 @@ class RpcAuthorizer:
         ``key_list_policy``: see `ClusterConfig.acl_key_list_policy`; it applies whatever the agent's own setting is.
         """
         self._key_list_policy = key_list_policy
-        self._tokens, self._run_query, self._required = tokens, run_query, tokens_required
+        self._tokens = tokens
+        self._run_query = run_query
+        self._required = tokens_required
 
     def is_checked(self, token: str | None) -> bool:
         """Whether a call is checked at all."""
@@ -224,7 +226,8 @@ def _registered_names(stored: Any, command: Any) -> set[str]:
     """
     if not stored:
         return set()
-    services, service = stored["Services"], getattr(command, "service", None)
+    services = stored["Services"]
+    service = getattr(command, "service", None)
     names = {row["Service"] for row in services.values()}
     if service is None:
         return names

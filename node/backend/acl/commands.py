@@ -126,7 +126,8 @@ async def _checks_permissions(
         replaced_check = (await _stored_check(check.node, check.check_id, run_query) if stored else None) or {
             "ServiceName": None
         }
-        by_id, replaced_name = service_write(check.service_id), replaced_check["ServiceName"]
+        by_id = service_write(check.service_id)
+        replaced_name = replaced_check["ServiceName"]
         permissions |= {service_write(name).reported_as(by_id): None for name in names}
         if replaced_name and replaced_name not in names:
             permissions[service_write(replaced_name).reported_as(service_write(check.check_id))] = None
@@ -241,10 +242,12 @@ async def _session(command: c.SessionDestroy | c.SessionRenew, run_query: RunQue
 
 async def _query(command: c.UpsertPreparedQuery | c.DeletePreparedQuery, run_query: RunQuery) -> list[Permission]:
     """A prepared query needs the permission for its new and its previous name, or none if it is unnamed."""
-    names, id = [], ""
+    names = []
+    id = ""
     match command:
         case c.UpsertPreparedQuery(query=query):
-            names, id = [query.rule_name], query.id
+            names = [query.rule_name]
+            id = query.id
         case c.DeletePreparedQuery():
             id = command.id
     existing = await run_query("prepared_query.get", {"id": id})
@@ -289,7 +292,8 @@ async def txn_permissions(op: c.TxnOp, run_query: RunQuery) -> list[Permission]:
         case c.TxnService():
             existing = await stored_node(run_query, op.service.node)
             if op.verb == "get":
-                names, node = _stored_name(existing, op.service.id), Permission("node", READ, op.service.node)
+                names = _stored_name(existing, op.service.id)
+                node = Permission("node", READ, op.service.node)
                 return [Permission("service", READ, name, hidden_as=node) for name in names] or [node]
             service = op.service
             if op.verb in _DELETES:
@@ -297,7 +301,8 @@ async def txn_permissions(op: c.TxnOp, run_query: RunQuery) -> list[Permission]:
             if service.service:
                 permissions = _service_permissions(service, existing)
                 return or_catalog_sync(permissions, service.node) if is_plain(service) else permissions
-            names, node = _stored_name(existing, service.id), node_write(service.node)
+            names = _stored_name(existing, service.id)
+            node = node_write(service.node)
             return [service_write(name).reported_as(node) for name in names] or [node]
         case c.TxnCheck():
             if op.verb == "get":

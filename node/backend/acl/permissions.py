@@ -14,7 +14,10 @@ from node.backend.acl.tokens import Principal, is_anonymous
 from raftstate.acl import READ, WRITE, Authorizer
 from raftstate.acl.rules import INTENTION, SINGLETON_RESOURCES, access_keyword
 
-ONE, BELOW, ALL, ANY = "one", "below", "all", "any"
+ONE = "one"
+BELOW = "below"
+ALL = "all"
+ANY = "any"
 """Scope of a permission: one name, all names with that prefix, every name, or at least one name."""
 
 

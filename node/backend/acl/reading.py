@@ -31,7 +31,8 @@ class Reader:
     """The permissions of a request's token. They are looked up again after each wait."""
 
     def __init__(self, principal: Principal, resolve: Callable[[], Awaitable[Principal]]) -> None:
-        self.principal, self._resolve = principal, resolve
+        self.principal = principal
+        self._resolve = resolve
 
     async def refresh(self) -> None:
         """Look the token up again. Raises Refused if it no longer exists."""
@@ -69,7 +70,8 @@ class Reader:
         """
         if self.can_read_result(name, params) or value is None:
             return value, False
-        token, rule = self.principal.authorizer, query_spec(name).rule
+        token = self.principal.authorizer
+        rule = query_spec(name).rule
         assert isinstance(rule, Rule)
         if rule.value is not None:
             visible = rule.value(token, params, value)
@@ -105,7 +107,8 @@ class FilteredBackend:
     """`node.backend.interface.Reads` for a token."""
 
     def __init__(self, backend: Reads, reader: Reader) -> None:
-        self._backend, self._reader = backend, reader
+        self._backend = backend
+        self._reader = reader
 
     async def query(
         self,

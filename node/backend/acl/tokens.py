@@ -172,7 +172,9 @@ class TokenResolver:
     ) -> None:
         """``management_secret``: grants all permissions on this node regardless of the state, so that a host's
         operator is never locked out."""
-        self._backend, self._datacenter, self._clock = backend, datacenter, clock
+        self._backend = backend
+        self._datacenter = datacenter
+        self._clock = clock
         self.default = WRITE if default_allow else DENY
         self._management_hash = hash_secret(management_secret) if management_secret else ""
         self._management_principal = Principal("", ALLOW_ALL)
@@ -303,7 +305,8 @@ class TokenResolver:
         if secret_hash and secret_hash == self._management_hash:
             await asyncio.get_running_loop().create_future()  # it is never revoked: wait until cancelled
         params = self._params(secret_hash)
-        index, wait_s = 0, 0.0
+        index = 0
+        wait_s = 0.0
         while True:
             try:
                 result = await self._backend.query(
@@ -315,7 +318,8 @@ class TokenResolver:
                 log.debug("cannot watch an ACL token for changes: %s", error)
                 await asyncio.sleep(RETRY_S)
                 continue
-            index, wait_s = result.index, WATCH_WAIT_S
+            index = result.index
+            wait_s = WATCH_WAIT_S
             principal = self._principal(secret_hash, result)
             if principal is None:
                 return "was deleted"
@@ -345,7 +349,9 @@ def initial_management_token(
     """Return the initial management token if the configuration specifies its file. Raises PkiError."""
     if not (config.acl_enabled and config.acl_token_file):
         return None
-    secret, accessor_id, description = _management_secret(config), str(uuid.uuid4()), "Initial Management Token"
+    secret = _management_secret(config)
+    accessor_id = str(uuid.uuid4())
+    description = "Initial Management Token"
     if Path(config.acl_token_file) == token_path(
         Path(config.tls_dir).parent, MANAGEMENT
     ):  # it is this host's own token

@@ -10,7 +10,9 @@ import msgspec
 if TYPE_CHECKING:
     from node.config.settings import ClusterConfig
 
-ACL_ENABLED, ACL_POLICY, INTENTION_POLICY = "acl_enabled", "acl_default_policy", "default_intention_policy"
+ACL_ENABLED = "acl_enabled"
+ACL_POLICY = "acl_default_policy"
+INTENTION_POLICY = "default_intention_policy"
 
 
 class AccessDefaults(msgspec.Struct, frozen=True, array_like=True):

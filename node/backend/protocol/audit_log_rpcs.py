@@ -12,15 +12,25 @@ from node.backend.protocol.declarations import OPERATOR_READ, Callers, Need, Ope
 from raftstate.acl import READ
 from raftstate.model.wire import Wire, consul_name
 
-WRITE, RESTORE, START, GAP = "write", "restore", "start", "gap"
-REFUSAL, LOGIN, SECRET_READ, SNAPSHOT, OPERATION = "refusal", "login", "secret-read", "snapshot", "operation"
+WRITE = "write"
+RESTORE = "restore"
+START = "start"
+GAP = "gap"
+REFUSAL = "refusal"
+LOGIN = "login"
+SECRET_READ = "secret-read"  # noqa: S105 - a name
+SNAPSHOT = "snapshot"
+OPERATION = "operation"
 EVENT_TYPES = (REFUSAL, LOGIN, SECRET_READ, SNAPSHOT, OPERATION)
 """The types that only one server records, in its file of events."""
 TYPES = (WRITE, RESTORE, GAP, *EVENT_TYPES)
-OK, UNCHANGED, FAILED, DENIED = OUTCOMES = ("ok", "unchanged", "failed", "denied")
+OUTCOMES = ("ok", "unchanged", "failed", "denied")
+OK, UNCHANGED, FAILED, DENIED = OUTCOMES
 RECORDS_MAX = 10_000
-OBJECT_CHARS_MAX, OBJECTS_CHARS_MAX = 500, 4000
-LIST_TIMEOUT_S, VERIFY_TIMEOUT_S = 30.0, 300.0
+OBJECT_CHARS_MAX = 500
+OBJECTS_CHARS_MAX = 4000
+LIST_TIMEOUT_S = 30.0
+VERIFY_TIMEOUT_S = 300.0
 _READER = Need("operator", READ, also=Need("acl", READ))
 
 
@@ -78,7 +88,9 @@ class Change(msgspec.Struct, rename=consul_name, omit_defaults=True, gc=False):
 
     @property
     def verb(self) -> str:
-        return "created" if self.before is None else "deleted" if self.after is None else "updated"
+        if self.before is None:
+            return "created"
+        return "deleted" if self.after is None else "updated"
 
 
 class Record(msgspec.Struct, rename=consul_name, omit_defaults=True, gc=False):

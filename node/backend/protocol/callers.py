@@ -6,7 +6,12 @@ from contextvars import ContextVar
 
 import msgspec
 
-API, AGENT, SERVER, LEADER, REPLICATION, UNKNOWN = "api", "agent", "server", "leader", "replication", "unknown"
+API = "api"
+AGENT = "agent"
+SERVER = "server"
+LEADER = "leader"
+REPLICATION = "replication"
+UNKNOWN = "unknown"
 """The origins of an action: an HTTP request, or the component that acted on its own."""
 NAME_CHARS_MAX = 200
 SECRET_CHARS_MAX = 512

@@ -76,7 +76,8 @@ class Need(msgspec.Struct, frozen=True):
     """A further permission that is needed."""
 
 
-OPERATOR_READ, OPERATOR_WRITE = Need("operator", READ), Need("operator", WRITE)
+OPERATOR_READ = Need("operator", READ)
+OPERATOR_WRITE = Need("operator", WRITE)
 
 
 class Spec(msgspec.Struct, frozen=True):

@@ -18,7 +18,8 @@ from node.errors import Unsupported
 from raftstate.acl import WRITE
 from raftstate.model.rows.peering import FAILING, Peering
 
-TOKEN_TTL_S, TOKEN_TTL_S_MAX = 24 * 3600.0, 30 * 24 * 3600.0
+TOKEN_TTL_S = 24 * 3600.0
+TOKEN_TTL_S_MAX = 30 * 24 * 3600.0
 FAILING_AFTER_MS = 2000
 PEERING_WRITE = Need("peering", WRITE)
 

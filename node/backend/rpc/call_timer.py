@@ -15,15 +15,19 @@ class CallTimer:
     __slots__ = ("_handle", "_is_paused", "_limit_at", "_loop", "_on_expiry", "_timeout_s")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, timeout_s: float, on_expiry: Callable[[], None]) -> None:
-        self._loop, self._timeout_s, self._on_expiry = loop, timeout_s, on_expiry
+        self._loop = loop
+        self._timeout_s = timeout_s
+        self._on_expiry = on_expiry
         self._handle = loop.call_later(timeout_s, on_expiry)
-        self._is_paused, self._limit_at = False, 0.0
+        self._is_paused = False
+        self._limit_at = 0.0
 
     def pause(self) -> None:
         """Record that the request or response is queued or in transfer."""
         if not self._is_paused:
             now = self._loop.time()
-            self._is_paused, self._limit_at = True, self._limit_at or now + self._timeout_s + TRANSFER_S_MAX
+            self._limit_at = self._limit_at or now + self._timeout_s + TRANSFER_S_MAX
+            self._is_paused = True
             self._expire_in(self._limit_at - now)
 
     def restart(self) -> None:

@@ -66,7 +66,8 @@ class _Stream:
     """The buffered items of a stream; None or an exception ends it."""
 
     def __init__(self, *, resumable: bool, windowed: bool) -> None:
-        self.resumable, self.windowed = resumable, windowed
+        self.resumable = resumable
+        self.windowed = windowed
         self.sends_credit = False
         """Whether the server has confirmed flow control."""
         self.items: asyncio.Queue[bytes | BaseException | None] = asyncio.Queue()
@@ -149,7 +150,8 @@ class ClientConnection(FrameConnection):
         self.send(Request(call_id, method, _millis(timeout_s), body))
         if call_id in self._callbacks:  # unless sending has closed the connection
             on_expiry = partial(self._time_out, call_id, method, timeout_s)
-            timer = self._timers[call_id] = CallTimer(self._loop, timeout_s, on_expiry)
+            timer = CallTimer(self._loop, timeout_s, on_expiry)
+            self._timers[call_id] = timer
             if self.is_queued(call_id):
                 timer.pause()
 
@@ -177,7 +179,8 @@ class ClientConnection(FrameConnection):
         all of its items may be buffered.
         """
         call_id = self._open(method, body)
-        stream = self._streams[call_id] = _Stream(resumable=resumable, windowed=windowed)
+        stream = _Stream(resumable=resumable, windowed=windowed)
+        self._streams[call_id] = stream
         if timeout_s:
             self._timers[call_id] = CallTimer(
                 self._loop, timeout_s, partial(self._time_out, call_id, method, timeout_s)
@@ -207,7 +210,8 @@ class ClientConnection(FrameConnection):
         call_id = self._open(method, body)
         future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._waiting[call_id] = future
-        window = self._upload_windows[call_id] = CallWindow(is_enforced=False)
+        window = CallWindow(is_enforced=False)
+        self._upload_windows[call_id] = window
         future.add_done_callback(lambda _: window.release())
         try:
             async with asyncio.timeout(timeout_s):
@@ -479,7 +483,8 @@ class EarlyData(asyncio.Protocol):
         """Make `protocol` the transport's protocol, and pass it all data from the first byte on."""
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
-        early, self._early = self._early, []
+        early = self._early
+        self._early = []
         for data in early:
             protocol.data_received(data)
         if self._lost is not None:

@@ -296,7 +296,8 @@ class FrameConnection(asyncio.Protocol):
 
     def _flush(self) -> None:
         self._flushing = False
-        out, self._out = self._out, []
+        out = self._out
+        self._out = []
         if out:
             self._write(out[0] if len(out) == 1 else b"".join(out))
 

@@ -69,7 +69,8 @@ async def authenticated_connection(
     endpoint = host_port(*address)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # the token proof replaces these checks
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE  # the token proof replaces these checks
     context.set_alpn_protocols([ALPN_JOIN])
     early = EarlyData()
     try:

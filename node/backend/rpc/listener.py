@@ -47,13 +47,16 @@ IDLE_MAX = 256
 WAITING_MAX = 1024
 """Maximum connections waiting for their handshake; fewer if they would wait too long."""
 HANDSHAKES_PER_ITERATION = 4
-OVERLOAD_WAIT_S, OVERLOAD_HOLD_S = 0.1, 1.0
+OVERLOAD_WAIT_S = 0.1
+OVERLOAD_HOLD_S = 1.0
 QUEUE_RETRY_S = 0.05
 HANDSHAKE_S_MIN = 0.5
 """The minimum handshake timeout, however long the connection was queued."""
 
 BANNED = "was expelled, or another host has taken over its name"
-JOINING_MAX, JOINING_BYTES_MAX, JOINING_TIMEOUT_S = 32, 64 * 1024, 20.0
+JOINING_MAX = 32
+JOINING_BYTES_MAX = 64 * 1024
+JOINING_TIMEOUT_S = 20.0
 """Limits for joining hosts: the number of connections, the frame size, and the connection's lifetime."""
 
 
@@ -145,14 +148,19 @@ class Listener:
         ``divert`` gets a client's socket, address and ALPN values before the handshake. If it returns True, it has
         taken over the socket.
         """
-        self._link_endpoint, self._divert = link_endpoint, divert
-        self._cluster_id, self._is_banned = cluster_id, is_banned
+        self._link_endpoint = link_endpoint
+        self._divert = divert
+        self._cluster_id = cluster_id
+        self._is_banned = is_banned
         self._is_restore_pending = is_restore_pending
         self.context = context
         """Replaced when the certificate is renewed; applies to new handshakes."""
         self.joining = joining
-        self._datacenter, self._methods, self._limits = datacenter, methods, limits
-        self._accept_raft, self._blocked = accept_raft, blocked
+        self._datacenter = datacenter
+        self._methods = methods
+        self._limits = limits
+        self._accept_raft = accept_raft
+        self._blocked = blocked
         self._joins: set[ServerConnection] = set()
         self._tasks = Tasks("rpc listener")
         self._calls = Tasks("rpc calls")
@@ -312,7 +320,8 @@ class Listener:
         protocols = alpn_offered(data)
         if self._divert is not None and self._divert(pending.sock, pending.address, protocols):
             return
-        peer_cluster_id, own_cluster_id = cluster_offered(protocols), self._cluster_id()
+        peer_cluster_id = cluster_offered(protocols)
+        own_cluster_id = self._cluster_id()
         if peer_cluster_id and own_cluster_id and peer_cluster_id != own_cluster_id:
             self._send_alert(pending, ALERT_OTHER_CLUSTER)
             self._reject(
@@ -383,7 +392,9 @@ class Listener:
 
     async def _handshake(self, pending: _PendingConnection, ticket: Ticket) -> None:
         self._not_started.discard(pending)
-        early, loop, sock = EarlyData(), asyncio.get_running_loop(), pending.sock
+        early = EarlyData()
+        loop = asyncio.get_running_loop()
+        sock = pending.sock
         try:
             if pending.hung_up():
                 raise ConnectionResetError("it disconnected while waiting for its handshake")

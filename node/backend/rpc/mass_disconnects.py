@@ -5,7 +5,9 @@ from __future__ import annotations
 
 from collections import deque
 
-WINDOW_S, LOSSES_MIN, LOSSES_SHARE = 5.0, 16, 0.1
+WINDOW_S = 5.0
+LOSSES_MIN = 16
+LOSSES_SHARE = 0.1
 
 
 class ConnectionLosses:

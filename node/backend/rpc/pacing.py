@@ -27,7 +27,8 @@ from node.backend.rpc.frames import (
 
 PART_BYTES = 32 * 1024
 UNQUEUED_BYTES_MAX = 1024
-WINDOW_BYTES_MIN, WINDOW_BYTES_MAX = 128 * 1024, 1024 * 1024
+WINDOW_BYTES_MIN = 128 * 1024
+WINDOW_BYTES_MAX = 1024 * 1024
 QUEUE_DELAY_S = 0.4
 """The window is the amount that the link delivers in this time. It grows on a link with a shorter round trip."""
 CALL_WINDOW_BYTES = 2 * 1024 * 1024
@@ -52,8 +53,10 @@ class PartSender:
         self._turns: dict[int, deque[int]] = {}
         """By size class, in the order of their turns: the calls, in the order of theirs."""
         self.queued_bytes = 0
-        self._window, self._in_flight = WINDOW_BYTES_MIN, 0
-        self._period_started_at, self._period_bytes = 0.0, 0
+        self._window = WINDOW_BYTES_MIN
+        self._in_flight = 0
+        self._period_started_at = 0.0
+        self._period_bytes = 0
 
     def __contains__(self, call_id: int) -> bool:
         """Whether a call has unsent frames."""
@@ -102,7 +105,8 @@ class PartSender:
         if (queue := self._queues.get(call_id)) is None:
             return None  # it was cancelled
         data = queue.popleft()
-        body, rest = bytes(data[:PART_BYTES]), data[PART_BYTES:]
+        body = bytes(data[:PART_BYTES])
+        rest = data[PART_BYTES:]
         if rest:
             queue.appendleft(rest)
         if not queue:
@@ -120,7 +124,8 @@ class PartSender:
         if (elapsed_s := now - self._period_started_at) >= QUEUE_DELAY_S:
             delivered = int(self._period_bytes * QUEUE_DELAY_S / elapsed_s)
             self._window = min(max(delivered, WINDOW_BYTES_MIN), WINDOW_BYTES_MAX)
-            self._period_started_at, self._period_bytes = now, 0
+            self._period_started_at = now
+            self._period_bytes = 0
 
 
 class PartReceiver:
@@ -140,7 +145,8 @@ class PartReceiver:
         self._unacknowledged += _body_size(frame)
         if self._unacknowledged < PART_BYTES:
             return None
-        size, self._unacknowledged = self._unacknowledged, 0
+        size = self._unacknowledged
+        self._unacknowledged = 0
         return Credit(0, size)
 
     def add(self, part: Part) -> Frame | None:
@@ -164,7 +170,8 @@ class CallWindow:
     """
 
     def __init__(self, *, is_enforced: bool) -> None:
-        self._is_enforced, self._unacknowledged = is_enforced, 0
+        self._is_enforced = is_enforced
+        self._unacknowledged = 0
         self._changed = asyncio.Event()
 
     async def reserve(self, size: int) -> None:

@@ -37,7 +37,8 @@ from raftstate.model.values.transfer_limit import TRANSFER_LIMIT_S
 
 log = logging.getLogger("lictor.rpc")
 
-UPLOAD_BYTES_HIGH, UPLOAD_BYTES_LOW = 8 * 1024 * 1024, 7 * 1024 * 1024
+UPLOAD_BYTES_HIGH = 8 * 1024 * 1024
+UPLOAD_BYTES_LOW = 7 * 1024 * 1024
 """Watermarks for an upload's buffer: reading pauses above the first and resumes below the second. They are close,
 because the sender's kernel closes a connection that is paused for 15 s. An upload with flow control stays below."""
 UPLOAD_KEEPALIVE_S = 2.0
@@ -63,7 +64,8 @@ class Upload:
     def __init__(self, pause: Callable[[], None], resume: Callable[[], None]) -> None:
         self._chunks: asyncio.Queue[bytes | None] = asyncio.Queue()
         self._bytes = 0
-        self._pause, self._resume = pause, resume
+        self._pause = pause
+        self._resume = resume
         self._paused = False
         self.on_consumed: Callable[[int], None] = lambda size: None
 
@@ -133,7 +135,8 @@ class Feed:
     __slots__ = ("_call_id", "_connection", "on_close", "on_writable")
 
     def __init__(self, connection: ServerConnection, call_id: int) -> None:
-        self._connection, self._call_id = connection, call_id
+        self._connection = connection
+        self._call_id = call_id
         self.on_close: Callable[[], None] = _noop
         self.on_writable: Callable[[], None] = _noop
 
@@ -148,7 +151,9 @@ class Feed:
 
     def closed(self) -> None:
         """Notify the source that the stream has ended, and break the reference cycle with it."""
-        on_close, self.on_close, self.on_writable = self.on_close, _noop, _noop
+        on_close = self.on_close
+        self.on_close = _noop
+        self.on_writable = _noop
         on_close()
 
     def fail(self, error: NodeError) -> None:
@@ -162,7 +167,8 @@ class Reply:
     __slots__ = ("_call_id", "_connection")
 
     def __init__(self, connection: ServerConnection, call_id: int) -> None:
-        self._connection, self._call_id = connection, call_id
+        self._connection = connection
+        self._call_id = call_id
 
     def send(self, outcome: bytes | NodeError) -> None:
         """Send the response; call this only once."""
@@ -211,7 +217,8 @@ class Methods:
 
         ``is_essential`` tells from a request's body whether it may use the reserved subscriptions.
         """
-        self.feeding[name], self.is_essential[name] = method, is_essential
+        self.feeding[name] = method
+        self.is_essential[name] = is_essential
 
     def add_stream(self, name: str, method: Streaming) -> None:
         """Add a streaming method."""
@@ -234,7 +241,10 @@ class ServerConnection(FrameConnection):
         paced: bool = False,
     ) -> None:
         super().__init__(peer, bytes_max=bytes_max, blocked=blocked, paced=paced)
-        self._methods, self._tasks, self._inflight_max, self._on_end = methods, tasks, inflight_max, on_end
+        self._methods = methods
+        self._tasks = tasks
+        self._inflight_max = inflight_max
+        self._on_end = on_end
         self._calls: dict[int, asyncio.Task[Any]] = {}
         self._uploads: dict[int, Upload] = {}
         self._stream_windows: dict[int, CallWindow] = {}
@@ -302,7 +312,8 @@ class ServerConnection(FrameConnection):
         deadline = self._loop.time() + request.timeout_ms / 1000 if request.timeout_ms else float("inf")
         call = Call(self.peer, request.body, deadline, buffer=self._buffer)
         if request.upload:
-            call.chunks = self._uploads[request.call] = Upload(self.pause_reading, self.resume_reading)
+            call.chunks = Upload(self.pause_reading, self.resume_reading)
+            self._uploads[request.call] = call.chunks
             self._loop.call_later(UPLOAD_KEEPALIVE_S, self._keep_upload_alive, request.call)
             if request.windowed:
                 call.chunks.on_consumed = lambda size: self.send(Credit(call_id, size))
@@ -332,7 +343,8 @@ class ServerConnection(FrameConnection):
 
     def _queue_subscription(self, request: Request) -> None:
         """Queue a subscription. Subscriptions have their own limit, so that they never use up the calls."""
-        count, limit = self._subscription_count, SUBSCRIPTIONS_FACTOR * self._inflight_max
+        count = self._subscription_count
+        limit = SUBSCRIPTIONS_FACTOR * self._inflight_max
         if count >= limit and (count >= 2 * limit or not self._methods.is_essential[request.method](request.body)):
             advice = "move proxies to other nodes, or raise limits.rpc_inflight_max on the servers"
             self._fail(request.call, Busy(f"this node has reached its limit of {limit:,} subscriptions; {advice}"))
@@ -360,7 +372,8 @@ class ServerConnection(FrameConnection):
         call = Call(self.peer, request.body, float("inf"))
         if not self._start_feed(self._methods.feeding[request.method], call, request):
             work = partial(self._stream, request.call, self._methods.streaming[request.method], call)
-            task = self._subscription_tasks[request.call] = self._tasks.spawn(self._guard(request.call, work))
+            task = self._tasks.spawn(self._guard(request.call, work))
+            self._subscription_tasks[request.call] = task
             task.add_done_callback(lambda _: self._subscription_tasks.pop(request.call))
 
     def _run_immediate(self, request: Request, method: Immediate) -> None:
@@ -379,7 +392,8 @@ class ServerConnection(FrameConnection):
         return NodeError(f"the server failed: {type(error).__name__}; see its log")
 
     def _start_feed(self, feeding: Feeding, call: Call, request: Request) -> bool:
-        feed = self._feeds[request.call] = Feed(self, request.call)
+        feed = Feed(self, request.call)
+        self._feeds[request.call] = feed
         try:
             if feeding(call, feed):
                 return True
@@ -466,7 +480,8 @@ class ServerConnection(FrameConnection):
                 self._buffer.release()
 
     async def _windowed_stream(self, call_id: int, method: Streaming, call: Call) -> None:
-        window = self._stream_windows[call_id] = CallWindow(is_enforced=True)
+        window = CallWindow(is_enforced=True)
+        self._stream_windows[call_id] = window
         try:
             self.send(Credit(call_id, 0))
             async with asyncio.timeout(TRANSFER_LIMIT_S):  # a frozen reader must not keep a snapshot open forever
@@ -494,7 +509,8 @@ class ServerConnection(FrameConnection):
         self._queued.clear()
         for task in (*self._calls.values(), *self._subscription_tasks.values()):
             task.cancel()
-        feeds, self._feeds = self._feeds, {}
+        feeds = self._feeds
+        self._feeds = {}
         for feed in feeds.values():
             feed.closed()
         self._on_end(self)

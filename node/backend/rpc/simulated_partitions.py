@@ -37,7 +37,8 @@ class FaultFilter:
             raise Refused(
                 "fault injection is off: set cluster.fault_injection = true (local clusters only)", http_status=403
             )
-        self._blocked, self._one_way = frozenset(nodes), one_way
+        self._blocked = frozenset(nodes)
+        self._one_way = one_way
         direction = "from" if one_way else "to and from"
         log.warning("faults: messages are dropped %s: %s", direction, ", ".join(sorted(self._blocked)) or "none")
         return sorted(self._blocked)

@@ -39,11 +39,13 @@ def _instances(view: View, target: Target = ALL_INSTANCES) -> list[_Instance]:
 
     Raises :class:`raftstate.model.values.filter.BadFilter`.
     """
-    matches, rows = selector(target), view.by_key(InstanceHealth)
+    matches = selector(target)
+    rows = view.by_key(InstanceHealth)
     destination = str(view.params.get("service", ""))
 
     def convert(key: str, _: Any) -> _Instance | None:
-        row, cluster = rows[key], view.cluster
+        row = rows[key]
+        cluster = view.cluster
         endpoint = (
             _remote_endpoint(row, target, destination, cluster) if cluster else endpoint_of(row, target, destination)
         )

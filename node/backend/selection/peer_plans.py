@@ -44,7 +44,8 @@ class PeerPlan:
     def complete(self, plan: Plan, *, allow_unknown: bool) -> Plan | None:
         """Return the plan with the exports applied; None while they are not known."""
         if plan is not self._plan:
-            self._plan, self._completed = plan, None
+            self._plan = plan
+            self._completed = None
             self._targets = [target for target in plan.targets.values() if target.cluster and peer_of(target.cluster)]
             self._watch({target.cluster for target in self._targets})
         if not (allow_unknown or all(view.is_loaded for view in self._views.values())):
@@ -116,7 +117,8 @@ def _shares(target: Target, export: ExportedService | None) -> list[Share]:
     """Return where the calls to a target go, the largest share first."""
     if export is None or not export.splits or (target.port and len(export.splits) > 1):  # no splitter applies to it
         return [(100.0, [target])]
-    total, shares = sum(split.weight for split in export.splits), []
+    total = sum(split.weight for split in export.splits)
+    shares = []
     for split in sorted(export.splits, key=lambda split: -split.weight):
         targets = [
             replace(

@@ -16,7 +16,8 @@ from raftstate.model.rows.catalog import CRITICAL, PASSING, CatalogNode, Instanc
 from raftstate.model.rows.prepared_query import PreparedQuery, ServiceQuery
 from raftstate.model.rows.query_template import BadTemplate, render
 
-AGENT, ADDRESS = "_agent", "_ip"
+AGENT = "_agent"
+ADDRESS = "_ip"
 """The values of ``Near`` for the responding agent's node, and for the client's node."""
 NOWHERE = Location("")
 """A location that is equally far from all instances."""

@@ -199,7 +199,8 @@ def endpoint_of(row: InstanceHealth, target: Target | None = None, destination: 
     ``destination`` is the service being called, which may be behind a terminating gateway. Raises
     :class:`raftstate.model.values.filter.BadFilter` for a subset behind a gateway.
     """
-    service, proxy = row.service, row.service.proxy
+    service = row.service
+    proxy = row.service.proxy
     status = row.status()
     own_name = proxy.destination_service_name if proxy is not None else service.service
     is_gateway = bool(destination) and own_name != destination and own_name.lower() != destination.lower()

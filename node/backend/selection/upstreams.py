@@ -41,7 +41,8 @@ def resolve(
 
     ``services`` are the names in the catalog, ``on_port`` the instances registered on the upstream's port.
     """
-    name, port = upstream.destination_name, upstream.destination_port
+    name = upstream.destination_name
+    port = upstream.destination_port
     label = upstream.upstream_name or name
     if name and (name in services or not port):
         # A named service also resolves if it is not registered yet; it just has no instances.

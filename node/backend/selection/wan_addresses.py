@@ -31,11 +31,13 @@ def with_current_defaults(tagged: Mapping[str, Any], address: str, port: int) ->
     """
     tags = dict(tagged)
     for version in (4, 6):
-        lan, wan = f"lan_ipv{version}", f"wan_ipv{version}"
+        lan = f"lan_ipv{version}"
+        wan = f"wan_ipv{version}"
         if not isinstance(tag := tagged.get(wan), Mapping) or tag != tagged.get(lan):
             continue
         if is_ip(address) and (":" in address) == (version == 6):
-            tags[lan] = tags[wan] = {"Address": address, "Port": port}
+            tags[lan] = {"Address": address, "Port": port}
+            tags[wan] = tags[lan]
         elif not is_ip(address) or tag.get("Port") not in (None, 0, port):
             del tags[lan], tags[wan]
     return tags

@@ -46,7 +46,8 @@ class View(Observable):
 
     def __init__(self, name: str, params: Mapping[str, Any]) -> None:
         super().__init__()
-        self.name, self.params = name, dict(params)
+        self.name = name
+        self.params = dict(params)
         self.cluster = str(params.get(CLUSTER, ""))
         """The linked cluster that is read; empty for the local one."""
         self.error = ""
@@ -108,7 +109,8 @@ class View(Observable):
 
         The results are kept under ``name``: ``compute`` is called only for rows that have changed.
         """
-        results, stale = self._mapped.get(name), self._stale.get(name)
+        results = self._mapped.get(name)
+        stale = self._stale.get(name)
         if results is None or stale is None:
             results = {key: compute(key, row) for key, row in self.rows.items()}
         elif stale:
@@ -117,7 +119,8 @@ class View(Observable):
             results = results | {key: compute(key, rows[key]) for key in stale if key in rows}
             if not same_keys:  # rows were added or removed, so restore the query's order
                 results = dict(zip(rows, map(results.__getitem__, rows), strict=True))
-        self._mapped[name], self._stale[name] = results, set()
+        self._mapped[name] = results
+        self._stale[name] = set()
         return cast("dict[str, T]", results)
 
     def memo(self, key: Any, compute: Callable[[], T]) -> T:
@@ -134,7 +137,9 @@ class View(Observable):
         rows = merge(self.rows, event)
         changed = not self.is_loaded or not event.reset or rows != self.rows or is_unknown != self.is_unknown
         changed |= event.is_link_down != self.is_link_down
-        self.rows, self.is_unknown, self.is_link_down = rows, is_unknown, event.is_link_down
+        self.rows = rows
+        self.is_unknown = is_unknown
+        self.is_link_down = event.is_link_down
         # The index never decreases, even after switching to a server that is behind.
         self.index = max(self.index, event.index, 1)
         self.rows_index = max(event.index, 1 if changed else self.rows_index)
@@ -151,7 +156,8 @@ class View(Observable):
 
     def fail(self, error: str, *, keep_rows: bool = True, is_link_down: bool = False) -> None:
         """Record that a linked cluster cannot be read. Readers do not wait for it any longer."""
-        changed, self.error = (error, is_link_down) != (self.error, self.is_link_down), error
+        changed = (error, is_link_down) != (self.error, self.is_link_down)
+        self.error = error
         self.is_link_down = is_link_down
         if not (keep_rows and self.is_loaded):
             self.apply(ViewEvent(0, True, {}, is_link_down=is_link_down), is_unknown=True)
@@ -174,7 +180,8 @@ class Views:
     """All views of this node."""
 
     def __init__(self, backend: Backend, *, idle_s: float = IDLE_TIMEOUT_S) -> None:
-        self._backend, self._idle_s = backend, idle_s
+        self._backend = backend
+        self._idle_s = idle_s
         self._views: dict[str, tuple[View, asyncio.Task[Any]]] = {}
         self._expiry: dict[str, asyncio.TimerHandle] = {}
         self._keeps_idle = True
@@ -268,7 +275,9 @@ class Views:
                         async with aclosing(cast("Any", events)):
                             async for event in events:
                                 timer.cancel()
-                                view.connected, had_error, view.error = True, bool(view.error), ""
+                                had_error = bool(view.error)
+                                view.connected = True
+                                view.error = ""
                                 view.apply(event)
                                 record_success()
                                 if had_error:
@@ -325,7 +334,8 @@ class ViewSet:
     """The views that one reader has acquired; ``listener`` is called whenever any of them changes."""
 
     def __init__(self, views: ViewSource, listener: Callable[[], None]) -> None:
-        self._views, self._listener = views, listener
+        self._views = views
+        self._listener = listener
         self._unsubscribers: dict[View, list[Callable[[], None]]] = {}
         """One unsubscribe function for each time that a view was acquired."""
 

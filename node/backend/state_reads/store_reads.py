@@ -44,7 +44,8 @@ class StoreReads:
     def __init__(
         self, machine: StateMachine, watches: Watches, applied_index: Callable[[], int] | None = None
     ) -> None:
-        self._machine, self._watches = machine, watches
+        self._machine = machine
+        self._watches = watches
         self._applied_index = applied_index or (lambda: machine.store.index)
         self.hub = ViewHub(self, watches.listen, self._applied_index)
         self.large = LargeResults()

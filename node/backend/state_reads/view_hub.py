@@ -35,7 +35,8 @@ HISTORY_EVENTS = 64
 LAG_WAIT_S = 2.0
 """How long a subscriber waits for a lagging server to catch up. After that, it must try another server."""
 REFRESH_PAUSE_MAX_S = 0.05
-THROTTLED_PAUSE_FACTOR, THROTTLED_PAUSE_MAX_S = 20, 1.0
+THROTTLED_PAUSE_FACTOR = 20
+THROTTLED_PAUSE_MAX_S = 1.0
 SLICE_S = 0.004
 SUBSCRIBERS_PER_BATCH = 16
 """The number of subscribers served between two view refreshes, so that neither kind of work starves the other."""
@@ -65,7 +66,8 @@ class _RpcSubscriber:
     __slots__ = ("_feed", "is_blocked", "step", "view")
 
     def __init__(self, view: _View, feed: Feed) -> None:
-        self.view, self._feed = view, feed
+        self.view = view
+        self._feed = feed
         self.step = 0
         self.is_blocked = False
         """Whether its peer has stopped reading. It is served as soon as the peer resumes."""
@@ -105,8 +107,11 @@ class _View:
     """One subscribed query. Only `refresh` changes `rows`, `index`, `step` and `history`."""
 
     def __init__(self, key: str, name: str, params: Mapping[str, Any], source: Source) -> None:
-        self.key, self.name, self.params = key, name, params
-        self._source, self._mark = source, source.mark()
+        self.key = key
+        self.name = name
+        self.params = params
+        self._source = source
+        self._mark = source.mark()
         result = source.query(name, params)
         self.watch = result.watch
         self.rows: Rows = rows_of(name, result.value)
@@ -144,7 +149,8 @@ class _View:
 
     def close(self) -> None:
         """Stop listening, and drop the callback to break a reference cycle."""
-        stop, self.stop_listening = self.stop_listening, _noop
+        stop = self.stop_listening
+        self.stop_listening = _noop
         stop()
 
     def snapshot(self) -> ViewEvent:
@@ -162,12 +168,15 @@ class _View:
 
     def after(self, step: int) -> Iterable[ViewEvent] | None:
         """Return the deltas after a step, or None when they are not all known."""
-        missed, known = self.step - step, len(self.history)
+        missed = self.step - step
+        known = len(self.history)
         return None if missed > known else tuple(islice(self.history, known - missed, None))
 
     def refresh(self) -> bool:
         """Apply the changes, or rerun the query; return whether its rows changed."""
-        previous_mark, self._mark, previous_index = self._mark, self._source.mark(), self.index
+        previous_mark = self._mark
+        previous_index = self.index
+        self._mark = self._source.mark()
         changed = self._source.changed(self.name, self.params, previous_mark)
         if changed is not None and changed.watch == self.watch:
             if self._snapshot is not None:
@@ -178,7 +187,9 @@ class _View:
             result = self._source.query(self.name, self.params)
             new_rows = rows_of(self.name, result.value)
             upserts, deletes = difference(self.rows, new_rows)
-            self.rows, self.index, self.watch = new_rows, result.index, result.watch
+            self.rows = new_rows
+            self.index = result.index
+            self.watch = result.watch
         self._snapshot = None
         if self.index < previous_index:
             # A restore moved the index back, so earlier deltas belong to the previous state.
@@ -205,7 +216,9 @@ class ViewHub:
     """All views of one node. Their changes are processed in short time slices."""
 
     def __init__(self, source: Source, listen: Listen, applied_index: Callable[[], int]) -> None:
-        self._source, self._listen, self._applied_index = source, listen, applied_index
+        self._source = source
+        self._listen = listen
+        self._applied_index = applied_index
         self._views: dict[str, _View] = {}
         self._stale: deque[_View] = deque()
         self._unserved: deque[_RpcSubscriber] = deque()
@@ -260,7 +273,8 @@ class ViewHub:
         key = canonical(name, params)
         view = self._views.get(key)
         if view is None:
-            view = self._views[key] = _View(key, name, params, self._source)
+            view = _View(key, name, params, self._source)
+            self._views[key] = view
             self._listen_for(view)
         return view
 

@@ -56,7 +56,8 @@ def apply_changes(rows: Rows, changed: Mapping[tuple[str, str], Any]) -> tuple[R
             if rows.pop(key, None) is not None:
                 deletes.append(key)
         elif old != row:
-            rows[key] = upserts[key] = row
+            rows[key] = row
+            upserts[key] = row
     return upserts, tuple(deletes)
 
 

@@ -44,7 +44,8 @@ async def addresses(client: CloudClient, settings: Mapping[str, str]) -> list[st
     """Return the addresses of the running instances or tasks that have the tag. Raises AutoJoinError."""
     if bundle := client.environment.get("AWS_CA_BUNDLE"):
         client.trust_only(bundle)
-    service, region = settings.get("service", "ec2"), await find_region(client, settings)
+    service = settings.get("service", "ec2")
+    region = await find_region(client, settings)
     url = URL(settings.get("endpoint") or endpoint_of(service, region, client.environment)).with_query(None)
     api = _Api(client, url, service, region, await find_credentials(client, settings, region))
     return await (_task_addresses if service == "ecs" else _instance_addresses)(api, settings)

@@ -15,7 +15,8 @@ from node.config.auto_join.errors import AutoJoinError
 from node.config.auto_join.sigv4 import Credentials
 from raftstate.model.values.address import is_loopback
 
-INSTANCE_METADATA, INSTANCE_METADATA_IPV6 = "http://169.254.169.254", "http://[fd00:ec2::254]"
+INSTANCE_METADATA = "http://169.254.169.254"
+INSTANCE_METADATA_IPV6 = "http://[fd00:ec2::254]"
 CONTAINER_METADATA = "http://169.254.170.2"
 _CONTAINER_HOSTS = ("localhost", "169.254.170.2", "169.254.170.23", "fd00:ec2::23")
 """The hosts, besides loopback addresses, that may serve container credentials without TLS."""

@@ -84,7 +84,9 @@ def _listing_path(settings: Mapping[str, str]) -> str:
 async def _token_response(client: CloudClient, settings: Mapping[str, str], api: str) -> bytes:
     """Request a token with the first credentials that are configured, in the order of ``DefaultAzureCredential``."""
     environment = client.environment
-    tenant, client_id, secret = settings["tenant_id"], settings["client_id"], settings["secret_access_key"]
+    tenant = settings["tenant_id"]
+    client_id = settings["client_id"]
+    secret = settings["secret_access_key"]
     if not (tenant and client_id and secret):
         if tenant or client_id or secret:
             missing = " and ".join(key for key in SERVICE_PRINCIPAL if not settings[key])
@@ -108,16 +110,20 @@ async def _token_response(client: CloudClient, settings: Mapping[str, str], api:
 
 async def _managed_identity(client: CloudClient, client_id: str, api: str) -> bytes:
     environment = client.environment
-    url, secret = environment.get("IDENTITY_ENDPOINT"), environment.get("IDENTITY_HEADER")
+    url = environment.get("IDENTITY_ENDPOINT")
+    secret = environment.get("IDENTITY_HEADER")
     if url and secret:  # App Service and Container Apps
-        version, headers = "2019-08-01", {"X-IDENTITY-HEADER": client.secret(secret)}
+        version = "2019-08-01"
+        headers = {"X-IDENTITY-HEADER": client.secret(secret)}
     elif url and environment.get("IMDS_ENDPOINT"):
         raise AutoJoinError(
             "the identity of Azure Arc is not supported: set tenant_id, client_id and secret_access_key"
         )
     else:
         base = (environment.get("AZURE_POD_IDENTITY_AUTHORITY_HOST") or INSTANCE_METADATA).rstrip("/")
-        url, version, headers = f"{base}/metadata/identity/oauth2/token", "2018-02-01", {"Metadata": "true"}
+        url = f"{base}/metadata/identity/oauth2/token"
+        version = "2018-02-01"
+        headers = {"Metadata": "true"}
     query = {"api-version": version, "resource": f"{api}/"} | ({"client_id": client_id} if client_id else {})
     try:
         return await client.metadata(f"{url}?{urlencode(query)}", headers)

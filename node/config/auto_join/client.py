@@ -27,7 +27,8 @@ from raftstate.model.values.address import without_password
 
 T = TypeVar("T")
 
-TIMEOUT_S, METADATA_TIMEOUT_S = 20.0, 3.0
+TIMEOUT_S = 20.0
+METADATA_TIMEOUT_S = 3.0
 RESPONSE_BYTES_MAX = 16 * 1024 * 1024
 FILE_BYTES_MAX = 1024 * 1024
 PAGES_MAX = 500

@@ -39,7 +39,8 @@ async def addresses(command: Sequence[str], environment: Mapping[str, str]) -> l
 
 
 async def _output_of(process: asyncio.subprocess.Process, stdout: asyncio.StreamReader) -> bytes:
-    output, code = b"", None
+    output = b""
+    code = None
     try:
         async with asyncio.timeout(TIMEOUT_S):
             while chunk := await stdout.read(OUTPUT_BYTES_MAX):

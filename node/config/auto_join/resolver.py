@@ -68,7 +68,8 @@ class _Lookup:
     """One auto-join entry, and the addresses of its last successful lookup."""
 
     def __init__(self, entry: str, interval_s: float, environment: Mapping[str, str]) -> None:
-        self._source, self._environment = parse_source(entry), environment
+        self._source = parse_source(entry)
+        self._environment = environment
         self._backoff = Backoff(FIRST_INTERVAL_S, max(interval_s, FIRST_INTERVAL_S), jitter=0.2)
         self.addresses: list[str] = []
         self.due_at = 0.0

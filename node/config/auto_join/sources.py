@@ -124,7 +124,8 @@ def _validate_gce(settings: dict[str, str]) -> list[str]:
 
 
 def _validate_azure(settings: dict[str, str]) -> list[str]:
-    by_tag, by_scale_set = {"tag_name", "tag_value"}, {"resource_group", "vm_scale_set"}
+    by_tag = {"tag_name", "tag_value"}
+    by_scale_set = {"resource_group", "vm_scale_set"}
     if settings.keys() & (by_tag | by_scale_set) not in (by_tag, by_scale_set):
         raise AutoJoinError("provider=azure needs either tag_name and tag_value, or resource_group and vm_scale_set")
     warnings = []

@@ -27,7 +27,8 @@ def parse_pairs(text: str) -> dict[str, str]:
                 f'expected key=value {where}. A value that contains a space or = needs double quotes: key="a=b"'
             )
         try:
-            key, value = _unquote(match[1]), _unquote(match[2])
+            key = _unquote(match[1])
+            value = _unquote(match[2])
         except ValueError:
             raise AutoJoinError(rf"the setting {where} has an invalid escape: write a backslash as \\") from None
         if key in pairs:

@@ -12,13 +12,15 @@ from node.config.vault_settings import BUILT_IN, VAULT, parse_vault
 from node.errors import BadRequest
 from raftstate.model.values.input_warnings import WarningsTo
 
-PROVIDER, TABLE = "connect.ca_provider", "connect.ca_config"
+PROVIDER = "connect.ca_provider"
+TABLE = "connect.ca_config"
 TTL = f"{TABLE}.intermediate_cert_ttl"
 
 
 def read_vault(parsed: ParsedConfig) -> dict[str, Any]:
     """Return a server's Vault settings; empty if it has none. The mesh works without them, so errors only warn."""
-    provider, settings = parsed.text(PROVIDER, BUILT_IN), dict(parsed.other_keys.get(TABLE, {}))
+    provider = parsed.text(PROVIDER, BUILT_IN)
+    settings = dict(parsed.other_keys.get(TABLE, {}))
     if provider != VAULT:
         if provider != BUILT_IN:
             parsed.ignore(PROVIDER, "the only external provider is vault. For another CA, use `lictor ca csr`")

@@ -13,7 +13,8 @@ from node.config.trusted_network import ADVICE
 WAN_PORT = 8302
 _JOIN_KEYS = ("retry_join_wan", "start_join_wan")
 _SERVER_KEYS = (*_JOIN_KEYS, "retry_interval_wan", "retry_max_wan", "ports.serf_wan", "federation.dialable")
-_INTERVAL_S_MIN, _INTERVAL_S_MAX = 0.1, 86400.0
+_INTERVAL_S_MIN = 0.1
+_INTERVAL_S_MAX = 86400.0
 
 
 def read_federation(parsed: ParsedConfig, host: Host, *, is_local_dev: bool) -> Iterator[tuple[str, str, Any]]:

@@ -82,7 +82,10 @@ class _Translation:
     """One translation: each method reads the keys of one topic."""
 
     def __init__(self, parsed: ParsedConfig, host: Host, *, dev: bool, complete: bool) -> None:
-        self._parsed, self._host, self._dev, self._complete = parsed, host, dev, complete
+        self._parsed = parsed
+        self._host = host
+        self._dev = dev
+        self._complete = complete
         self._server = parsed.boolean("server")
         self._warnings = parsed.warnings
         self._origins: dict[str, str] = {}
@@ -117,7 +120,8 @@ class _Translation:
         joining = read_joining(parsed, self._host, dev=self._dev, is_final=self._complete, local=self._is_local())
         if joining.addresses or parsed.is_set("retry_join"):
             self._set("join.retry_join", "retry_join", list(joining.addresses))
-        services, checks = tuple(read_services(parsed)), tuple(read_checks(parsed))
+        services = tuple(read_services(parsed))
+        checks = tuple(read_checks(parsed))
         self._warnings += replacement_warnings(services, checks)
         return ConsulAgent(
             node=self._node(),
@@ -254,8 +258,10 @@ class _Translation:
 
     def _advertise_address(self, bind: str) -> None:
         """Set the main address. Unlike in Consul, it defaults to the ``advertise_addr_ipv…`` of ``bind``'s family."""
-        ipv4, ipv6 = "advertise_addr_ipv4", "advertise_addr_ipv6"
-        defaults = (ipv4, ipv6) if bind == "::" else (ipv6,) if ":" in bind else (ipv4,)
+        ipv4 = "advertise_addr_ipv4"
+        ipv6 = "advertise_addr_ipv6"
+        of_bind_family = ipv6 if ":" in bind else ipv4
+        defaults = (ipv4, ipv6) if bind == "::" else (of_bind_family,)
         key = next(filter(self._parsed.is_set, ("advertise_addr", *defaults)), "")
         if not key and bind in ("0.0.0.0", "::"):
             try:
@@ -373,7 +379,8 @@ class _Translation:
 
     def _auto_encrypt(self) -> bool:
         """Read ``auto_encrypt``; return whether the mesh CA issues the certificate for HTTPS and xDS."""
-        parsed, key = self._parsed, "auto_encrypt.allow_tls" if self._server else "auto_encrypt.tls"
+        parsed = self._parsed
+        key = "auto_encrypt.allow_tls" if self._server else "auto_encrypt.tls"
         needs_one = (self._port("https", 0) or self._port("grpc_tls", 0)) and not parsed.tls_key("cert_file")
         if parsed.boolean(key) and (self._server or needs_one):
             self._set("node.auto_encrypt", key, True)
@@ -469,7 +476,8 @@ class _Translation:
     # Access, limits, logs
 
     def _acls(self) -> None:
-        parsed, enabled = self._parsed, self._parsed.boolean("acl.enabled")
+        parsed = self._parsed
+        enabled = self._parsed.boolean("acl.enabled")
         policy = parsed.text("acl.default_policy", "allow")
         if policy == "extend-cache" or policy not in ("allow", "deny"):
             parsed.add_error("acl.default_policy", f"must be allow or deny, not {policy!r}")
@@ -520,7 +528,8 @@ class _Translation:
         return LOG_LEVELS.get(level, "info")
 
     def _autopilot(self) -> dict[str, Any]:
-        parsed, settings = self._parsed, {}
+        parsed = self._parsed
+        settings = {}
         for name, (field, lowest, highest) in AUTOPILOT_KEYS.items():
             if (key := f"autopilot.{name}") not in parsed.values:
                 continue

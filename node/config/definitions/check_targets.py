@@ -37,8 +37,9 @@ def parse_url(url: str) -> Target:
     if match is None or not (match["port"] or (match["scheme"] and match["host"])):
         raise invalid
     tls = (match["scheme"] or "").lower() == "https"
+    default_port = 443 if tls else 80
     try:
-        port = port_number(match["port"]) if match["port"] else 443 if tls else 80
+        port = port_number(match["port"]) if match["port"] else default_port
     except ValueError:
         raise invalid from None  # the apparent port may be the start of a password
     path = match["path"] if match["path"].startswith("/") else "/" + match["path"]

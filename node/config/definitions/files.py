@@ -37,7 +37,8 @@ def from_file(row: Mapping[str, Any], kind: type[ServiceDefinition | CheckDefini
 
     Multiple ``check`` blocks become the list ``Checks``.
     """
-    fields, token = {}, ""
+    fields = {}
+    token = ""
     for key, value in row.items():
         if key.lower() == "token":
             token = str(value or "")

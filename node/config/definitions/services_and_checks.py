@@ -370,7 +370,8 @@ def sidecar_of(service: ServiceDefinition, port: int, node_address: str) -> Serv
         or service.port
         or default_port(service.ports),
     )
-    address, port = sidecar.address or bare_host(service.address) or "", sidecar.port or port
+    address = sidecar.address or bare_host(service.address) or ""
+    port = sidecar.port or port
     checks = sidecar.given_checks()
     if not checks:
         checks = (

@@ -22,7 +22,8 @@ def stored_entry(body: Mapping[str, Any]) -> tuple[str, str, dict[str, Any]]:
 
     An entry of an unknown kind is returned unchanged.
     """
-    kind, name = _string_field(body, "kind"), _string_field(body, "name")
+    kind = _string_field(body, "kind")
+    name = _string_field(body, "name")
     if not kind:
         raise ValueError("Payload does not contain a Kind key at the top level")
     if not name and kind in KINDS:

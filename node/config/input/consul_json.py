@@ -154,7 +154,8 @@ def without_blocks(value: Any, hint: Any) -> Any:
 
     Source: ``HookWeakDecodeFromSlice`` in Consul's ``lib/decode``.
     """
-    origin, arguments = get_origin(hint), get_args(hint)
+    origin = get_origin(hint)
+    arguments = get_args(hint)
     if origin in (types.UnionType, Union):
         return without_blocks(value, next((argument for argument in arguments if argument is not type(None)), Any))
     if origin in (list, tuple) and _is_struct(arguments[0]) and isinstance(value, list | dict):
@@ -219,7 +220,8 @@ def _conform(value: Any, hint: Any, depth: int, problems: list[str]) -> Any:
     """
     if depth > _MAX_DEPTH:
         raise BadJson("nested too deeply")
-    origin, arguments = get_origin(hint), get_args(hint)
+    origin = get_origin(hint)
+    arguments = get_args(hint)
     if origin is Annotated:
         return _normalize_value(value, hint.__metadata__)
     if origin in (types.UnionType, Union):
@@ -256,12 +258,14 @@ def _normalize_value(value: Any, metadata: tuple[Any, ...]) -> Any:
 def _conform_struct(
     value: dict[Any, Any], kind: type[msgspec.Struct], depth: int, problems: list[str]
 ) -> dict[str, Any]:
-    fields, text_fields = _fields(kind), getattr(kind, "text_fields", {})
+    fields = _fields(kind)
+    text_fields = getattr(kind, "text_fields", {})
     result: dict[str, Any] = {}
     for key, item in value.items():
         entry = fields.get(_fold(str(key)))
         if entry is not None and isinstance(item, str) and entry[0] in text_fields and not item.isdecimal():
-            entry, item = fields[_fold(text_fields[entry[0]])], item or None
+            entry = fields[_fold(text_fields[entry[0]])]
+            item = item or None
         if entry is None:
             if _fold(str(key)) in getattr(kind, "internal", ()) and is_neutral(item):
                 continue  # Lictor's own programs send complete structs
@@ -289,7 +293,8 @@ class _BadValue(ValueError):
 
     def __init__(self, at: str, text: str) -> None:
         super().__init__(f"{at.lstrip('.')}: {text}")
-        self.at, self.text = at, text
+        self.at = at
+        self.text = text
 
 
 def _conform_at(at: str, value: Any, hint: Any, depth: int, problems: list[str]) -> Any:
@@ -342,7 +347,8 @@ def _always(_: Any) -> bool:
 
 def _exact(hint: Any, within: tuple[Any, ...]) -> _Exact | None:
     """Walk the type as `_conform` does; None if there are no keys to check."""
-    origin, arguments = get_origin(hint), get_args(hint)
+    origin = get_origin(hint)
+    arguments = get_args(hint)
     if origin is Annotated:
         if DURATION in hint.__metadata__:
             raise _NeedsConversion

@@ -78,7 +78,8 @@ class ConsulFallback:
         self._default_token = ANONYMOUS_NAME if acl_enabled else ""
         self._http = HttpClient({FORWARDED_HEADER: "1"}, connections_max=0)
         self._datacenters: list[str] | None = None
-        self._listed_at, self._list_error = -math.inf, ""
+        self._listed_at = -math.inf
+        self._list_error = ""
         self._listing: asyncio.Task[Any] | None = None
         self._tasks = Tasks("consul fallback")
 
@@ -185,7 +186,8 @@ class ConsulFallback:
         self, datacenter: str, path: str, token: str, kind: type[T], mode: ReadMode = "default"
     ) -> T | None:
         query = ({"dc": datacenter} if datacenter else {}) | ({} if mode == "default" else {mode: ""})
-        target, headers = f"{path}?{urlencode(query)}", self.token_header(token)
+        target = f"{path}?{urlencode(query)}"
+        headers = self.token_header(token)
         response = await self.request(datacenter, "GET", target, headers, b"", LOOKUP_TIMEOUT_S)
         # Consul 1.7 responds with 500 if the query does not exist in a remote datacenter.
         if (response.status == 404 and datacenter) or (

@@ -91,7 +91,8 @@ def batches(changes: Objects, bytes_max: int) -> Iterator[tuple[ObjectChange, ..
         change = as_change(key, changes[key])
         if batch and size + size_of(change) > bytes_max:
             yield tuple(batch)
-            batch, size = [], 0
+            batch = []
+            size = 0
         batch.append(change)
         size += size_of(change)
     if batch:

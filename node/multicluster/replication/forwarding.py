@@ -28,7 +28,9 @@ class WriteForwarder:
     """Runs on the server that receives a write, which need not be the leader."""
 
     def __init__(self, local: LocalDatacenter, links: Links, sealing: Sealing) -> None:
-        self._local, self._links, self._sealing = local, links, sealing
+        self._local = local
+        self._links = links
+        self._sealing = sealing
 
     def may_forward(self, command_name: str) -> bool:
         """Whether commands of this name must be offered to `forward`."""
@@ -38,7 +40,8 @@ class WriteForwarder:
         self, encoded: msgspec.Raw, request_id: str, token: str, timeout_s: float, caller: Caller | None = None
     ) -> ApplyReply | None:
         """Apply a command in the primary; return None if it belongs in this datacenter. Raises NodeError."""
-        local, command = self._local, global_writes.decode_write(encoded)
+        local = self._local
+        command = global_writes.decode_write(encoded)
         await local.catch_up()
         if not global_writes.is_global_write(local.store, command):
             return None

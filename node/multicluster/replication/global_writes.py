@@ -71,7 +71,8 @@ def is_global_write(store: Store, command: Any) -> bool:
 def require_no_local_token(store: Store, command: Any) -> None:
     """In a secondary: reject a global token that would replace a local one when it replicates. Raises Refused."""
     if isinstance(command, c.UpsertToken):
-        token, tokens = command.token, store.tokens
+        token = command.token
+        tokens = store.tokens
         others = {
             "AccessorID": tokens.rows.get(token.accessor_id),
             "SecretID": tokens.by_secret_hash.get(token.secret_hash),
@@ -141,7 +142,8 @@ def _map_conditions(command: Any, change: Callable[[Any, int], int]) -> Any:
 
 def _version(store: Store, command: Any) -> tuple[int, bytes]:
     """Return the ModifyIndex and the fingerprint of the object that a command changes."""
-    index, content = 0, None
+    index = 0
+    content = None
     if isinstance(command, c.SetConfigEntry | c.DeleteConfigEntry):
         if (entry := config_entries.get(store, command.kind, command.name).value) is not None:
             index = entry["ModifyIndex"]

@@ -33,7 +33,8 @@ class LocalDatacenter:
     """Reads and writes this datacenter's replication state."""
 
     def __init__(self, config: ClusterConfig, backend: ServerBackend, token: Callable[[], str]) -> None:
-        self.name, self.configured_primary = config.datacenter.lower(), config.primary_datacenter.lower()
+        self.name = config.datacenter.lower()
+        self.configured_primary = config.primary_datacenter.lower()
         self.acl_enabled = config.acl_enabled
         self.backend = backend
         self.token = token

@@ -51,7 +51,10 @@ class Promotions:
         status: Callable[[], ReplicationStatus],
         tasks: Tasks,
     ) -> None:
-        self._local, self._links, self._require_trusted, self._status = local, links, require_trusted, status
+        self._local = local
+        self._links = links
+        self._require_trusted = require_trusted
+        self._status = status
         self._tasks = tasks
         self._promotion: asyncio.Task[Promotion | NodeError] | None = None
         self._awaited_until = 0.0
@@ -107,7 +110,8 @@ class Promotions:
         await local.catch_up()
         before = local.state
         previous = before.primary.datacenter if before.is_secondary else ""
-        handed_over, status = False, self._status()
+        handed_over = False
+        status = self._status()
         if previous:
             self._require_eligible(before)
             handed_over = await self._take_over(before, is_blocked=status["ConflictCount"] > 0)
@@ -142,7 +146,8 @@ class Promotions:
 
     async def _take_over(self, before: ReplicationState, *, is_blocked: bool) -> bool:
         """Become the primary; return whether the previous one handed over. A blocked secondary keeps its copy."""
-        local, previous = self._local, before.primary.datacenter
+        local = self._local
+        previous = before.primary.datacenter
         responses = await self._announce(wait_for=previous)
         known = {name: primary for name, primary in responses.items() if primary is not None}
         if not local.state.is_secondary:
@@ -171,7 +176,8 @@ class Promotions:
 
         ``wait_for``: a primary that is waited for as long as its link is up.
         """
-        names, current = self._links.datacenters(), self._local.state.primary
+        names = self._links.datacenters()
+        current = self._local.state.primary
         responses = await asyncio.gather(*(self._send(name, current, waits=name == wait_for) for name in names))
         for name, primary in zip(names, responses, strict=True):
             if primary is not None and self._should_follow(self._local.state, primary):
@@ -200,7 +206,8 @@ class Promotions:
     def _should_follow(self, state: ReplicationState, primary: Primary) -> bool:
         """Whether to follow a primary. An announcement never promotes this datacenter, which may be missing
         changes."""
-        name, local = primary.datacenter, self._local
+        name = primary.datacenter
+        local = self._local
         lacks_acls = local.acl_enabled and self._links.acl_enabled(name) is False  # anyone can promote it
         is_eligible = not (name == local.name or self._links.was_removed(name) or lacks_acls)
         return is_eligible and roles.should_follow(state.primary, primary, self._members())
@@ -238,7 +245,8 @@ async def _ask_primary(name: str, send: Callable[[float], Awaitable[Primary]]) -
     ``send`` takes a timeout. Raises Refused if the link stays up, but there is no response.
     """
     loop = asyncio.get_running_loop()
-    deadline, down_until = loop.time() + RESPONSE_TIMEOUT_S, None
+    deadline = loop.time() + RESPONSE_TIMEOUT_S
+    down_until = None
     while (remaining_s := deadline - loop.time()) > 0:
         try:
             return await send(remaining_s)
@@ -266,12 +274,14 @@ async def _handover_completes(
     Return False if it keeps failing, or another datacenter is promoted. Raises NoLeader if this server stops leading.
     """
     loop = asyncio.get_running_loop()
-    last_error, give_up_at = status()["LastError"], None
+    last_error = status()["LastError"]
+    give_up_at = None
     while not await local.wait_until(lambda state: state.primary != previous, POLL_S):
         if not local.backend.replica.is_leader:
             raise NoLeader
         if (error := status()["LastError"]) != last_error:
-            last_error, give_up_at = error, give_up_at or loop.time() + FAILING_S
+            last_error = error
+            give_up_at = give_up_at or loop.time() + FAILING_S
             if loop.time() >= give_up_at:
                 return False
     return not local.state.is_secondary

@@ -61,7 +61,10 @@ class Replicator:
 
         ``replace``: whether the first attempt may overwrite global objects that were written in this datacenter.
         """
-        self._local, self._links, self._sealing, self._write = local, links, sealing, write
+        self._local = local
+        self._links = links
+        self._sealing = sealing
+        self._write = write
         self._batch_bytes_max = min(BATCH_BYTES_MAX, command_bytes_max // 2)
         self._replace = replace
         self._has_read_all = False
@@ -88,7 +91,8 @@ class Replicator:
             await asyncio.sleep(pause_s)
 
     async def _attempt(self) -> None:
-        local, progress = self._local, self.progress
+        local = self._local
+        progress = self.progress
         self._has_read_all = False
         await local.catch_up()
         state = local.state
@@ -119,8 +123,11 @@ class Replicator:
             await self._store(state, changes, update.index, read_at)
         if progress.is_failing or not progress.last_success:
             log.info("replication: up to date with the primary datacenter %s", source)
-        progress.index, self._synced_on = update.index, connection
-        progress.last_success, progress.is_failing, progress.conflicts = read_at, False, []
+        progress.index = update.index
+        self._synced_on = connection
+        progress.last_success = read_at
+        progress.is_failing = False
+        progress.conflicts = []
         if is_handover:
             promoted = roles.promoted(local.state, update.primary, update.index)
             await self._apply(SetReplicationState(promoted, local.state.modify_index))
@@ -130,7 +137,8 @@ class Replicator:
         local = self._local
         since = self.progress.index if connection is self._synced_on and not state.is_switching else 0
         wait_s = POLL_WAIT_S if since and not self.progress.is_failing else 0.0
-        self.progress.is_recovering, read_at = self.progress.is_link_down, ""
+        self.progress.is_recovering = self.progress.is_link_down
+        read_at = ""
 
         async def get_page(request: ChangesRequest) -> Page:
             nonlocal read_at
@@ -212,13 +220,17 @@ class Replicator:
             raise _StateChanged
 
     def _record_error(self, error: Exception) -> None:
-        progress, message = self.progress, str(error)
+        progress = self.progress
+        message = str(error)
         is_link_down = isinstance(error, NoPath)  # its message names whichever server failed last
         is_repeated = message == progress.error_message or (is_link_down and progress.is_link_down)
-        progress.is_link_down, progress.is_recovering = is_link_down, False
+        progress.is_link_down = is_link_down
+        progress.is_recovering = False
         if not (progress.is_failing and is_repeated):
             log.warning("replication: cannot replicate from %s: %s", self._local.state.primary.datacenter, message)
-        progress.last_error, progress.error_message, progress.is_failing = timestamp(), message, True
+        progress.last_error = timestamp()
+        progress.error_message = message
+        progress.is_failing = True
 
 
 def _not_promoted_error(state: ReplicationState) -> Busy:

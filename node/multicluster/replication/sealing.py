@@ -32,7 +32,8 @@ class Sealing:
     """Converts the secrets of global objects, and of commands that write them. Other values pass unchanged."""
 
     def __init__(self, secrets: TokenSecrets, keys: GatewayKeys) -> None:
-        self._secrets, self._keys = secrets, keys
+        self._secrets = secrets
+        self._keys = keys
 
     def unseal(self, value: Any) -> Any:
         """Return a value with its secrets in plain text."""

@@ -61,8 +61,12 @@ class Replication:
         tokens: TokenResolver | None,
         write_as_leader: Callable[[Command], Awaitable[ApplyReply]],
     ) -> None:
-        self.local, replica = local, local.backend.replica
-        self._links, self._sealing, self._tokens, self._write_as_leader = links, sealing, tokens, write_as_leader
+        self.local = local
+        replica = local.backend.replica
+        self._links = links
+        self._sealing = sealing
+        self._tokens = tokens
+        self._write_as_leader = write_as_leader
         self._command_bytes_max = config.limits.command_bytes_max
         self._progress = Progress()
         self._earlier_success = ""
@@ -137,7 +141,8 @@ class Replication:
                 current = (local.state.primary.rank, local.store) if is_active else None
                 if current != self._running_for:
                     self._log_promotion()
-                    previous, self._running_for = self._running_for, current
+                    previous = self._running_for
+                    self._running_for = current
                     self._restart()
                     if previous is None or previous[1] is not local.store or not local.state.is_secondary:
                         self._earlier_success = ""
@@ -156,7 +161,8 @@ class Replication:
         for task in self._leader_tasks:
             task.cancel()
         self._earlier_success = self._progress.last_success or self._earlier_success
-        self._leader_tasks, self._progress = [], Progress()
+        self._progress = Progress()
+        self._leader_tasks = []
         if self._running_for is None:
             return
         self._leader_tasks.append(
@@ -183,11 +189,13 @@ class Replication:
 
     def status(self) -> rpcs.ReplicationStatus:
         """Return the status as this server knows it; only the leader knows the progress."""
-        state, progress = self.local.state, self._progress
+        state = self.local.state
+        progress = self._progress
         if self._running_for is not None and self._running_for[0] != state.primary.rank:
             progress = Progress()  # that of the previous primary, whose tasks are about to be replaced
         last_success = self._progress.last_success or self._earlier_success or state.synced_at
-        phase, age_ms = _phase(state, progress), _age_ms(last_success)
+        phase = _phase(state, progress)
+        age_ms = _age_ms(last_success)
         is_current = phase == rpcs.REPLICATING and (age_ms or 0) < OVERDUE_S * 1000
         return {
             "State": phase,
@@ -211,8 +219,10 @@ class Replication:
             async with asyncio.timeout(STATUS_TIMEOUT_S):
                 return await call_operator(self.local.backend, rpcs.GetLeaderReplicationStatus())
         except (NodeError, TimeoutError):
-            status, leader = self.status(), self.local.backend.replica.leader
-            status["State"], status["LastErrorMessage"] = rpcs.FAILING, "the secondary datacenter has no leader"
+            status = self.status()
+            leader = self.local.backend.replica.leader
+            status["State"] = rpcs.FAILING
+            status["LastErrorMessage"] = "the secondary datacenter has no leader"
             if leader is not None:
                 status["LastErrorMessage"] = (
                     f"its leader {leader} runs a release older than 0.4.0, or does not respond"

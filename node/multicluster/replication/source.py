@@ -35,7 +35,9 @@ class Source:
     """Handles the calls of secondaries, on any server. ``tokens`` is None if ACLs are disabled."""
 
     def __init__(self, local: LocalDatacenter, sealing: Sealing, tokens: TokenResolver | None) -> None:
-        self._local, self._sealing, self._tokens = local, sealing, tokens
+        self._local = local
+        self._sealing = sealing
+        self._tokens = tokens
 
     async def require_trusted(self, caller: str, token: str) -> None:
         """Reject a datacenter that is linked, but that this one has not agreed to share its tokens with."""
@@ -56,7 +58,9 @@ class Source:
 
     async def changes(self, caller: str, body: bytes) -> bytes:
         """Return a page of global objects, after waiting for a change if there is none."""
-        request, local, arrived_at = decode(body, ChangesRequest), self._local, time.monotonic()
+        request = decode(body, ChangesRequest)
+        local = self._local
+        arrived_at = time.monotonic()
         if request.acl_enabled != local.acl_enabled:
             enabled, disabled = (caller, local.name) if request.acl_enabled else (local.name, caller)
             raise Refused(f"ACLs are enabled in {enabled} but not in {disabled}: enable them in both, or in neither")
@@ -89,7 +93,8 @@ class Source:
         return {key for key in keys if key > request.after and diff.bucket_of(key) in request.buckets}
 
     def _page(self, keys: list[ObjectKey], waited_s: float) -> Page:
-        local, store = self._local, self._local.store
+        local = self._local
+        store = self._local.store
         changes: list[ObjectChange] = []
         size = 0
         for key in keys:
@@ -101,7 +106,8 @@ class Source:
 
     async def write(self, caller: str, body: bytes) -> bytes:
         """Authorize and apply a forwarded write."""
-        request, local = decode(body, WriteRequest), self._local
+        request = decode(body, WriteRequest)
+        local = self._local
         command = global_writes.decode_write(request.command)
         await local.catch_up()
         if local.state.is_secondary or request.cluster != local.cluster_id:

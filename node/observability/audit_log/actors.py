@@ -50,7 +50,9 @@ class Actors:
     """One server's view of who is calling."""
 
     def __init__(self, store: Callable[[], Store], node: str, *, enabled: bool, has_acls: bool) -> None:
-        self.store, self._enabled, self._has_acls = store, enabled, has_acls
+        self.store = store
+        self._enabled = enabled
+        self._has_acls = has_acls
         self._own = Caller(SERVER, node)
         self._encoded: dict[Caller, tuple[str, Any, str]] = {}
         """By caller: the hash of its token, the token's row, and the actor in JSON."""
@@ -83,9 +85,13 @@ class Actors:
 
     def actor(self, caller: Caller | None) -> Actor:
         """Return a caller with the identity of its token."""
-        caller, store = caller or self._own, self.store()
-        accessor_id, description, datacenter = "", "", caller.datacenter
-        method, identity = "", ""
+        caller = caller or self._own
+        store = self.store()
+        accessor_id = ""
+        description = ""
+        datacenter = caller.datacenter
+        method = ""
+        identity = ""
         if caller.origin == REPLICATION and (state := replication_state(store)) is not None:
             datacenter = state.primary.datacenter
         if self._has_acls and (secret_hash := lookup_key(caller.token)):
@@ -94,9 +100,11 @@ class Actors:
             if row and has_secret_accessor(store, row):
                 accessor_id = HIDDEN
             if row and row.auth_method:
-                method, identity = row.auth_method, str(row.document.get(LOGIN_IDENTITY, ""))
+                method = row.auth_method
+                identity = str(row.document.get(LOGIN_IDENTITY, ""))
         elif self._has_acls and caller.origin == API:
-            accessor_id, description = ANONYMOUS_ID, "anonymous"
+            accessor_id = ANONYMOUS_ID
+            description = "anonymous"
         description = public_text(description, lambda _: "…")[:DESCRIPTION_CHARS_MAX]
         return Actor(
             caller.origin, accessor_id, description, caller.node, caller.address, datacenter, method, identity
@@ -106,7 +114,8 @@ class Actors:
         """On the leader: return the actor of a write for its envelope; empty if no server would record it."""
         if not self.is_needed:
             return ""
-        caller, tokens = caller or self._own, self.store().tokens.by_secret_hash
+        caller = caller or self._own
+        tokens = self.store().tokens.by_secret_hash
         cached = self._encoded.get(caller)
         if cached is None or tokens.get(cached[0]) is not cached[1] or caller.origin == REPLICATION:
             if len(self._encoded) >= CACHE_SIZE:

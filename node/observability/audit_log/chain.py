@@ -20,7 +20,9 @@ from node.host.files import write_private
 from node.host.log_files import LogFile, RotatedFile, rotated_files
 from raftstate.clock import utc_now
 
-NEW, ROTATED, MISSING = "new", "rotated", "missing"
+NEW = "new"
+ROTATED = "rotated"
+MISSING = "missing"
 """Why a file was started: without a predecessor, after a rotation, or because another program removed it."""
 HASH_CHARS = 32
 LINK_BYTES = len(',"Previous":""}') + HASH_CHARS
@@ -85,10 +87,12 @@ class View(msgspec.Struct, frozen=True):
 
 def blocks_backwards(file: BinaryIO, size: int) -> Iterator[bytes]:
     """Yield a file in blocks of whole lines, the last block first. A last line without its newline is left out."""
-    rest, is_last = b"", True
+    rest = b""
+    is_last = True
     while size > 0:
         start = max(0, size - max(BLOCK_BYTES, len(rest)))
-        block, size = os.pread(file.fileno(), size - start, start) + rest, start
+        block = os.pread(file.fileno(), size - start, start) + rest
+        size = start
         if is_last:
             block = block[: block.rfind(b"\n") + 1]
             is_last = not block
@@ -102,22 +106,30 @@ class Chain:
     """One of a server's two logs. Only one thread may use it."""
 
     def __init__(self, settings: LogFile, position_file: Path, name: str) -> None:
-        self._settings, self._path, self._position_file = settings, Path(settings.path), position_file
+        self._settings = settings
+        self._path = Path(settings.path)
+        self._position_file = position_file
         self._file: RotatedFile | None = None
-        self.position = self._saved = Position(name=name)
+        self.position = Position(name=name)
+        self._saved = self.position
         self.is_new = False
         """Whether it has no line yet."""
-        self._start_reason, self._size = MISSING, -1
+        self._start_reason = MISSING
+        self._size = -1
 
     def open(self) -> None:
         """Find the end of the chain, unless that has been done."""
         if self._file is not None:
             return
-        self.is_new, self._start_reason = True, NEW
+        self.is_new = True
+        self._start_reason = NEW
         with suppress(FileNotFoundError, ValueError):
             saved = msgspec.json.decode(self._position_file.read_bytes(), type=Position)
             if saved.name == self.position.name:
-                self.position, self._saved, self.is_new, self._start_reason = saved, saved, False, MISSING
+                self.position = saved
+                self._saved = saved
+                self.is_new = False
+                self._start_reason = MISSING
         file = RotatedFile(self._settings, 0o600)
         try:
             file.reopen_if_rotated()
@@ -138,7 +150,8 @@ class Chain:
         try:
             blocks = (block for _, content, size in view.files() for block in blocks_backwards(content, size))
             line = next(blocks, b"\n")[:-1].rpartition(b"\n")[2]
-            last, saved = parse(line), self.position
+            last = parse(line)
+            saved = self.position
             if last is None or not (saved.head in (hash_of(line), last.previous) or last.index > saved.index):
                 return
             self.position = Position(max(last.index, saved.index), hash_of(line), saved.last_gap, saved.name)
@@ -153,9 +166,11 @@ class Chain:
 
     def append(self, records: list[Record], first_index: int, index: int) -> None:
         """Write all of the records after ``first_index`` or none, and advance the position to ``index``."""
-        file, position = self._file, self.position
+        file = self._file
+        position = self.position
         assert file is not None
-        head, last_gap = position.head, position.last_gap
+        head = position.head
+        last_gap = position.last_gap
         if records or (self.is_new and index):
             if file.is_due():
                 file.sync()
@@ -174,7 +189,9 @@ class Chain:
                     last_gap = record
             lines.append(b"")
             file.write_all(data := b"\n".join(lines))
-            self.is_new, self._start_reason, self._size = False, MISSING, size + len(data)
+            self.is_new = False
+            self._start_reason = MISSING
+            self._size = size + len(data)
         self.position = Position(index, head, last_gap, position.name)
 
     def _ends_with_newline(self, size: int) -> bool:

@@ -18,7 +18,8 @@ from node.observability.audit_log.service import AuditLog
 from node.observability.audit_log.verification import BUCKET_SIZE, PROBLEMS_MAX, describe, differing
 
 T = TypeVar("T")
-STATUS_TIMEOUT_S, BUCKETS_PER_SCAN = 1.0, 64
+STATUS_TIMEOUT_S = 1.0
+BUCKETS_PER_SCAN = 64
 
 
 class ClusterAuditLog:
@@ -32,7 +33,10 @@ class ClusterAuditLog:
         names: Callable[[], dict[str, str]],
     ) -> None:
         """``other_servers`` returns Raft IDs and addresses, and ``names`` the node names by Raft ID."""
-        self._local, self._call_server, self._other_servers, self._names = local, call_server, other_servers, names
+        self._local = local
+        self._call_server = call_server
+        self._other_servers = other_servers
+        self._names = names
 
     async def _ask_all(
         self,
@@ -43,7 +47,8 @@ class ClusterAuditLog:
         empty: Callable[[ServerStatus], T],
     ) -> list[T]:
         """Return each server's result, or ``empty`` with the reason why it has none."""
-        body, names = encode(OperatorRequest(rpc.spec.name, encode_rpc(rpc), forwarded=True)), self._names()
+        body = encode(OperatorRequest(rpc.spec.name, encode_rpc(rpc), forwarded=True))
+        names = self._names()
 
         async def other(id: str, address: str) -> T:
             return msgspec.msgpack.decode(await self._call_server(id, address, body, timeout_s), type=kind)
@@ -78,7 +83,8 @@ class ClusterAuditLog:
         if query.local:
             return await self._local.list_records(query)
         timeout_s = query.timeout_s or 0.9 * rpcs.LIST_TIMEOUT_S
-        own, rpc = self._local.list_records(query), msgspec.structs.replace(query, local=True)
+        own = self._local.list_records(query)
+        rpc = msgspec.structs.replace(query, local=True)
         listings = await self._ask_all(own, rpc, Listing, timeout_s, lambda status: Listing(servers=[status]))
         return merge(sorted(listings, key=lambda listing: listing.servers[0].server), query.limit)
 
@@ -91,7 +97,8 @@ class ClusterAuditLog:
         buckets = [bucket for bucket, _ in differing(servers, BUCKET_SIZE)]
         differences: list[str] = []
         while buckets and len(differences) < PROBLEMS_MAX:
-            servers, buckets = await self._scan(tuple(buckets[:BUCKETS_PER_SCAN])), buckets[BUCKETS_PER_SCAN:]
+            servers = await self._scan(tuple(buckets[:BUCKETS_PER_SCAN]))
+            buckets = buckets[BUCKETS_PER_SCAN:]
             problems += _unchecked(servers)
             differences += (describe(*difference) for difference in differing(servers, 1))
         problems = list(dict.fromkeys(problems + differences[:PROBLEMS_MAX]))

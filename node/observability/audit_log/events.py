@@ -26,7 +26,9 @@ from raftstate.acl import WRITE
 from raftstate.clock import utc_now
 from raftstate.model.rows.cluster_keys import query_secret_name
 
-PER_NODE_MAX, NAMES_MAX, TEXT_CHARS_MAX = 600, 20, 500
+PER_NODE_MAX = 600
+NAMES_MAX = 20
+TEXT_CHARS_MAX = 500
 _TYPES = {
     Login.spec.name: types.LOGIN,
     LoginCallback.spec.name: types.LOGIN,
@@ -56,8 +58,10 @@ class Events:
     """One server's events. ``put`` queues a record; it is None if the audit log is off."""
 
     def __init__(self, actors: Actors, put: Callable[[Record], None] | None) -> None:
-        self.actors, self._put = actors, put
-        self._by_client, self._by_node = SourceLimit(PER_CLIENT_MAX), SourceLimit(PER_NODE_MAX)
+        self.actors = actors
+        self._put = put
+        self._by_client = SourceLimit(PER_CLIENT_MAX)
+        self._by_node = SourceLimit(PER_NODE_MAX)
         self._key_reads = SourceLimit(PER_NODE_MAX)
 
     def _record(self, type: str, caller: Caller | None, action: str, outcome: str = OK, **fields: Any) -> None:

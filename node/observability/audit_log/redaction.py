@@ -19,7 +19,9 @@ import msgspec
 from raftstate.model.levels import LEVEL
 from raftstate.model.values.private_keys import redacted
 
-HIDDEN, HASH_PREFIX, HASH_CHARS = "<hidden>", "hash:", 16
+HIDDEN = "<hidden>"
+HASH_PREFIX = "hash:"
+HASH_CHARS = 16
 PUBLIC_TEXTS = frozenset(
     """
     ALPN AccessorID AclDefaultPolicy Action Active Address Addresses Algorithm Allow AllowHeaders AllowMethods

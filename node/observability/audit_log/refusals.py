@@ -20,9 +20,14 @@ from raftstate.model.reason_codes import TOKEN_NOT_FOUND
 
 log = logging.getLogger("lictor.audit_log")
 
-WINDOW_S, PER_CLIENT_MAX, SOURCES_MAX, TOKENS_MAX = 60.0, 30, 100, 10
+WINDOW_S = 60.0
+PER_CLIENT_MAX = 30
+SOURCES_MAX = 100
+TOKENS_MAX = 10
 _INVALID_TOKEN = "\0"  # noqa: S105 - stands for all tokens that do not exist
-QUEUE_MAX, BATCH_MAX, RETRY_S = 5000, 100, 1.0
+QUEUE_MAX = 5000
+BATCH_MAX = 100
+RETRY_S = 1.0
 
 
 class SourceLimit:
@@ -33,7 +38,8 @@ class SourceLimit:
     """
 
     def __init__(self, records_max: int, clock: Callable[[], float] = time.monotonic) -> None:
-        self._records_max, self._clock = records_max, clock
+        self._records_max = records_max
+        self._clock = clock
         self._counts: dict[Caller, dict[Caller, int]] = {}
         """By source, and then by caller."""
         self._ends_at = 0.0
@@ -50,18 +56,21 @@ class SourceLimit:
             caller = replace(caller, token=_INVALID_TOKEN)
         source = replace(caller, origin=UNKNOWN, token="")
         if source not in self._counts and len(self._counts) >= SOURCES_MAX:
-            source = caller = Caller(UNKNOWN)
+            source = Caller(UNKNOWN)
+            caller = source
         counts = self._counts.setdefault(source, {})
         if caller not in counts and len(counts) >= TOKENS_MAX:
             caller = source
-        counts[caller] = count = counts.get(caller, 0) + 1
+        count = counts.get(caller, 0) + 1
+        counts[caller] = count
         return count <= self._records_max
 
     def expire(self) -> dict[Caller, int]:
         """If the minute is over, start another, and return how many records of each caller were not admitted."""
         if self._clock() < self._ends_at:
             return {}
-        counts, self._counts = [item for source in self._counts.values() for item in source.items()], {}
+        counts = [item for source in self._counts.values() for item in source.items()]
+        self._counts = {}
         return {caller: count - self._records_max for caller, count in counts if count > self._records_max}
 
 
@@ -69,7 +78,8 @@ class RefusalReports:
     """Sends the requests that this node's HTTP API has denied to a server, without delaying the response."""
 
     def __init__(self, backend: Reads) -> None:
-        self._backend, self._limit = backend, SourceLimit(PER_CLIENT_MAX)
+        self._backend = backend
+        self._limit = SourceLimit(PER_CLIENT_MAX)
         self._queue: list[Refusal] = []
         self._lost = 0
         self._wake = asyncio.Event()

@@ -17,7 +17,9 @@ from node.backend.protocol.audit_log_rpcs import RESTORE, START, WRITE, Actor, L
 from node.observability.audit_log.chain import NEW, View, blocks_backwards, parse
 from node.observability.audit_log.objects import entry_of
 
-BYTES_MAX, SEARCH_S, PAUSE_S = 16 * 1024 * 1024, 15.0, 0.001
+BYTES_MAX = 16 * 1024 * 1024
+SEARCH_S = 15.0
+PAUSE_S = 0.001
 DISORDER_S = 600.0
 """How far a record's time may be behind that of an earlier line, because clocks differ and reports are delayed."""
 _ENTRY = "service-intentions/"
@@ -48,7 +50,8 @@ def search(view: View, query: ListAuditLog) -> Listing:
     if query.objects or query.prefix:
         needles.append(_RESTORE)
     records: list[Record] = []
-    size, deadline = 0, time.monotonic() + SEARCH_S
+    size = 0
+    deadline = time.monotonic() + SEARCH_S
     with closing(view), closing(_blocks(view)) as blocks:
         for block in blocks:
             if time.monotonic() > deadline:
@@ -96,7 +99,8 @@ def _match(record: Record | None, query: ListAuditLog, entries: set[str]) -> Rec
         is_related = (not query.exact and entry_of(id) in query.objects) or (is_attempt and id in entries)
         return id.startswith(query.prefix) and (not query.objects or id in query.objects or is_related)
 
-    record.changes, record.previous = [change for change in record.changes if is_wanted(change.object)], ""
+    record.changes = [change for change in record.changes if is_wanted(change.object)]
+    record.previous = ""
     record.objects = tuple(id for id in record.objects if is_wanted(id, is_attempt=True))
     return record if record.changes or record.objects or record.type == RESTORE or is_wanted("") else None
 
@@ -113,7 +117,9 @@ def _is_actor(actor: Actor | None, text: str) -> bool:
 def merge(listings: Iterable[Listing], limit: int) -> Listing:
     """Combine listings. A write appears once, so one server's gap is filled by the others."""
     unique: dict[object, Record] = {}
-    servers, more, complete_after = [], False, 0.0
+    servers = []
+    more = False
+    complete_after = 0.0
     for listing in listings:
         servers += listing.servers
         for record in listing.records:

@@ -41,7 +41,9 @@ from raftstate.state.store import Store
 
 log = logging.getLogger("lictor.audit_log")
 
-KEY_BYTES, RETRY_S, CHECK_S = 32, 0.25, 2.0
+KEY_BYTES = 32
+RETRY_S = 0.25
+CHECK_S = 2.0
 T = TypeVar("T")
 
 
@@ -49,7 +51,9 @@ class AuditLog:
     """If the audit log is off, this only names the actors of writes for the servers that have it on."""
 
     def __init__(self, config: ClusterConfig, node: NodeConfig, store: Callable[[], Store]) -> None:
-        settings, self.name, self._store = config.audit_log, node.name, store
+        settings = config.audit_log
+        self.name = node.name
+        self._store = store
         path = node.data_dir / settings.path
         if settings.path.endswith("/") or os.path.isdir(path):
             path /= "audit.json"
@@ -66,7 +70,8 @@ class AuditLog:
         actors = Actors(store, node.name, enabled=self.enabled, has_acls=config.acl_enabled)
         self.events = Events(actors, self._events.put if self.enabled else None)
         self.observer = self if self.enabled else None
-        self._searching, self._checking = WorkerThread("audit-log-search"), WorkerThread("audit-log-check")
+        self._searching = WorkerThread("audit-log-search")
+        self._checking = WorkerThread("audit-log-check")
         self._tasks = Tasks("audit log")
 
     def start(self) -> None:
@@ -118,7 +123,8 @@ class AuditLog:
             return Digests(Scan(self.status()))
         writes = await self._read(self._writes, self._checking, check, frozenset(request.buckets))
         events = await self._read(self._events, self._checking, check, ())
-        indexes, problems = (writes.first_index, writes.last_index), writes.problems + events.problems
+        indexes = (writes.first_index, writes.last_index)
+        problems = writes.problems + events.problems
         scan = Scan(self.status(), writes.records, events.records, *indexes, writes.gaps, problems, events.gaps)
         return Digests(scan, [(key, digest.digest()[:16]) for key, digest in writes.digests.items()])
 

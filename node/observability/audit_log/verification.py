@@ -20,7 +20,9 @@ from node.observability.audit_log.chain import LINK_BYTES, MISSING, Position, Vi
 from node.observability.audit_log.search import PAUSE_S, begins_chain
 from raftstate.model.values.wording import join_names
 
-BUCKET_SIZE, PROBLEMS_MAX, LINES_PER_PAUSE = 1024, 20, 500
+BUCKET_SIZE = 1024
+PROBLEMS_MAX = 20
+LINES_PER_PAUSE = 500
 
 
 class Checked(msgspec.Struct):
@@ -38,7 +40,9 @@ class Checked(msgspec.Struct):
 def check(view: View, buckets: Collection[int] = ()) -> Checked:
     """Read a chain, and close the view. With ``buckets``, digest each write in them. Raises OSError."""
     result = Checked(first_index=view.position.index + 1, last_index=view.position.index)
-    head, name, is_first = "", "", True
+    head = ""
+    name = ""
+    is_first = True
     with closing(view), closing(_lines(view)) as lines:
         for name, number, line in lines:
             if not number % LINES_PER_PAUSE:
@@ -50,7 +54,8 @@ def check(view: View, buckets: Collection[int] = ()) -> Checked:
             if record is None:
                 continue
             if is_first:
-                result.first_index, is_first = record.index + (record.type == START), False
+                result.first_index = record.index + (record.type == START)
+                is_first = False
             result.records += record.type not in (START, GAP)
             if record.type == GAP:
                 result.gaps.append(record)
@@ -97,7 +102,8 @@ def _lines(view: View) -> Generator[tuple[str, int, bytes], None, None]:
 
 def _covers(scan: Scan, first: int, last: int) -> bool:
     """Whether a server claims to have the writes at some index in a range."""
-    first, last = max(first, scan.first_index), min(last, scan.last_index)
+    first = max(first, scan.first_index)
+    last = min(last, scan.last_index)
     return first <= last and not any(gap.first_index <= first and last <= gap.index for gap in scan.gaps)
 
 

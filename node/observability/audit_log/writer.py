@@ -20,11 +20,15 @@ from proxy.net.jobs import rounds
 
 log = logging.getLogger("lictor.audit_log")
 
-QUEUE_BYTES_MAX, ITEM_BYTES = 128 * 1024 * 1024, 512
+QUEUE_BYTES_MAX = 128 * 1024 * 1024
+ITEM_BYTES = 512
 """The limit of the queue, and what an item takes in addition to its command."""
 BATCH_S = 0.2
 """Each hand-over to the thread costs as much CPU time as a hundred records."""
-SYNC_S, IDLE_S, STALLED_S, STOP_S = 1.0, 10.0, 10.0, 5.0
+SYNC_S = 1.0
+IDLE_S = 10.0
+STALLED_S = 10.0
+STOP_S = 5.0
 SNAPSHOT = "the server caught up from a snapshot"
 TOO_SLOW = "the records could not be written fast enough"
 
@@ -45,11 +49,15 @@ class Writer:
         self, chain: Chain, render: Callable[[Any, int], Record | None], applied_index: Callable[[], int] = int
     ) -> None:
         """``render`` gets an item and the last index that is accounted for. Events have no ``applied_index``."""
-        self.chain, self._render, self._applied_index = chain, render, applied_index
-        self._thread, self._wake = WorkerThread("audit-log"), asyncio.Event()
+        self.chain = chain
+        self._render = render
+        self._applied_index = applied_index
+        self._thread = WorkerThread("audit-log")
+        self._wake = asyncio.Event()
         self._items: list[Any] = []
         self._bytes = 0
-        self._busy_since, self._synced_at = math.inf, -math.inf
+        self._busy_since = math.inf
+        self._synced_at = -math.inf
         self._lost: Skipped | None = None
         """What failed to be written, until its gap has been."""
         self._error = ""
@@ -73,7 +81,8 @@ class Writer:
             return
         if type(items[-1]) is not Skipped:
             items.append(Skipped(TOO_SLOW))
-        items[-1].last_index, items[-1].count = self._applied_index(), items[-1].count + 1
+        items[-1].last_index = self._applied_index()
+        items[-1].count += 1
         self._dropped.add(1)
 
     async def run(self) -> None:
@@ -103,7 +112,10 @@ class Writer:
 
     def _in_thread(self, then: Callable[[], Any]) -> asyncio.Future[Any]:
         """Write the queued items, even if the caller is cancelled, and then call a function."""
-        items, self._items, self._bytes, applied_index = self._items, [], 0, self._applied_index()
+        applied_index = self._applied_index()
+        items = self._items
+        self._items = []
+        self._bytes = 0
         self._wake.clear()
 
         def work() -> Any:
@@ -113,7 +125,9 @@ class Writer:
         return asyncio.shield(self._thread.run(work))
 
     def _write(self, items: list[Any], applied_index: int) -> None:
-        chain, lost, records = self.chain, self._lost, None
+        chain = self.chain
+        lost = self._lost
+        records = None
         try:
             chain.open()
             records, first_index, index = self._records([lost, *items] if lost else items)
@@ -137,8 +151,10 @@ class Writer:
 
     def _records(self, items: list[Any]) -> tuple[list[Record], int, int]:
         """Return the records of items, the index after which they begin, and the last index."""
-        records, render = [], self._render
-        first_index = index = self.chain.position.index
+        records = []
+        render = self._render
+        first_index = self.chain.position.index
+        index = first_index
         for item in items:
             if type(item) is not Skipped:
                 if (record := render(item, index)) is not None:
@@ -147,10 +163,13 @@ class Writer:
             elif (last_index := item.last_index or index + item.count) <= index:
                 continue
             elif self.chain.is_new and not records and item.reason == SNAPSHOT:
-                first_index = index = last_index  # the log begins here
+                first_index = last_index
+                index = last_index  # the log begins here
             else:
                 gap = marker(last_index, GAP, item.reason)
-                gap.first_index, gap.omitted, index = index + 1, item.count, last_index
+                gap.first_index = index + 1
+                gap.omitted = item.count
+                index = last_index
                 records.append(gap)
         return records, first_index, index
 

@@ -169,11 +169,13 @@ class WriteRecords:
             return without_secrets(record, secrets)
         except Exception:  # a row that cannot be rendered must not hide its write, or those after it
             log.exception("audit log: the changes at index %d cannot be shown; please report this bug", index)
-            record.changes, record.reason = [], INTERNAL
+            record.changes = []
+            record.reason = INTERNAL
             return record
 
     def _add_changes(self, record: Record, command: Any, rows: list[Row]) -> None:
-        seen, changes = set(), []
+        seen = set()
+        changes = []
         for row in rows:
             table, key, old, new = row
             if table.name in _BOOKKEEPING and (table.name, type(command)) not in _ASSIGNMENTS:
@@ -184,12 +186,14 @@ class WriteRecords:
                     changes.append(change)
             seen.add((table, key))
         changes.sort(key=_ORDER)  # servers may visit rows in different orders
-        record.changes, record.omitted = changes[:CHANGES_MAX], max(0, len(changes) - CHANGES_MAX)
+        record.changes = changes[:CHANGES_MAX]
+        record.omitted = max(0, len(changes) - CHANGES_MAX)
 
     def _key_change(self, _: object, key: str, old: KVEntry | None, new: KVEntry | None) -> Change | None:
         if key.startswith(COORDINATES):
             return None
-        self._redactor.object = id = "key/" + key
+        id = "key/" + key
+        self._redactor.object = id
         return Change(id, None if old is None else self._entry(old), None if new is None else self._entry(new))
 
     def _entry(self, row: KVEntry) -> dict[str, Any]:
@@ -201,7 +205,8 @@ class WriteRecords:
         return fields
 
     def _change(self, table: Table[Any, Any], key: Any, old: Any, new: Any) -> Change | None:
-        kind, row = _kind(cast(type, type(table))), old if new is None else new
+        kind = _kind(cast(type, type(table)))
+        row = old if new is None else new
         before = self._fields(table, old, kind)
         after = self._fields(table, new, kind)
         if before is not None and after is not None:
@@ -260,11 +265,13 @@ def _without_changes(
     record.objects = targets(command)
     is_request = record.actor is not None and record.actor.origin in (API, UNKNOWN)
     if refusal is not None:
-        record.outcome, record.reason = FAILED, refusal.code
+        record.outcome = FAILED
+        record.reason = refusal.code
     elif rows or not is_request or _is_routine(command):
         return None
     elif type(command) is c.Txn and value["Errors"]:
-        record.outcome, record.reason = FAILED, "rolled-back"
+        record.outcome = FAILED
+        record.reason = "rolled-back"
     else:
         record.outcome = UNCHANGED
     return record

@@ -68,7 +68,8 @@ class ExternalServices:
 
     def service_of(self, row: Row) -> str:
         """Return the service that stands for a row's destination, linked to a gateway or not; empty if none does."""
-        host, port = row["Host"], row["Port"]
+        host = row["Host"]
+        port = row["Port"]
         if catalog_name := _catalog_name(host):
             return catalog_name
         if is_ip(host):
@@ -143,7 +144,8 @@ def learned_egress(
     registered ports of the `catalog_services`. ``earlier``: older rows, which are not learned but never diverted.
     """
     at_risk = {destination_of(row) for row in rows if row["Source"] in narrow}
-    external, learned = ExternalServices(entries), LearnedEgress()
+    external = ExternalServices(entries)
+    learned = LearnedEgress()
     created: dict[str, str] = {}
     links: dict[str, None] = {}
     for row in rows:
@@ -156,11 +158,12 @@ def learned_egress(
             continue
         if not service:
             names = _service_names(row)
-            service = created[destination_of(row)] = next(
+            service = next(
                 name
                 for name in names
                 if name not in taken and all(name != other for _, other in (*entries, *learned.entries))
             )
+            created[destination_of(row)] = service
             # TCP whatever proxy-defaults specifies, so that the app's own TLS passes through the gateway.
             destination = {"Addresses": [row["Host"]], "Port": row["Port"]}
             learned.entries[SERVICE_DEFAULTS.name, service] = {"Protocol": "tcp", "Destination": destination}
@@ -198,11 +201,13 @@ def egress_effects(
 
     ``running``: the terminating gateways that have a ready instance. ``narrow``: from `narrow_callers`.
     """
-    old, new = ExternalServices(before), ExternalServices(after)
+    old = ExternalServices(before)
+    new = ExternalServices(after)
     for row in rows:
         was_blocked = bool(row["Blocked"]) and row["BlockedBy"] == MESH_ONLY
         service = new.service_of(row)
-        gateways, was_routed = new.gateways_of(service), bool(old.gateways_of(old.service_of(row)))
+        gateways = new.gateways_of(service)
+        was_routed = bool(old.gateways_of(old.service_of(row)))
         if not (row["Connections"] or was_blocked) or (was_routed and gateways):
             continue  # calls through a gateway are counted as calls to its service
         if not gateways:
@@ -210,16 +215,22 @@ def egress_effects(
         elif not (decision := policy.decide(Identity(service=row["Source"]), service, "")).allowed and not (
             decision.permissions
         ):
-            effect, reason = BLOCKED, f"it becomes a call to {service}, which the intentions deny"
+            effect = BLOCKED
+            reason = f"it becomes a call to {service}, which the intentions deny"
         elif not any(gateway in running for gateway in gateways):
-            effect, reason = BLOCKED, f"it is routed through the gateway {gateways[0]}, which is not running"
+            effect = BLOCKED
+            reason = f"it is routed through the gateway {gateways[0]}, which is not running"
         elif row["Source"] in narrow:
-            effect, reason = DEPENDS, f"it is blocked unless the sidecar's ACL token has service:read on {service}"
+            effect = DEPENDS
+            reason = f"it is blocked unless the sidecar's ACL token has service:read on {service}"
         elif decision.permissions:
-            effect, reason = DEPENDS, f"it becomes a call to {service}, whose permissions apply to each request"
+            effect = DEPENDS
+            reason = f"it becomes a call to {service}, whose permissions apply to each request"
         else:
-            effect, reason = ALLOWED, f"it becomes a call to {service}, through the gateway {gateways[0]}"
+            effect = ALLOWED
+            reason = f"it becomes a call to {service}, through the gateway {gateways[0]}"
         worked = was_routed or not old.mesh_only
         if effect == DEPENDS or (effect == BLOCKED) == worked:
-            calls, last = row["Connections"], row["LastConnection"]
+            calls = row["Connections"]
+            last = row["LastConnection"]
             yield Effect(row["Source"], destination_of(row), effect, "", "", calls, last, reason)

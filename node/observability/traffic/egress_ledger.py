@@ -31,7 +31,8 @@ class EgressLedger:
             target = counts.host, counts.port
             if len(counts.host) > HOST_CHARS_MAX or (target not in reported and len(reported) > EGRESS_MAX):
                 continue
-            before, reported[target] = reported.get(target) or EgressCounts(*target), counts
+            before = reported.get(target) or EgressCounts(*target)
+            reported[target] = counts
             increase = replace(
                 counts,
                 connections=max(0, counts.connections - before.connections),

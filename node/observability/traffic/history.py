@@ -147,11 +147,13 @@ class History:
                 self._add(totals.service, counts, totals.fine_latency, end - span_s, end)
 
     def _add(self, service: str, counts: Sequence[float], fine: Histogram, start: float, end: float) -> None:
-        first, last = int(start // STEP_S), int(end // STEP_S)
+        first = int(start // STEP_S)
+        last = int(end // STEP_S)
         if (series := self._series.get(service)) is None:
             if len(self._series) >= SERVICES_MAX:
                 return
-            series = self._series[service] = _Series(last)
+            series = _Series(last)
+            self._series[service] = series
         series.through = max(series.through, end)
         for step in range(first, last + 1):
             overlap_s = min(end, (step + 1) * STEP_S) - max(start, step * STEP_S)

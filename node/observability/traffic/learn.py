@@ -42,8 +42,10 @@ def learned_intentions(seen: Mapping[str, Any], current: Iterable[Intention], si
         if _denies(item) or item.ports or _covers(item.destination_name, uncounted)
     }
     for pair in _merge_datacenters(seen["Pairs"]):
-        caller, destination = Identity.named(pair["Source"]), pair["Destination"]
-        source, scope = caller.service, peer_reference(caller.peer, "")
+        caller = Identity.named(pair["Source"])
+        destination = pair["Destination"]
+        source = caller.service
+        scope = peer_reference(caller.peer, "")
         key = (scope, source, "", destination)
         if not source or not destination or key in intentions or not is_recent(pair, since):
             continue
@@ -129,7 +131,8 @@ def _permissions(pair: Mapping[str, Any], since: float) -> tuple[Permission, ...
     after = time_text(since - REPORTED_S)
     methods: dict[str, set[str]] = {}
     for request in pair["Requests"]:
-        method, path = request["Method"], request["Path"]
+        method = request["Method"]
+        path = request["Path"]
         # A request that started long ago may still be in flight.
         if request["LastSeen"] < after and not (pair["Active"] and path):
             continue

@@ -62,7 +62,8 @@ class _Part(msgspec.Struct):
         """Return calls, errors and rejections per second."""
         if len(self.samples) < 2:
             return 0.0, 0.0, 0.0
-        (first_at, first), (next_at, after) = self.samples[0], self.samples[1]
+        (first_at, first) = self.samples[0]
+        (next_at, after) = self.samples[1]
         last_at, last = self.samples[-1]
         begin = max(first_at, last_at - WINDOW_S)
         # Interpolate the counts at the start of the window between the two oldest samples.
@@ -70,7 +71,8 @@ class _Part(msgspec.Struct):
         elapsed_s = max(last_at - begin, 1e-3)
 
         def rate(name: str) -> float:
-            low, high = getattr(first, name), getattr(after, name)
+            low = getattr(first, name)
+            high = getattr(after, name)
             return max(0.0, float(getattr(last, name) - (low + (high - low) * fraction)) / elapsed_s)
 
         return rate("calls"), rate("errors"), rate("refusals")
@@ -114,7 +116,9 @@ class _RecentCounts(msgspec.Struct):
         """Add recent calls."""
         if now >= self.since + RECENT_PERIOD_S:
             self.before = (self.calls, self.errors) if now < self.since + 2 * RECENT_PERIOD_S else (0, 0)
-            self.since, self.calls, self.errors = now, 0, 0
+            self.since = now
+            self.calls = 0
+            self.errors = 0
         self.calls += calls
         self.errors += errors
 
@@ -173,7 +177,8 @@ class Ledger:
         self._now = now
         sidecar = self._sidecars.get(sidecar_id)
         if sidecar is None or sidecar.since != report.since or sidecar.service != service:
-            sidecar = self._sidecars[sidecar_id] = _Sidecar(service, report.since, now - uptime_s)
+            sidecar = _Sidecar(service, report.since, now - uptime_s)
+            self._sidecars[sidecar_id] = sidecar
         gap_s = now - sidecar.reported_at
         failures = 0
         for counts in (*report.callers[:CALLERS_MAX], *report.refused[:CALLERS_MAX]):
@@ -183,18 +188,22 @@ class Ledger:
             part = sidecar.parts.get(key)
             before = part.counts if part is not None else _NO_COUNTS
             if part is None:
-                part = sidecar.parts[key] = _Part(counts)
+                part = _Part(counts)
+                sidecar.parts[key] = part
                 if sidecar.live:  # this is a new caller
                     part.samples.append((sidecar.reported_at, CallerCounts(counts.source)))
-            part.counts, part.is_new = counts, before is _NO_COUNTS and gap_s <= REPORT_GAP_S_MAX
+            part.counts = counts
+            part.is_new = before is _NO_COUNTS and gap_s <= REPORT_GAP_S_MAX
             self._add(key, counts, before, gap_s)
             failures += sum(
                 getattr(counts, name) - getattr(before, name) for name in ("errors", "refusals", "audited")
             )
         for part in sidecar.parts.values():
             part.sample(now)
-        sidecar.live, sidecar.reported_at = True, now
-        failed_before, sidecar.fails = sidecar.fails, failures > 0
+        sidecar.live = True
+        sidecar.reported_at = now
+        failed_before = sidecar.fails
+        sidecar.fails = failures > 0
         return sidecar.fails and not failed_before
 
     def _add(self, key: tuple[str, str], counts: CallerCounts, before: CallerCounts, gap_s: float) -> None:
@@ -203,9 +212,11 @@ class Ledger:
         if pair is None:
             if len(self._pairs) >= PAIRS_MAX:
                 self._evict_idle_pairs()
-            pair = self._pairs[key] = _Pair()
+            pair = _Pair()
+            self._pairs[key] = pair
         pair.protocol = counts.protocol if counts.calls or not pair.calls else pair.protocol
-        calls, errors = max(0, counts.calls - before.calls), max(0, counts.errors - before.errors)
+        calls = max(0, counts.calls - before.calls)
+        errors = max(0, counts.errors - before.errors)
         refusals = max(0, counts.refusals - before.refusals)
         pair.calls += calls
         pair.errors += errors
@@ -215,15 +226,18 @@ class Ledger:
         if gap_s > REPORT_GAP_S_MAX:
             pair.backlog = pair.backlog[0] + calls, pair.backlog[1] + errors, pair.backlog[2] + refusals
         if counts.last_error > pair.last_error:
-            pair.last_error, pair.failed_by = counts.last_error, counts.failed_by
+            pair.last_error = counts.last_error
+            pair.failed_by = counts.failed_by
             pair.failure_reason = counts.failure_reason
         pair.last_call = max(pair.last_call, counts.last_call)
         if counts.last_refusal > pair.last_refusal:
-            pair.last_refusal, pair.refused_by = counts.last_refusal, counts.refused_by
+            pair.last_refusal = counts.last_refusal
+            pair.refused_by = counts.refused_by
             pair.refusal_cause = counts.refusal_cause
         pair.audited += max(0, counts.audited - before.audited)
         if counts.last_audited > pair.last_audited:
-            pair.last_audited, pair.audited_by = counts.last_audited, counts.audited_by
+            pair.last_audited = counts.last_audited
+            pair.audited_by = counts.audited_by
         if counts.requests and counts.requests != before.requests:
             pair.requests = merge_requests((pair.requests, counts.requests))
 

@@ -73,11 +73,13 @@ class LimitShares:
             if key is None:
                 if self._count >= KEYS_MAX:
                     continue
-                key = keys[demand.key] = _Key(at=now)
+                key = _Key(at=now)
+                keys[demand.key] = key
                 self._count += 1
             key.demands[proxy] = demand.requested, now
             key.ahead_s = max(0.0, key.ahead_s - (now - key.at)) + demand.admitted_s
-            key.burst_s, key.at = demand.burst_s, now
+            key.burst_s = demand.burst_s
+            key.at = now
 
     def of(self, proxy: str, limits: Iterable[str], now: float) -> tuple[LimitShare, ...]:
         """Return a proxy's share of each exceeded limit."""

@@ -101,9 +101,11 @@ class Pair(Wire, frozen=True):
 
     def is_noise(self, now: float) -> bool:
         """Whether the errors are only a few requests that their clients abandoned."""
-        calls, errors = self.calls_per_second, self.errors_per_second
+        calls = self.calls_per_second
+        errors = self.errors_per_second
         if not calls or not self.is_active(now):
-            calls, errors = self.recent_calls, self.recent_errors  # a stopped client's last calls dominate the rates
+            calls = self.recent_calls
+            errors = self.recent_errors  # a stopped client's last calls dominate the rates
         return self.failure == ABANDONED and errors < ABANDONED_NOISE * calls
 
     def refusals_have_stopped(self, now: float) -> bool:

@@ -34,7 +34,8 @@ class RouteWindow:
         for counts in changed[:KNOWN_ROUTES_MAX]:
             if len(counts.latency) not in (0, len(LATENCY_BOUNDS_S) + 1):
                 continue  # from a release with different buckets
-            key, zero = (counts.listener, counts.route), RouteCounts(counts.listener, counts.route)
+            key = (counts.listener, counts.route)
+            zero = RouteCounts(counts.listener, counts.route)
             previous, total, _ = self._totals.pop(key, (zero, zero, 0.0))
             increase = counts.since(previous) if self._reported_at is not None else zero
             self._totals[key] = counts, total.plus(increase), at

@@ -16,7 +16,9 @@ from raftstate.model.wire import Wire
 from raftstate.state.intention_tables import IntentionKey, intention_key
 from raftstate.state.intentions import describe
 
-BLOCKED, ALLOWED, DEPENDS = "cut", "allowed", "depends"
+BLOCKED = "cut"
+ALLOWED = "allowed"
+DEPENDS = "depends"
 
 
 class Effect(Wire, frozen=True):
@@ -59,7 +61,8 @@ def simulated(
     ``before`` and ``after``: the intentions, and whether a call that none of them matches is allowed.
     """
     tokens = JwtVerifier(assumes_valid=True)
-    old, new = compile_policy(*before, tokens, ANY_PORT), compile_policy(*after, tokens, ANY_PORT)
+    old = compile_policy(*before, tokens, ANY_PORT)
+    new = compile_policy(*after, tokens, ANY_PORT)
     by_port = _port_intentions(before[0]) ^ _port_intentions(after[0])
     instances = _instance_intentions(before[0]) ^ _instance_intentions(after[0])
     effects: list[Effect] = []
@@ -103,13 +106,16 @@ def _covers(intention: tuple[IntentionKey, str, str], pair: Mapping[str, Any]) -
 
 
 def _row(pair: Mapping[str, Any], effect: str, reason: str, method: str = "", path: str = "") -> Effect:
-    calls, last = pair["Calls"], pair["LastCall"]
+    calls = pair["Calls"]
+    last = pair["LastCall"]
     return Effect(pair["Source"], pair["Destination"], effect, method, path, calls, last, reason)
 
 
 def _effects(pair: Mapping[str, Any], old: Policy, new: Policy) -> Iterator[tuple[str, ...]]:
-    source, destination = Identity.named(pair["Source"]), pair["Destination"]
-    old_decision, new_decision = old.decide(source, destination, ""), new.decide(source, destination, "")
+    source = Identity.named(pair["Source"])
+    destination = pair["Destination"]
+    old_decision = old.decide(source, destination, "")
+    new_decision = new.decide(source, destination, "")
     if (old_decision.allowed, old_decision.permissions) == (new_decision.allowed, new_decision.permissions):
         return
     if not new_decision.permissions:

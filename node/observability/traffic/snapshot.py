@@ -17,7 +17,8 @@ from raftstate.model.proxy.request_tests import MirrorCounts
 from raftstate.model.rows.intention import ENFORCE
 from raftstate.model.wire import Wire
 
-_NOTHING_OBSERVED, _NO_DEPENDENCIES = ProxyObservations(), Dependencies()
+_NOTHING_OBSERVED = ProxyObservations()
+_NO_DEPENDENCIES = Dependencies()
 
 
 class Ejection(Wire, frozen=True):

@@ -46,7 +46,8 @@ log = logging.getLogger("lictor.configuration")
 APPLIED = ("services", "checks", "tokens", "watches")
 """The parts of a Consul configuration that apply to a running agent, besides the keys of ``cluster.toml``."""
 SERVERS_WAIT_S = 60.0
-RETRY_MIN_S, RETRY_MAX_S = 1.0, 15.0
+RETRY_MIN_S = 1.0
+RETRY_MAX_S = 15.0
 
 
 class Registered(msgspec.Struct, frozen=True):
@@ -65,7 +66,9 @@ class ConfiguredAgent:
         self, agent: LocalAgent, backend: Backend, tokens: AgentTokens | None, registered: Registered | None = None
     ) -> None:
         """``registered``: what a previous process registered; see `read_registered`."""
-        self._agent, self._backend, self._tokens = agent, backend, tokens
+        self._agent = agent
+        self._backend = backend
+        self._tokens = tokens
         self._file = StateDirectory(agent.options.data_dir).configured
         self._registered = registered or Registered()
         self._is_first_start = registered is None
@@ -99,7 +102,9 @@ class ConfiguredAgent:
         if self._retrying is not None:
             self._retrying.cancel()
             await self._agent.registrations.drain()
-        self._applied, self._checks_by_service, self._retrying = configuration, {}, None
+        self._applied = configuration
+        self._checks_by_service = {}
+        self._retrying = None
         if self._tokens is not None:
             await self._set_tokens(self._tokens, configuration)
         for script in configuration.scripts() - self._agent.options.configured_scripts:
@@ -166,7 +171,8 @@ class ConfiguredAgent:
 
     def _id_in_use(self, service: ConfiguredService) -> str:
         """Return an ID of the service's sidecar or checks that is already registered; empty if there is none."""
-        local, definition = self._agent.local, service.definition
+        local = self._agent.local
+        definition = service.definition
         check_ids = [check.check_id() for check in self._checks_by_service.get(definition.service_id(), ())]
         check_ids += [check.check_id for check in definition.all_checks()]
         if (sidecar := sidecar_of(definition, 0, "")) is not None:
@@ -225,7 +231,8 @@ class ConfiguredAgent:
             log.info("autopilot: stored the configured settings, because the cluster had none")
             return
         stored = (await self._backend.query("operator.autopilot", {})).decode(AutopilotConfig)
-        actual, wanted = msgspec.to_builtins(stored), msgspec.to_builtins(configured)
+        actual = msgspec.to_builtins(stored)
+        wanted = msgspec.to_builtins(configured)
         if differing := [
             key
             for key, (field, *_) in AUTOPILOT_KEYS.items()

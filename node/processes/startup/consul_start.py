@@ -120,7 +120,8 @@ class ConsulStart(Installation):
 
     def _prepare_directory(self) -> None:
         self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        node, state_dir = self._agent.node, self._files.states
+        node = self._agent.node
+        state_dir = self._files.states
         setup_logging(
             str(self._agent.tables["cluster"]["log_level"]),
             as_json=self._agent.tables.get("log", {}).get("json", False),
@@ -176,7 +177,8 @@ class ConsulStart(Installation):
 
     def _make_join_port(self, config: ClusterConfig, secret: str, *, has_joined: bool) -> JoinPort | None:
         """Return the join port; None if this agent has no way to admit or join others. Raises NodeError."""
-        joining, node = self._agent.joining, config.node(self._agent.node)
+        joining = self._agent.joining
+        node = config.node(self._agent.node)
         certificates = None
         if joining.tls is not None and (not has_joined or self._tls.join_key.exists()):
             from node.processes.startup.join_certificates import usable_certificates
@@ -366,7 +368,8 @@ class ConsulStart(Installation):
         """Get a certificate and the cluster's settings from a server. The servers may still be bootstrapping."""
         from node.processes.startup.enrollment import enroll, install_joined
 
-        joining, node = self._agent.joining, self._agent.node
+        joining = self._agent.joining
+        node = self._agent.node
         verifies = cluster.certified or not (joining.secret or joining.trusts_network)
         joined = await enroll(
             self._credential(cluster, port.secret, port.certificates, verifies=verifies), node, math.inf
@@ -381,7 +384,8 @@ class ConsulStart(Installation):
         """Write what a server sent. The certificate comes last, because it marks the join as complete."""
         from node.processes.startup.enrollment import install_joined
 
-        node, cluster_tables = self._agent.node, tomllib.loads(joined.reply.settings)
+        node = self._agent.node
+        cluster_tables = tomllib.loads(joined.reply.settings)
         cluster_tables.get("nodes", {}).pop(node, None)
         write_private(self._files.servers, toml_of(cluster_tables | {"joined": {"node": node}}).encode())
         if (shared := joined.reply.cluster_settings) is not None and shared.rows:  # they override Consul's defaults
@@ -396,7 +400,8 @@ class ConsulStart(Installation):
         from node.processes.startup.enrollment import install_joined
         from node.processes.startup.join_certificates import usable_certificates
 
-        joining, port = self._agent.joining, self.join_port
+        joining = self._agent.joining
+        port = self.join_port
         has_only_encrypt = bool(joining.secret) and joining.tls is None and not joining.token_file
         trusts_encrypt = has_only_encrypt and not self._tls.secured.exists()
         verifies = not (joining.trusts_network or trusts_encrypt)

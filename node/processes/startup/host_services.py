@@ -103,11 +103,15 @@ class HostServices:
         ``configured_scripts`` is explained in `AgentOptions`. Only a client agent has ``access_settings``, and
         only a server a ``peering_port`` and a ``migration_worker``. With ACLs, ``agent_tokens`` are required.
         """
-        self.config, self.node, self.backend = config, node, backend
-        self._on_stop, self._on_reload = on_stop, on_reload
+        self.config = config
+        self.node = node
+        self.backend = backend
+        self._on_stop = on_stop
+        self._on_reload = on_reload
         self._on_join = on_join
         self._limits = limits
-        self._node_warnings, self._tasks = node_warnings, Tasks("host services")
+        self._node_warnings = node_warnings
+        self._tasks = Tasks("host services")
         self.agent = LocalAgent(
             backend,
             AgentOptions(
@@ -154,7 +158,10 @@ class HostServices:
 
     async def start(self) -> None:
         """Start all services. Raises OSError (port in use), NodeError; `stop` stops those that did start."""
-        config, node, backend, agent = self.config, self.node, self.backend, self.agent
+        config = self.config
+        node = self.node
+        backend = self.backend
+        agent = self.agent
         self._cleanups.append(agent.stop)
         await agent.start()
         if config.acl_enabled:
@@ -233,7 +240,8 @@ class HostServices:
             previous = warning
 
     async def _serve_http(self, backend: Backend, agent: LocalAgent, access: AccessControl | None) -> None:
-        config, node = self.config, self.node
+        config = self.config
+        node = self.node
         refusals = RefusalReports(backend)
         self._tasks.start_job(AgentJob.DENIED_REQUEST_REPORTS, refusals.run)
         self._tasks.start_job(AgentJob.KEY_READ_REPORTS, agent.key_reads.run)

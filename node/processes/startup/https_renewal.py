@@ -32,7 +32,8 @@ RETRY_MIN_S = 0.25
 
 async def renew_certificate(config: ClusterConfig, node: NodeConfig, backend: Backend, tls: ssl.SSLContext) -> None:
     """Get a certificate now, since the node's names may have changed, and again whenever one is due."""
-    file, ca_file = Path(node.https_files[0]), TlsFiles(config.tls_dir).ca
+    file = Path(node.https_files[0])
+    ca_file = TlsFiles(config.tls_dir).ca
     backoff = Backoff(RETRY_MIN_S, CHECK_INTERVAL_S)
     for _ in rounds():
         try:

@@ -97,11 +97,13 @@ def _adopted(signer: Signer, issued: x509.Certificate, trust_domain: str) -> Sig
 
 def half_life(chain: Chain) -> datetime.datetime:
     """Return the middle between the start of the first certificate and the earliest expiry."""
-    start, end = chain[0].not_valid_before_utc, min(item.not_valid_after_utc for item in chain)
+    start = chain[0].not_valid_before_utc
+    end = min(item.not_valid_after_utc for item in chain)
     return start + (end - start) / 2
 
 
 def warning_time(certificate: x509.Certificate) -> datetime.datetime:
     """Return when to warn of a certificate's expiry: `WARNING_PERIOD` before, or for its last third if shorter."""
-    start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    start = certificate.not_valid_before_utc
+    end = certificate.not_valid_after_utc
     return end - min(WARNING_PERIOD, (end - start) / 3)

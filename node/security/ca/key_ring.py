@@ -57,5 +57,6 @@ class KeyRing:
 
     def to_bytes(self, add: bytes = b"", remove: Collection[str] = ()) -> bytes:
         """Return the content of ``cluster.key``, with keys added and removed. The active key is never removed."""
-        keys, active_id = self.keys | split_keys(add), self.active_id
+        keys = self.keys | split_keys(add)
+        active_id = self.active_id
         return keys.pop(active_id, b"") + b"".join(key for id, key in keys.items() if id not in remove)

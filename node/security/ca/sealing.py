@@ -27,7 +27,8 @@ def unseal(sealed: bytes, ring: KeyRing, root_id: str) -> bytes:
     """Decrypt what `seal` returned. Raises SealError."""
     if sealed[:1] != VERSION:
         raise SealError(f"the encrypted key of root {root_id} has an unknown format: upgrade this server")
-    nonce, ciphertext = sealed[1 : 1 + NONCE_BYTES], sealed[1 + NONCE_BYTES :]
+    nonce = sealed[1 : 1 + NONCE_BYTES]
+    ciphertext = sealed[1 + NONCE_BYTES :]
     for key in ring.keys.values():
         with suppress(InvalidTag, ValueError):
             return AESGCM(key).decrypt(nonce, ciphertext, _associated_data(root_id))

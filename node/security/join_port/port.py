@@ -36,7 +36,9 @@ from raftstate.model.values.address import host_port
 
 log = logging.getLogger("lictor.join")
 
-NONCE_BYTES, MAC_BYTES, GREETING_BYTES_MAX = 32, 32, 256 * 1024
+NONCE_BYTES = 32
+MAC_BYTES = 32
+GREETING_BYTES_MAX = 256 * 1024
 TIMEOUT_S = 5.0
 CONNECTIONS_MAX = 64
 KNOWN_AGENTS_MAX = 4096
@@ -65,9 +67,12 @@ class JoinPort:
         loopback_only: bool = False,
     ) -> None:
         """With ``certificates``, this agent learns of other agents only from certified greetings."""
-        self.local, self._key, self._bind = local, secret.derive("join port"), bind_address
+        self.local = local
+        self._key = secret.derive("join port")
+        self._bind = bind_address
         self.secret = secret
-        self.certificates, self.loopback_only = certificates, loopback_only
+        self.certificates = certificates
+        self.loopback_only = loopback_only
         self.certified = certificates is not None and local.server
         """Whether this agent's greetings are certified."""
         self.keyless = secret.is_public
@@ -115,7 +120,8 @@ class JoinPort:
         ``addresses`` may change in the meantime.
         """
         loop = asyncio.get_running_loop()
-        started_at = logged_at = loop.time()
+        started_at = loop.time()
+        logged_at = started_at
         while True:
             if (cluster := await self.poll(addresses)) is not None:
                 return cluster
@@ -238,7 +244,8 @@ class JoinPort:
         return data
 
     async def _read(self, reader: asyncio.StreamReader, direction: bytes, nonces: bytes) -> Greeting:
-        text, mac = await _read_sized(reader), await reader.readexactly(MAC_BYTES)
+        text = await _read_sized(reader)
+        mac = await reader.readexactly(MAC_BYTES)
         if not hmac.compare_digest(mac, self._mac(direction, nonces, text)):
             raise NodeError(
                 "it has an `encrypt` key, and this agent has none"

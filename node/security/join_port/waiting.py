@@ -32,7 +32,8 @@ class WaitingApi:
     """Serves local programs until the agent has found its cluster."""
 
     def __init__(self, node: NodeConfig, port: JoinPort) -> None:
-        self._node, self._port = node, port
+        self._node = node
+        self._port = port
         self._addresses: list[str] = []
         self._sockets: dict[str, socket.socket] = {}
         app = web.Application()
@@ -49,7 +50,8 @@ class WaitingApi:
             return
         configured = (self._node.http_address, *self._node.http_more_addresses)
         for address in [item for item in configured if is_loopback(item)] or ["127.0.0.1"]:
-            sock = self._sockets[address] = LISTENERS.tcp("http", address, self._node.http_port)
+            sock = LISTENERS.tcp("http", address, self._node.http_port)
+            self._sockets[address] = sock
             await web.SockSite(self._runner, sock).start()
         log.warning("join: %s knows no server and is waiting for: lictor join ADDRESS", self._node.name)
 

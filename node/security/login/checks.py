@@ -17,7 +17,8 @@ from raftstate.model.rows.auth_method import GLOBAL, JWT, KUBERNETES, LOCAL, OID
 from raftstate.model.values.durations import format_duration, input_duration_s
 from raftstate.model.values.pod_identity import parse_account, pin_problem
 
-TTL_MIN_S, TTL_MAX_S = 60.0, 24 * 3600.0
+TTL_MIN_S = 60.0
+TTL_MAX_S = 24 * 3600.0
 """Consul's range for a token's TTL."""
 _JWT_ONLY = (
     "JWKSURL", "JWKSCACert", "JWTValidationPubKeys", "BoundIssuer", "ExpirationLeeway", "NotBeforeLeeway",

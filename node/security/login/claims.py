@@ -59,7 +59,8 @@ def _without_claims(config: MethodConfig) -> Identity:
 
 def identity_of(claims: dict[str, Any], config: MethodConfig) -> Identity:
     """Return the identity for these claims. Raises Refused for a claim that is not a string or a list of strings."""
-    identity, present = _without_claims(config), set()
+    identity = _without_claims(config)
+    present = set()
     for claim, name in config.claim_mappings.items():
         if (value := _claim(claims, claim)) is not None:
             identity.values[name] = _text(value, claim)

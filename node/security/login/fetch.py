@@ -36,7 +36,8 @@ CACHE_TTL_S = 600.0
 """How long a document is cached, and so the longest that a revoked key stays valid."""
 RETRY_S = 10.0
 """How long an expired document stays in use after its source was unreachable."""
-REFETCH_INTERVAL_S, REFETCH_BURST = 5.0, 5
+REFETCH_INTERVAL_S = 5.0
+REFETCH_BURST = 5
 """Rate limit for early refetches: a burst of `REFETCH_BURST`, then one per `REFETCH_INTERVAL_S`. Anyone can trigger a
 refetch by sending a token that no known key has signed."""
 _REDIRECTS = (301, 302, 303, 307, 308)
@@ -49,7 +50,8 @@ class BadStatus(Refused):
     def __init__(self, display_url: str, status: int, body: bytes = b"", location: str = "") -> None:
         advice = ": redirects are not followed, so use the final URL" if status in _REDIRECTS else ""
         super().__init__(f"{display_url} responded with status {status}{advice}", http_status=502)
-        self.status, self.body = status, body
+        self.status = status
+        self.body = body
         self.location = location if status in _REDIRECTS else ""
 
 
@@ -176,7 +178,9 @@ class Document:
         proxy_environment: ProxyEnvironment = dict,
     ) -> None:
         self._proxy_environment = proxy_environment
-        self.url, self._tls, self._clock = url, tls, clock
+        self.url = url
+        self._tls = tls
+        self._clock = clock
         self._lock = asyncio.Lock()
         self._cached: dict[str, Any] | None = None
         self._expires_s = clock()

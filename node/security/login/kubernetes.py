@@ -76,7 +76,8 @@ class ApiServer:
     def __init__(self, method: AuthMethod, reviewer_token: str, proxy_environment: ProxyEnvironment = dict) -> None:
         self._proxy_environment = proxy_environment
         self.method = method
-        self._url, self._tls = api_server_url(method.config.host), tls_context_for(method.config.ca_cert, "CACert")
+        self._url = api_server_url(method.config.host)
+        self._tls = tls_context_for(method.config.ca_cert, "CACert")
         self._headers = {"Authorization": f"Bearer {reviewer_token.strip()}"}
 
     async def identity(self, token: str) -> Identity:

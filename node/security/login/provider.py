@@ -42,7 +42,8 @@ class Provider:
 
     def __init__(self, method: AuthMethod, proxy_environment: ProxyEnvironment = dict) -> None:
         self._proxy_environment = proxy_environment
-        self.method, self._config = method, method.config
+        self.method = method
+        self._config = method.config
         config = self._config
         self._pems = [pem_key(pem) for pem in config.jwt_validation_pub_keys]
         self._tls = tls_context_for(config.jwks_ca_cert or config.oidc_discovery_ca_cert, "the CA certificate")
@@ -79,7 +80,8 @@ class Provider:
             return await self._claims(token, newer)
 
     async def _claims(self, token: str, key_set: dict[str, Any]) -> dict[str, Any]:
-        config, kid = self._config, key_id(token)
+        config = self._config
+        kid = key_id(token)
         try:
             candidates = [key.key for key in signing_keys(key_set) if not kid or key.id in ("", kid)]
         except BadKeySet:

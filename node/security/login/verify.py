@@ -138,7 +138,8 @@ def _check_audience(claims: dict[str, Any], client_id: str) -> None:
 
 def _check_time(claims: dict[str, Any], config: MethodConfig, skew_s: float, now_s: float) -> None:
     """Limit the lifetime of a token without a start or an expiry; PyJWT has checked the times that it does have."""
-    start, end = claims.get("nbf") or claims.get("iat") or 0, claims.get("exp") or 0
+    start = claims.get("nbf") or claims.get("iat") or 0
+    end = claims.get("exp") or 0
     if not start and not end:
         raise BadToken("it has no iat, nbf or exp claim")
     if not end:

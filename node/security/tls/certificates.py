@@ -134,7 +134,8 @@ def _load_ca(ca: Path, ca_key: Path, create_command: str) -> tuple[x509.Certific
     if missing := next((path for path in (ca, ca_key) if not path.exists()), None):
         raise PkiError(f"{missing} is missing: copy it here, or create a CA with `{create_command}`")
     pair = read_key_pair(ca, ca_key)
-    certificate, key = x509.load_pem_x509_certificate(pair.certificate), load_pem_private_key(pair.key, None)
+    certificate = x509.load_pem_x509_certificate(pair.certificate)
+    key = load_pem_private_key(pair.key, None)
     if not isinstance(key, ec.EllipticCurvePrivateKey):
         raise PkiError(f"{ca_key} is not an elliptic-curve key: create a new CA with `{create_command}`")
     return certificate, key
@@ -201,7 +202,8 @@ def _sign(
 def issue_node_cert(directory: Path | str, node: str, role: str, datacenter: str) -> tuple[Path, Path]:
     """Create a key and certificate for a node, replacing any existing pair; return their paths."""
     require_node(node, role)
-    files, key = TlsFiles(Path(directory)), ec.generate_private_key(ec.SECP256R1())
+    files = TlsFiles(Path(directory))
+    key = ec.generate_private_key(ec.SECP256R1())
     certificate = sign_node(*load_ca(files), key.public_key(), node, role, datacenter, utc_now())
     return write_pair(files, node, key_pem(key), certificate_pem(certificate))
 
@@ -212,7 +214,8 @@ def issue_https_cert(directory: Path | str, node: str, names: Sequence[str] = ()
     It covers the node's name, ``localhost``, the loopback addresses, and the names and addresses in `names`.
     """
     require_node(node, ROLES[0])
-    files, key = TlsFiles(Path(directory)), ec.generate_private_key(ec.SECP256R1())
+    files = TlsFiles(Path(directory))
+    key = ec.generate_private_key(ec.SECP256R1())
     certificate = sign_https(*load_ca(files), key.public_key(), (node, *LOOPBACK_NAMES, *names), utc_now())
     return write_pair(files, f"{node}-https", key_pem(key), certificate_pem(certificate))
 

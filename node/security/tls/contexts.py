@@ -22,7 +22,8 @@ from node.security.tls.wrong_datacenter import wrong_datacenter
 from raftstate.model.levels import RAFT_PROTOCOLS
 from raftstate.model.rows.hosts import host_id_of
 
-ALPN_RAFT, ALPN_RPC = "lictor-raft/1", "lictor-rpc/1"
+ALPN_RAFT = "lictor-raft/1"
+ALPN_RPC = "lictor-rpc/1"
 ALPN_RPC_PACED = "lictor-rpc/2"
 """RPC with flow control (`node.backend.rpc.pacing`). Client agents offer it beside `ALPN_RPC`, which servers before
 0.4.0 select."""

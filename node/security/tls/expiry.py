@@ -19,9 +19,16 @@ from node.security.tls.contexts import TlsFiles
 from node.security.tls.wrong_datacenter import WrongDatacenter, wrong_datacenter
 
 WARN_DAYS = 30
-_SEQUENCE, _UTC_TIME, _GENERALIZED_TIME, _VERSION = 0x30, 0x17, 0x18, 0xA0
-_EXTENSIONS, _DNS_NAME, _SUBJECT_ALT_NAME = 0xA3, 0x82, bytes((0x55, 0x1D, 0x11))
-_KEY_ID, _SUBJECT_KEY_ID, _AUTHORITY_KEY_ID = 0x80, bytes((0x55, 0x1D, 0x0E)), bytes((0x55, 0x1D, 0x23))
+_SEQUENCE = 0x30
+_UTC_TIME = 0x17
+_GENERALIZED_TIME = 0x18
+_VERSION = 0xA0
+_EXTENSIONS = 0xA3
+_DNS_NAME = 0x82
+_SUBJECT_ALT_NAME = bytes((0x55, 0x1D, 0x11))
+_KEY_ID = 0x80
+_SUBJECT_KEY_ID = bytes((0x55, 0x1D, 0x0E))
+_AUTHORITY_KEY_ID = bytes((0x55, 0x1D, 0x23))
 _PEM = re.compile(r"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
 
 
@@ -99,7 +106,8 @@ def _extensions(fields: bytes) -> Iterator[tuple[bytes, bytes]]:
 def _elements(data: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the tag and the content of each DER element."""
     while data:
-        tag, (content, data) = data[0], _element(data)
+        tag = data[0]
+        (content, data) = _element(data)
         yield tag, content
 
 
@@ -107,7 +115,8 @@ def _element(data: bytes, tag: int | None = None) -> tuple[bytes, bytes]:
     """Return the content of the first DER element, and the data after it."""
     if tag is not None and data[0] != tag:
         raise ValueError(f"expected element {tag:#x}, found {data[0]:#x}")
-    size, start = data[1], 2
+    size = data[1]
+    start = 2
     if size & 0x80:
         start = 2 + (size & 0x7F)
         size = int.from_bytes(data[2:start])

@@ -143,7 +143,8 @@ def parse_token(text: str) -> JoinToken:
         raise PkiError(
             f"this is not a join token; a join token starts with {PREFIX} and comes from `lictor join-token create`"
         )
-    head, secret = decoded[: _HEADER.size], decoded[_HEADER.size :]
+    head = decoded[: _HEADER.size]
+    secret = decoded[_HEADER.size :]
     if id := stored_id(head):
         role, _, _ = _parse_head(bytes([head[0] & ~_STORED]) + head[1:])
         return JoinToken(role, 0, secret, id=id, servers=tuple(filter(None, servers.split(","))))

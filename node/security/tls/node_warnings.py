@@ -47,7 +47,8 @@ class NodeWarnings:
     """Combines the certificate's and the clock's warnings."""
 
     def __init__(self, renewal: CertificateRenewal, clock: HostClock) -> None:
-        self._renewal, self._clock = renewal, clock
+        self._renewal = renewal
+        self._clock = clock
 
     def warnings(self) -> dict[str, str]:
         """Return the text of each possible warning by name; a text is empty if that warning does not apply."""

@@ -13,7 +13,8 @@ from proxy.net.memory_file import memory_file
 from raftstate.model.values import pem
 
 BYTES_MAX = 1024 * 1024
-CERTIFICATE, KEY = "certificate", "private key"
+CERTIFICATE = "certificate"
+KEY = "private key"
 _BLOCK = {
     CERTIFICATE: re.compile(rb"-----BEGIN ([A-Z0-9]+ )?CERTIFICATE-----.*?-----END [^\n]*-----", re.DOTALL),
     KEY: re.compile(rb"-----BEGIN ([A-Z]+ )?PRIVATE KEY-----"),

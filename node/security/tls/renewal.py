@@ -53,8 +53,12 @@ class CertificateRenewal:
     ) -> None:
         """``on_renewed`` is called when the new files are in place. ``spread_s``: the period over which nodes spread
         their renewals after a CA change."""
-        self._files, self._node, self._sign_csr, self._on_renewed = files, node, sign_csr, on_renewed
-        self._datacenter, self._spread_s = datacenter, spread_s
+        self._files = files
+        self._node = node
+        self._sign_csr = sign_csr
+        self._on_renewed = on_renewed
+        self._datacenter = datacenter
+        self._spread_s = spread_s
         self._wake = asyncio.Event()
         self._announced = ""
         self.version = adopted_trust_version(files, node)
@@ -68,7 +72,8 @@ class CertificateRenewal:
 
     def set_node_name(self, node: str) -> None:
         """Switch to the certificate that was issued for another node name."""
-        self._node, self.version = node, adopted_trust_version(self._files, node)
+        self.version = adopted_trust_version(self._files, node)
+        self._node = node
         self._wake.set()
 
     def announce(self, version: str) -> None:

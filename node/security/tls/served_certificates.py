@@ -23,12 +23,14 @@ _REASONS = {
 
 def key_problem(certificate: str, key: str) -> str:
     """Return why a gateway cannot serve a certificate chain with a key, or ""."""
-    chain, key = pem.certificates(certificate), pem.private_keys(key)
+    chain = pem.certificates(certificate)
+    key = pem.private_keys(key)
     if not chain or pem.is_truncated(certificate):
         return "Certificate cannot be read: a PEM block is incomplete"
     try:
         leaf = x509.load_pem_x509_certificates(chain.encode())[0]
-        public, _ = leaf.public_key(), leaf.extensions  # both are parsed on first use
+        public = leaf.public_key()
+        _ = leaf.extensions  # both are parsed on first use
     except _UNREADABLE as error:
         return f"Certificate cannot be read: {error}"
     try:
@@ -73,8 +75,10 @@ def _tls_problem(pair: KeyPair) -> str:
 def _handshake(server: ssl.SSLContext) -> None:
     """Run a handshake in memory until the client has accepted the server's signature. Raises SSLError."""
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client.check_hostname = False
+    client.verify_mode = ssl.CERT_NONE
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
     connecting = client.wrap_bio(to_client, to_server)
     accepting = server.wrap_bio(to_server, to_client, server_side=True)
     for side in (connecting, accepting, connecting, accepting):

@@ -101,13 +101,17 @@ class AclWrites:
         validate: Validator | None = None,
     ) -> None:
         """``run_query`` reads this server's state. ``validate`` rejects unusable auth methods and binding rules."""
-        self._apply, self._tokens, self._secrets, self._run_query = apply, tokens, secrets, run_query
+        self._apply = apply
+        self._tokens = tokens
+        self._secrets = secrets
+        self._run_query = run_query
         self._reset_file = data_dir / RESET_FILE
         self._validate = validate
 
     async def run(self, request: WriteAcl) -> Outcome:
         """Authorize and apply the write. Raises Refused (403)."""
-        token, command = request.token, decode_write(request, self._secrets)
+        token = request.token
+        command = decode_write(request, self._secrets)
         if isinstance(command, c.BootstrapACL):
             reset_index = await asyncio.to_thread(self._reset_index)
             command = c.BootstrapACL(command.token, reset_index)

@@ -55,7 +55,9 @@ class BatchWrites:
     def __init__(
         self, apply: Callable[..., Awaitable[Applied]], tokens: TokenResolver | None, run_query: RunQuery
     ) -> None:
-        self._apply, self._tokens, self._run_query = apply, tokens, run_query
+        self._apply = apply
+        self._tokens = tokens
+        self._run_query = run_query
 
     async def run(self, request: WriteBatch) -> Outcome:
         """Authorize and apply the batch. Raises Refused (403), BadRequest."""

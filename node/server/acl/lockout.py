@@ -91,7 +91,8 @@ def _may_affect(change: c.Command, caller: Token | None) -> bool:
 def _changed(store: Store, changes: Iterable[Any]) -> tuple[Store, dict[str, Token | None]]:
     """Return a store with the policies and roles after the changes, and the changed tokens; None for deleted ones."""
     after = Store(())
-    policies, roles = after.acl_policies.rows, after.acl_roles.rows
+    policies = after.acl_policies.rows
+    roles = after.acl_roles.rows
     policies.update(store.acl_policies.rows)
     roles.update(store.acl_roles.rows)
     tokens: dict[str, Token | None] = {}

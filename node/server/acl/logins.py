@@ -83,8 +83,11 @@ class Logins:
 
         ``on_login`` is called with the auth method, the new token's accessor ID, and the mapped claims.
         """
-        self._is_secondary, self._on_login = is_secondary, on_login
-        self._backend, self._secrets, self._datacenter = backend, secrets, datacenter
+        self._is_secondary = is_secondary
+        self._on_login = on_login
+        self._backend = backend
+        self._secrets = secrets
+        self._datacenter = datacenter
         self._proxy_environment = proxy_environment
         self._providers: dict[str, Provider] = {}
 
@@ -146,7 +149,8 @@ class Logins:
         """Return the provider's URL for a browser login."""
         _check_meta(request.meta)
         method = await self._get_method(request.method)
-        nonce, verifier = token_urlsafe(24), token_urlsafe(48)
+        nonce = token_urlsafe(24)
+        verifier = token_urlsafe(48)
         expires_at = time.time() + STATE_TTL_S
         state = _State(
             method.name, request.redirect_uri, nonce, verifier, request.client_nonce, expires_at, dict(request.meta)
@@ -214,7 +218,8 @@ class Logins:
     def _provider(self, method: AuthMethod) -> Provider:
         existing = self._providers.get(method.name)
         if existing is None or existing.method != method:
-            existing = self._providers[method.name] = Provider(method, self._proxy_environment)
+            existing = Provider(method, self._proxy_environment)
+            self._providers[method.name] = existing
         return existing
 
     def _decrypt_state(self, state: str) -> _State | None:
@@ -232,7 +237,8 @@ class Logins:
         if not bindings:
             log.info("acl: rejected a login with auth method %s: no binding rule matches", method.name)
             raise Refused("Permission denied: no binding rule of the auth method matches", http_status=403)
-        accessor_id, secret = str(uuid.uuid4()), str(uuid.uuid4())
+        accessor_id = str(uuid.uuid4())
+        secret = str(uuid.uuid4())
         expires = ""
         if method.max_token_ttl_s:
             expires_at = utc_now() + datetime.timedelta(seconds=method.max_token_ttl_s)

@@ -45,7 +45,8 @@ class Admission:
     """Validates writes on the leader, one at a time."""
 
     def __init__(self, store: Callable[[], Store], keys: KeyAdmission) -> None:
-        self._store, self._keys = store, keys
+        self._store = store
+        self._keys = keys
         self._entry_write_lock = asyncio.Lock()
         self._compiler = ListenerCompiler()
         """Used only in the validation thread. The store's own compiler belongs to the event loop."""

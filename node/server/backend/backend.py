@@ -67,9 +67,16 @@ class ServerBackend:
         host_id: str = "",
     ) -> None:
         """``remote`` returns the backends of other clusters, which are loaded on first use."""
-        self.replica, self.route, self.reads, self.writes, self.node = replica, route, reads, writes, node
-        self.authority, self.handlers, self._remote = authority, handlers, remote
-        self._datacenter, self.host_id = datacenter.lower(), host_id
+        self.replica = replica
+        self.route = route
+        self.reads = reads
+        self.writes = writes
+        self.node = node
+        self.authority = authority
+        self.handlers = handlers
+        self._remote = remote
+        self._datacenter = datacenter.lower()
+        self.host_id = host_id
         self._read_index = 0
         """The highest index that other servers have returned for this server's reads."""
 

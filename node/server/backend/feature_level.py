@@ -65,7 +65,10 @@ class FeatureLevel:
         operator: Callable[[str, dict[str, Any]], Awaitable[Any]],
     ) -> None:
         """``apply`` and ``operator`` are the methods of the server's backend."""
-        self._replica, self._peers, self._apply, self._operator = replica, peers, apply, operator
+        self._replica = replica
+        self._peers = peers
+        self._apply = apply
+        self._operator = operator
         self._at_own_level = False
         """Whether the cluster has reached this server's level. The level never decreases."""
         self._counted_at = time.monotonic()
@@ -231,7 +234,8 @@ class FeatureLevel:
     def _note_hold(self) -> None:
         """Followers do this too, so that a change of leader does not delay the countdown."""
         if (remaining_s := remaining_hold_s(self._store)) != self._counted_hold_s:
-            self._counted_hold_s, self._counted_at = remaining_s, time.monotonic()
+            self._counted_hold_s = remaining_s
+            self._counted_at = time.monotonic()
 
     async def _count_down(self, responses: ServerLevels) -> None:
         """Start or advance the countdown while all servers support `LEVEL`. An older server cancels it."""

@@ -29,14 +29,16 @@ class GatewayKeys:
     """Handles the ``certificate.seal`` and ``certificate.open`` RPCs on a server."""
 
     def __init__(self, store: Callable[[], Store], secrets: TokenSecrets) -> None:
-        self._store, self._secrets = store, secrets
+        self._store = store
+        self._secrets = secrets
 
     async def seal(self, request: SealKey) -> str:
         """Return the encrypted key of a certificate or an account. The same key always gives the same ciphertext.
 
         Raises BadRequest for a pair that a gateway could not serve, unless exactly this pair is already stored.
         """
-        name, key = request.name, request.key
+        name = request.name
+        key = request.key
         kind = (ACME_CERTIFICATE if request.account else INLINE_CERTIFICATE).name
         if not request.account and self._is_stored(name, request.certificate, key):
             return self.encrypt_if_plain(kind, name, self.decrypt_if_sealed(kind, name, key))
@@ -100,7 +102,9 @@ class GatewayKeys:
     async def open(self, request: OpenKeys) -> dict[str, str]:
         """Return the keys of the certificates that a gateway's listeners use. The gateway must run on the calling
         node."""
-        store, gateway, node = self._store(), request.gateway, request.node
+        store = self._store()
+        gateway = request.gateway
+        node = request.node
         instances = store.services.by_name.get(gateway, {})
         if not any(row.node == node and row.kind in GATEWAYS for row in instances.values()):
             raise Refused(f"there is no gateway {gateway!r} on {node}", http_status=403)

@@ -31,7 +31,8 @@ class KeyAdmission:
     """Seals, removes or rejects the private keys in a write."""
 
     def __init__(self, store: Callable[[], Store], keys: GatewayKeys) -> None:
-        self._store, self._keys = store, keys
+        self._store = store
+        self._keys = keys
 
     async def admit(self, command: Any) -> Any:
         """Return the command in a form that is safe for the Raft log. Raises the state machine's ``Refused``."""
@@ -53,7 +54,8 @@ class KeyAdmission:
         return command
 
     async def _admit_entry(self, command: c.SetConfigEntry) -> c.SetConfigEntry:
-        kind, name = command.kind, command.name
+        kind = command.kind
+        name = command.name
         _reject_keys(kind, name, {"Name": name})
         if kind not in KINDS or not KINDS[kind].stored:
             _reject_keys(kind, name, command.entry)

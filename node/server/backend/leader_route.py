@@ -44,7 +44,9 @@ class LeaderRoute:
         unreachable: Callable[[float], Collection[str]] = lambda for_s: (),
     ) -> None:
         """``unreachable``: returns the other servers that have been unreachable for a number of seconds."""
-        self._replica, self._peers, self._unreachable = replica, peers, unreachable
+        self._replica = replica
+        self._peers = peers
+        self._unreachable = unreachable
         self._changed = asyncio.Event()
         replica.on_leader(self._on_leader)
 
@@ -88,7 +90,8 @@ class LeaderRoute:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
         outcome_unknown = maybe_sent
-        busy_attempts = failures = 0
+        busy_attempts = 0
+        failures = 0
         quorum_check_at = loop.time() + NO_QUORUM_WAIT_S
         while (remaining_s := deadline - loop.time()) > 0:
             self._changed.clear()

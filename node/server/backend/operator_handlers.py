@@ -67,8 +67,14 @@ class OperatorHandlers:
     ) -> None:
         """``names`` returns the servers' node names by Raft ID."""
         self._dead_servers = dead_servers
-        self._replica, self._route, self._authority, self._faults = replica, route, authority, faults
-        self._health, self._autopilot, self._names, self._level = health, autopilot, names, level
+        self._replica = replica
+        self._route = route
+        self._authority = authority
+        self._faults = faults
+        self._health = health
+        self._autopilot = autopilot
+        self._names = names
+        self._level = level
         self._events = events
         self.on_restored: Callable[[KVEntry | None], Awaitable[None]] | None = None
         """Called on the leader after a restore, with the backup's node CA."""
@@ -195,7 +201,8 @@ class OperatorHandlers:
     # -- local RPCs ------------------------------------------------------------------------------------------------
 
     async def _raft_status(self, request: rpcs.GetRaftStatus) -> rpcs.RaftStatus:
-        replica, names = self._replica, self._names()
+        replica = self._replica
+        names = self._names()
         if replica.started:
             status = replica.status()
         else:  # it has no cluster state yet
@@ -341,7 +348,8 @@ class OperatorHandlers:
         """Raise Refused for another cluster's state: its roots would invalidate every sidecar's certificate."""
         machine = self._replica.machine
         assert isinstance(machine, StateMachine)
-        ours, theirs = trust_domain_of(machine.store), trust_domain_of(store)
+        ours = trust_domain_of(machine.store)
+        theirs = trust_domain_of(store)
         if ours and theirs and theirs != ours:
             raise Refused(
                 f"this is a snapshot of another cluster: its trust domain is {theirs}, this cluster's is {ours}. To "

@@ -42,7 +42,8 @@ class PeerConnections:
         """``by_address``: accept any server at the requested address, because it may have been renamed."""
         self._cluster_id = ""
         self.set_context(context)
-        self._datacenter, self._blocked = datacenter, blocked
+        self._datacenter = datacenter
+        self._blocked = blocked
         self._by_address = by_address
         self._addresses_of = addresses_of
         """Returns where a server may be. It may have moved since the log was written."""

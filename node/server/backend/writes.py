@@ -113,10 +113,14 @@ class ServerWrites:
         ``is_session_live``: whether this leader tracks a session's TTL, and has not decided to invalidate it.
         """
         self._is_session_live = is_session_live
-        self._replica, self._route, self._level, self._admission = replica, route, level, admission
+        self._replica = replica
+        self._route = route
+        self._level = level
+        self._admission = admission
         self._actors = actors
         self._trees = LoggedTrees()
-        self._forwarder_for, self._on_session_renewed = forwarder_for, on_session_renewed
+        self._forwarder_for = forwarder_for
+        self._on_session_renewed = on_session_renewed
         self.newest_index = 0
         """The highest index of this server's own writes."""
         self.newest_grant_index = 0
@@ -125,7 +129,8 @@ class ServerWrites:
         self._loop = asyncio.get_running_loop()
         self._tick = (-1.0, "")
         # Request IDs for this process's own writes. The prefix is unique and cannot be guessed.
-        self._id_prefix, self._count = secrets.token_hex(12), itertools.count()
+        self._id_prefix = secrets.token_hex(12)
+        self._count = itertools.count()
 
     async def apply(
         self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
@@ -163,7 +168,8 @@ class ServerWrites:
         """Apply a command in the primary datacenter, if it belongs there and this is a secondary."""
         if request.forwarded or (forwarder := self._forwarder_for(_name(request.command))) is None:
             return None
-        request_id, token = request.request_id or self._new_request_id(), request.token or caller_token.get()
+        request_id = request.request_id or self._new_request_id()
+        token = request.token or caller_token.get()
         return await forwarder.forward(request.command, request_id, token, timeout_s, request.caller)
 
     def _needs_task(self, command: Command | msgspec.Raw) -> bool:
@@ -333,7 +339,8 @@ class ServerWrites:
         return ApplyReply(session.modify_index, session)
 
     async def _replicate(self, request: ApplyRequest, remaining_s: float) -> ApplyReply:
-        envelope, started_at = self._envelope(request), self._loop.time()
+        envelope = self._envelope(request)
+        started_at = self._loop.time()
         # The limit has already bounded these objects. Rejecting one here would stall replication or a key rotation.
         any_size = _name(request.command) in (ReplicateObjects.tag(), Reseal.tag())
         applied = await self._replica.apply(envelope, remaining_s, any_size=any_size)

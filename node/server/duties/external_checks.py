@@ -49,7 +49,8 @@ log = logging.getLogger("lictor.external")
 
 ESM_SERVICE = "consul-esm"
 """While a service with this name or this ``external-source`` is healthy, it runs the checks instead of the agents."""
-PAUSE_FACTOR, PAUSE_S_MAX = 200, 3.0
+PAUSE_FACTOR = 200
+PAUSE_S_MAX = 3.0
 """Throttling of catalog reads, as in `node.server.duties.liveness.MonitoredNodes`."""
 NO_PING_REASON = "no agent may send ICMP: allow it with the sysctl net.ipv4.ping_group_range"
 NOT_RUNNABLE_REASON = "it defines no HTTP, TCP, UDP, GRPC or H2PING check that an agent could run"
@@ -76,7 +77,8 @@ class ExternalChecks:
     """The checks of external nodes. ``apply`` writes to the cluster's state."""
 
     def __init__(self, store: Callable[[], Store], apply: Callable[..., Awaitable[Applied]]) -> None:
-        self._store, self._apply = store, apply
+        self._store = store
+        self._apply = apply
         self._catalog_version: tuple[Any, ...] = ()
         self._next_read_at = 0.0
         self._nodes: dict[str, _NodeChecks] = {}
@@ -146,7 +148,8 @@ class ExternalChecks:
 
     def _refresh(self) -> None:
         """Reread the catalog if it has changed and the last read is old enough."""
-        now, store = time.monotonic(), self._store()
+        now = time.monotonic()
+        store = self._store()
         changed = [store.changed_at((family,)) for family in ("nodes", "checks", INSTANCE_LIST)]
         catalog_version = (id(store), *changed)
         if now < self._next_read_at or catalog_version == self._catalog_version:
@@ -187,7 +190,8 @@ def _assign_checks(
         ping = checks_by_id.pop(NODE_HEALTH, None) or Check(node.node, NODE_HEALTH, "External Node Status", status="")
         ping_capabilities = _PING | host_capabilities(node.address)
         agent = assigner.checker_of(node.node, ping_capabilities) or assigner.checker_of(node.node, _PING)
-        yield _Assignment(ping, agent, "" if agent else NO_PING_REASON if default_checker else unassigned_reason)
+        ping_reason = NO_PING_REASON if default_checker else unassigned_reason
+        yield _Assignment(ping, agent, "" if agent else ping_reason)
     for check in checks_by_id.values():
         if is_runnable(check.definition):
             agent = assigner.checker_of(node.node, required_capabilities(check.definition)) or default_checker

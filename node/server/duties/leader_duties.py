@@ -100,8 +100,12 @@ class LeaderDuties:
         ``is_secondary``: whether another datacenter creates and deletes the global tokens.
         """
         self._is_secondary = is_secondary
-        self._backend, self._replica, self._authority, self._liveness = backend, replica, authority, liveness
-        self._first_token, self._require_agreed_clock = first_token, require_agreed_clock
+        self._backend = backend
+        self._replica = replica
+        self._authority = authority
+        self._liveness = liveness
+        self._first_token = first_token
+        self._require_agreed_clock = require_agreed_clock
         self.node_ttl_s = liveness.node_ttl_s
         self._detector = FailureDetector(liveness.node_ttl_s)
         self.session_deadlines = Deadlines(0.0)
@@ -358,7 +362,8 @@ class LeaderDuties:
 
     async def _delete_ended_tokens(self) -> None:
         """Delete expired tokens, which each node already rejects, and those of the pods of removed nodes."""
-        now, is_secondary = utc_now(), self._is_secondary()
+        now = utc_now()
+        is_secondary = self._is_secondary()
         rows = [row for row in self._store.tokens.rows.values() if row.local or not is_secondary]
         for row in [item for item in rows if item.expiration_time and expired(item.expiration_time, now)]:
             log.info("acl: deleting token %s, which expired at %s", row.accessor_id, row.expiration_time)

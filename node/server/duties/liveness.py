@@ -21,7 +21,8 @@ HEARTBEATS_PER_S = 1000.0
 """Heartbeats per second that one server handles; with more agents, each sends them less often."""
 HEARTBEATS_PER_TTL = 2.5
 """The minimum number of heartbeats per TTL, so that one can be lost."""
-PAUSE_FACTOR, PAUSE_S_MAX = 200, 1.0
+PAUSE_FACTOR = 200
+PAUSE_S_MAX = 1.0
 """The pause between reads: a multiple of the last read's duration (so reads use 0.5% of a core), and its maximum."""
 STALL_S = 1.0
 
@@ -58,7 +59,8 @@ class GracePeriod:
 
     def __init__(self, ttl_s: float) -> None:
         self._ttl_s = ttl_s
-        self._since = self._until = float("-inf")
+        self._since = float("-inf")
+        self._until = float("-inf")
 
     def record_overload(self, now: float) -> None:
         """Record that a server is overloaded; the agents that it rejected may need time to reconnect."""
@@ -149,7 +151,9 @@ class MassReconnection:
     def __init__(self, ttl_s: float) -> None:
         self._ttl_s = ttl_s
         self._missing: set[str] = set()
-        self._expected_until = self._since = self._until = float("-inf")
+        self._expected_until = float("-inf")
+        self._since = float("-inf")
+        self._until = float("-inf")
 
     def expect(self, now: float) -> None:
         """Record an event that may have disconnected agents."""
@@ -190,7 +194,8 @@ class FailureDetector:
     """The leader's decision which agents have failed."""
 
     def __init__(self, ttl_s: float) -> None:
-        self._deadlines, self._overload = Deadlines(ttl_s), GracePeriod(ttl_s)
+        self._deadlines = Deadlines(ttl_s)
+        self._overload = GracePeriod(ttl_s)
         self._reconnection = MassReconnection(ttl_s)
         self._checked_at = 0.0
 
@@ -244,7 +249,8 @@ class MonitoredNodes:
 
     def invalidate(self) -> None:
         """Force the next `refresh` to read the catalog."""
-        self._catalog_version, self._next_read_at = None, 0.0
+        self._catalog_version = None
+        self._next_read_at = 0.0
 
     def refresh(self, store: Store, now: float) -> bool:
         """Read the catalog if it has changed and the last read is old enough; return whether it was read."""
@@ -258,7 +264,8 @@ class MonitoredNodes:
         started_at = time.perf_counter()
         self._catalog_version = catalog_version
         checks = store.checks.rows
-        self.alive, self.critical = set(), set()
+        self.alive = set()
+        self.critical = set()
         for node in store.nodes.rows:
             if (check := checks.get((node, SERF_HEALTH))) is not None:
                 (self.critical if check.status == CRITICAL else self.alive).add(node)

@@ -65,7 +65,8 @@ class AgentReports:
     """
 
     def __init__(self, quiet_s: float, trust: Callable[[], str] = lambda: "") -> None:
-        self._quiet_period_s, self.trust = quiet_s, trust
+        self._quiet_period_s = quiet_s
+        self.trust = trust
         self._without_tokens: set[str] = set()
         self._without_trust: set[str] = set()
         self._due_at = float("-inf")
@@ -92,7 +93,8 @@ class AgentReports:
             return None
         self._due_at = now + REPORT_INTERVAL_S
         report = AgentsReport(sorted(self._without_tokens), self.trust(), sorted(self._without_trust))
-        self._without_tokens, self._without_trust = set(), set()
+        self._without_tokens = set()
+        self._without_trust = set()
         return report
 
     def merge(self, server: str, report: AgentsReport, now: float) -> None:
@@ -100,7 +102,8 @@ class AgentReports:
         self.without_tokens.report(server, report.without_tokens, now)
         current = self.trust()
         if current != self._trust:
-            self._trust, self.without_trust = current, LaggingNodes(self._quiet_period_s)
+            self.without_trust = LaggingNodes(self._quiet_period_s)
+            self._trust = current
         if report.trust == current:
             self.without_trust.report(server, report.without_trust, now)
 
@@ -122,7 +125,8 @@ class TokenRequirement:
     """
 
     def __init__(self, store: Callable[[], Store], apply: Callable[[Any], Awaitable[Any]]) -> None:
-        self._store, self._apply = store, apply
+        self._store = store
+        self._apply = apply
         self._latched = False
         self._warned_at = float("-inf")
 

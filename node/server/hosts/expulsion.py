@@ -29,7 +29,8 @@ from raftstate.state.table import in_order
 
 log = logging.getLogger("lictor.certificates")
 
-WATCH_WAIT_S, RETRY_S = 300.0, 0.5
+WATCH_WAIT_S = 300.0
+RETRY_S = 0.5
 REVOCATION_KEPT_S_MIN = 30 * 24 * 3600.0
 FORGOTTEN_MAX = 16
 """How many old revocations one expulsion deletes."""
@@ -46,7 +47,9 @@ class Expulsion:
         policy: Callable[[], JoinPolicy],
     ) -> None:
         """``connections``: the open RPC connections. ``policy``: which hosts can join without a token."""
-        self._backend, self._nodes, self._connections = backend, nodes, connections
+        self._backend = backend
+        self._nodes = nodes
+        self._connections = connections
         self._policy = policy
 
     def is_banned(self, peer: Peer) -> bool:
@@ -71,7 +74,9 @@ class Expulsion:
 
     async def expel(self, request: Expel) -> Expelled:
         """Expel a host. Runs on the leader. Raises Refused."""
-        replica, store, node = self._backend.replica, self._nodes.store, request.node
+        replica = self._backend.replica
+        store = self._nodes.store
+        node = request.node
         await replica.reads.barrier("default")
         raft_id = next((id for id, name in self._nodes.server_names().items() if node in (id, name)), "")
         if raft_id and not request.force:

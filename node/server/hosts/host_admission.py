@@ -30,7 +30,8 @@ class HostAdmission(msgspec.Struct, frozen=True):
 
     async def check(self, request: JoinRequest, role: str, certificate_hash: bytes) -> None:
         """Raise Refused unless the host may join in this role."""
-        certificate, detail = "", ""
+        certificate = ""
+        detail = ""
         if self.certificates is not None:
             try:
                 message = request.signed_part(certificate_hash)

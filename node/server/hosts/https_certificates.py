@@ -33,7 +33,9 @@ class HttpsCertificates:
     ) -> None:
         self._nodes = nodes
         self._connections = connections
-        self._config, self._certificates, self._members = config, certificates, members
+        self._config = config
+        self._certificates = certificates
+        self._members = members
 
     async def sign(self, request: SignHttps) -> HttpsCertificate:
         """Sign a certificate for the names that an operator or a server chose. Raises BadRequest, Refused."""

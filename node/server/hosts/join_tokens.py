@@ -56,7 +56,11 @@ class JoinTokens:
         barrier: Callable[[], Awaitable[object]],
     ) -> None:
         """``barrier`` returns once the leader's state is current."""
-        self._config, self._nodes, self._secrets, self._apply, self._barrier = config, nodes, secrets, apply, barrier
+        self._config = config
+        self._nodes = nodes
+        self._secrets = secrets
+        self._apply = apply
+        self._barrier = barrier
 
     async def create(self, request: StoreJoinToken) -> NewJoinToken:
         """Store a token and return it. Raises BadRequest, Refused."""
@@ -66,7 +70,8 @@ class JoinTokens:
         await self._require_acl_tokens()
         row = self._nodes.store.of(hosts.JoinTokens).rows.get(request.name)
         if row is None or not request.request_id or row.request_id != request.request_id:
-            now_s, id = time.time(), 1 + random.randbelow(2**32 - 1)
+            now_s = time.time()
+            id = 1 + random.randbelow(2**32 - 1)
             row = StoredJoinToken(
                 request.name,
                 id,

@@ -71,7 +71,8 @@ from raftstate.transport.link import server_address
 
 log = logging.getLogger("lictor.certificates")
 
-JOIN_TTL_S, JOIN_TTL_S_MAX = 3600.0, 7 * 24 * 3600.0
+JOIN_TTL_S = 3600.0
+JOIN_TTL_S_MAX = 7 * 24 * 3600.0
 DATACENTER_WAIT_MAX = datetime.timedelta(days=7)
 """How long a rotation waits for another datacenter to store the new CA."""
 NOT_BY_ENCRYPT = (
@@ -101,12 +102,17 @@ class NodeCertificates:
     ) -> None:
         """``alive``: whether the named node is a healthy cluster member. ``admission`` decides on hosts without a
         join token."""
-        self._config, self._ring, self._admission = config, ring, admission or HostAdmission()
+        self._config = config
+        self._ring = ring
+        self._admission = admission or HostAdmission()
         self._stored = stored
         self._members = members
         self._files = TlsFiles(config.tls_dir)
         self._join_key = load_cluster_key(self._files.join_key) if self._files.join_key.exists() else b""
-        self._store, self._apply, self._alive, self._cluster_id = store, apply, alive, cluster_id
+        self._store = store
+        self._apply = apply
+        self._alive = alive
+        self._cluster_id = cluster_id
         self._row: KVEntry | None = None
         self._opened_with = ring.keys
         self._ca: NodeCa | None = None
@@ -129,12 +135,16 @@ class NodeCertificates:
         """Return the CA; None if the servers issue no certificates."""
         row = self._store().kv.rows.get(NODE_CA_KEY)
         if row is not self._row or self._ring.keys is not self._opened_with:
-            self._row, self._opened_with, self._ca, self._version = row, self._ring.keys, None, ""
+            self._row = row
+            self._opened_with = self._ring.keys
+            self._ca = None
+            self._version = ""
             if row is not None and row.value:
                 try:
                     stored_ca = NodeCa.unsealed(row.value, self._ring, self._join_key)
                     if self._trusts(stored_ca):
-                        self._ca, self._version = stored_ca, stored_ca.version
+                        self._ca = stored_ca
+                        self._version = stored_ca.version
                 except (SealError, PkiError) as error:
                     log.warning("node CA: %s", error)
         return self._ca
@@ -217,7 +227,8 @@ class NodeCertificates:
 
     async def create_join_token(self, request: CreateJoinToken) -> JoinTokenResponse:
         """Return a token for new hosts. Raises BadRequest, Refused."""
-        role, ttl_s = request.role or CLIENT, request.ttl_s or JOIN_TTL_S
+        role = request.role or CLIENT
+        ttl_s = request.ttl_s or JOIN_TTL_S
         if role not in TOKEN_ROLES:
             raise BadRequest(f"the role must be one of {', '.join(TOKEN_ROLES)}")
         if not 1 <= ttl_s <= JOIN_TTL_S_MAX:
@@ -359,8 +370,9 @@ class NodeCertificates:
         if ca is None:
             raise Refused(NO_KEY, http_status=409)
         until = self._old_trusted_until(ca)
+        step = "trust" if ca.next_key else "retire"
         return {
-            "Step": ("trust" if ca.next_key else "retire") if ca.rotating else "",
+            "Step": step if ca.rotating else "",
             "WaitsFor": self._lagging if ca.rotating else [],
             "OldTrustedUntil": until.isoformat(timespec="seconds") if until is not None else "",
         }
@@ -382,7 +394,8 @@ class NodeCertificates:
         ca = self.ca()
         if ca is None or not ca.rotating or self._row is None:
             return
-        timestamp, until = utc_now(), self._old_trusted_until(ca)
+        timestamp = utc_now()
+        until = self._old_trusted_until(ca)
         outdated = list(clusters) if ca.next_key else []
         waits_for = outdated if outdated and timestamp < ca.next_created_at + DATACENTER_WAIT_MAX else []
         self._lagging = [*dict.fromkeys((*lagging.names(now), *lagging.silent(servers, now))), *waits_for]

@@ -45,7 +45,9 @@ class Backups:
         is_key_derived: Callable[[], bool],
     ) -> None:
         self._is_key_derived = is_key_derived
-        self._store, self._apply, self._uses_encrypt = store, apply, uses_encrypt
+        self._store = store
+        self._apply = apply
+        self._uses_encrypt = uses_encrypt
 
     async def record(self, request: RecordBackup) -> None:
         """Store the time of a backup."""

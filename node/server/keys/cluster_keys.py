@@ -49,7 +49,8 @@ log = logging.getLogger("lictor.keys")
 
 KEYS_MAX = 64
 CALL_TIMEOUT_S = 3.0
-CHECK_INTERVAL_S, SUPPLY_EVERY = 1.0, 5
+CHECK_INTERVAL_S = 1.0
+SUPPLY_EVERY = 5
 RESEAL_INTERVAL_S = 60.0
 """While there are inactive keys: a write may have been sealed before a rotation, and committed after it."""
 SETTLE_S = APPLY_TIMEOUT_S + 2.0
@@ -68,10 +69,15 @@ class ClusterKeys:
         level: FeatureLevel,
         apply: Callable[[Command], Awaitable[Applied]],
     ) -> None:
-        self.ring, self._path, self._replica, self._peers = ring, files.cluster_key, replica, peers
-        self._level, self._apply = level, apply
+        self.ring = ring
+        self._path = files.cluster_key
+        self._replica = replica
+        self._peers = peers
+        self._level = level
+        self._apply = apply
         self._join_key = load_cluster_key(files.join_key) if files.join_key.exists() else b""
-        self._file_lock, self._lock = asyncio.Lock(), asyncio.Lock()
+        self._file_lock = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._resealed: tuple[int, float] = (0, 0.0)
         """The ModifyIndex of the state that the last pass was for, and its time."""
 
@@ -138,7 +144,8 @@ class ClusterKeys:
         async with self._lock:
             if self.state.recovery_key and set(self.state.escrowed) != self.ring.keys.keys():
                 await self.write(self.state)
-        state, now = self.state, asyncio.get_running_loop().time()
+        state = self.state
+        now = asyncio.get_running_loop().time()
         index, resealed_at = self._resealed
         if len(self.ring.keys) > 1 and (index != state.modify_index or now - resealed_at > RESEAL_INTERVAL_S):
             await self.reseal()

@@ -102,16 +102,22 @@ class ExternalCa:
         uses_encrypt: bool,
         proxy_environment: ProxyEnvironment,
     ) -> None:
-        self._store, self._apply, self._authority = store, apply, authority
-        self._keys, self._secrets, self._uses_encrypt = keys, secrets, uses_encrypt
+        self._store = store
+        self._apply = apply
+        self._authority = authority
+        self._keys = keys
+        self._secrets = secrets
+        self._uses_encrypt = uses_encrypt
         self._watches = watches
         self._proxy_environment = proxy_environment
         self._configured: VaultSettings | None = None
         """From this server's configuration file."""
         self._lock = asyncio.Lock()
-        self._check_at = self._paused_until = 0.0
+        self._check_at = 0.0
+        self._paused_until = 0.0
         """When to test the access to Vault, and until when to leave it alone, on the monotonic clock."""
-        self._waiting_check_at, self._waiting_reason = 0.0, ""
+        self._waiting_check_at = 0.0
+        self._waiting_reason = ""
         """When to renew the configured token while the cluster is not secured, and the last outcome."""
         self._credentials_digest = b""
 
@@ -169,7 +175,8 @@ class ExternalCa:
         sealed = self._secrets.seal(VAULT_NAME, msgspec.json.encode(settings).decode())
         changes = {"vault": settings.public(), "sealed_vault": sealed, "sealed_next_key": b"", "error": ""}
         await self._write(signed, provider=VAULT, **changes, **_token_fields(lease))
-        self._check_at = self._paused_until = 0.0
+        self._check_at = 0.0
+        self._paused_until = 0.0
         log.warning("ca: Vault at %s signs the root from now on", settings.address)
 
     async def _require_ready(self, *, by_hand: bool = False) -> None:
@@ -257,9 +264,11 @@ class ExternalCa:
             await self._require_ready(by_hand=True)
             bundle = parse_bundle(request.chain.encode())
             pending = self._next_root()
-            signer, remaining = self._authority.active_signer(), self._state.sealed_next_key if pending else b""
+            signer = self._authority.active_signer()
+            remaining = self._state.sealed_next_key if pending else b""
             if pending is not None and issuers.certificates_for(pending, bundle):
-                signer, remaining = pending, b""
+                signer = pending
+                remaining = b""
             signed = await self._verified(signer, bundle)
             warnings = await self._try_leaves(signed)
             await self._write(signed, provider="manual", sealed_next_key=remaining)
@@ -273,7 +282,8 @@ class ExternalCa:
                 stored = self._settings()
             settings = from_api(parse_vault(request.config), stored, self._configured)
             if settings == stored:
-                self._check_at = self._paused_until = 0.0
+                self._check_at = 0.0
+                self._paused_until = 0.0
                 return self._status_with([])
             async with vault_session(settings, self._proxy_environment) as vault:
                 lease = await vault.renew_token()
@@ -324,7 +334,8 @@ class ExternalCa:
             if (offered := self._offered) is not None and not self._is_secured and active_root(self._store()):
                 await self._wait_for_secure(offered)
             if not is_leading():
-                self._check_at = self._paused_until = 0.0  # the previous leader's schedule is not known
+                self._check_at = 0.0
+                self._paused_until = 0.0  # the previous leader's schedule is not known
             elif time.monotonic() >= self._paused_until and self._is_secured:
                 try:
                     async with self._lock:
@@ -350,13 +361,16 @@ class ExternalCa:
         """Keep the configured token alive. Every server does, as any may lead when the wait ends."""
         if time.monotonic() < self._waiting_check_at:
             return
-        lease, reason, pause_s = Lease(), NOT_SECURED, CHECK_INTERVAL_S
+        lease = Lease()
+        reason = NOT_SECURED
+        pause_s = CHECK_INTERVAL_S
         try:
             async with vault_session(settings, self._proxy_environment) as vault:
                 lease = await vault.renew_token()
                 await vault.check_access()
         except Refused as error:
-            reason, pause_s = f"{NOT_SECURED}. Vault could not sign either: {error}", RETRY_S
+            reason = f"{NOT_SECURED}. Vault could not sign either: {error}"
+            pause_s = RETRY_S
         self._waiting_check_at = time.monotonic() + _interval_s(lease, pause_s)
         if reason != self._waiting_reason:
             log.warning("ca: the configured Vault is not used: %s", reason)
@@ -372,7 +386,9 @@ class ExternalCa:
         is_due = not (chain := self._chain) or utc_now() >= issuers.half_life(chain)
         if not is_due and time.monotonic() < self._check_at:
             return
-        lease, problem, signed = Lease(), "", None
+        lease = Lease()
+        problem = ""
+        signed = None
         try:
             settings = self._settings()
             assert settings is not None

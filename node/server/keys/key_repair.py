@@ -42,7 +42,9 @@ class KeyRepair:
     def __init__(
         self, store: Callable[[], Store], apply: Callable[[c.Command], Awaitable[Applied]], keys: GatewayKeys
     ) -> None:
-        self._store, self._apply, self._keys = store, apply, keys
+        self._store = store
+        self._apply = apply
+        self._keys = keys
         self._scanned: tuple[int, int] | None = None
         """The store's identity and feature level when its intentions were last found to hold no key."""
 
@@ -67,7 +69,8 @@ class KeyRepair:
 
     async def _repair_intentions(self, store: Store) -> bool:
         """Repair the intentions. There are many, so they are scanned only after a start, a restore or an upgrade."""
-        state, succeeded = (id(store), level_of(store)), True
+        state = (id(store), level_of(store))
+        succeeded = True
         if state == self._scanned:
             return True
         for number, row in enumerate(list(store.intentions.rows.values())):

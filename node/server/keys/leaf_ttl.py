@@ -22,7 +22,8 @@ RETRY_INTERVAL_S = 2.0
 
 async def apply_leaf_ttl(authority: MeshCa, ttl_s: float, data_dir: Path) -> None:
     """Return once the configured lifetime has been applied."""
-    file, configured = data_dir / "leaf-ttl", format_duration(ttl_s)
+    file = data_dir / "leaf-ttl"
+    configured = format_duration(ttl_s)
     try:
         last_applied = await asyncio.to_thread(_read, file)
     except OSError as error:

@@ -15,7 +15,8 @@ from raftstate.state.commands import Command, Reseal
 from raftstate.state.sealed import SealedValue, sealed_values
 from raftstate.state.store import Store
 
-BATCH_VALUES, BATCH_BYTES = 200, 64 * 1024
+BATCH_VALUES = 200
+BATCH_BYTES = 64 * 1024
 _VALUES_PER_YIELD = 100
 
 
@@ -59,17 +60,21 @@ async def count_by_key(store: Store, ring: KeyRing) -> Counter[str]:
 
 async def reseal_all(store: Store, ring: KeyRing, apply: Callable[[Command], Awaitable[Applied]]) -> int:
     """Seal every secret of an inactive key with the active one. Return how many were found. Raises NodeError."""
-    active_id, cipher = ring.active_id, _Cipher(ring.active)
+    active_id = ring.active_id
+    cipher = _Cipher(ring.active)
     batch: list[tuple[str, str, bytes, bytes]] = []
-    count = size = 0
+    count = 0
+    size = 0
     async for value, id, secret in _opened(store, ring):
         if id in ("", active_id):
             continue
         if batch and (len(batch) == BATCH_VALUES or size + 2 * len(value.data) > BATCH_BYTES):
             (await apply(Reseal(tuple(batch)))).unwrap()
-            batch, size = [], 0
+            batch = []
+            size = 0
         batch.append((value.field.kind, value.id, value.data, cipher.seal(value, secret)))
-        count, size = count + 1, size + 2 * len(value.data)
+        count = count + 1
+        size = size + 2 * len(value.data)
     if batch:
         (await apply(Reseal(tuple(batch)))).unwrap()
     return count

@@ -52,8 +52,11 @@ class Securing:
         authority: MeshCa,
         reports: AgentReports,
     ) -> None:
-        self._keys, self._replica, self._certificates = keys, replica, certificates
-        self._authority, self._reports = authority, reports
+        self._keys = keys
+        self._replica = replica
+        self._certificates = certificates
+        self._authority = authority
+        self._reports = reports
         self._waits_for: list[str] = []
 
     @property
@@ -117,7 +120,8 @@ class Securing:
             if not rotation["Step"]:
                 await self._certificates.rotate(ReplaceLeakedNodeCa())
             return
-        servers, now = [member.id for member in self._replica.members()], asyncio.get_running_loop().time()
+        servers = [member.id for member in self._replica.members()]
+        now = asyncio.get_running_loop().time()
         lagging = self._reports.without_trust
         self._waits_for = list(dict.fromkeys((*lagging.names(now), *lagging.silent(servers, now))))
         if self._reports.all_have_trust(servers, now) and (root := active_root(self._store)) is not None:
@@ -134,8 +138,10 @@ class Securing:
     async def status(self, request: GetKeyRing) -> KeyRingStatus:
         """Return the keys, and the progress."""
         await self._replica.reads.barrier("default")
-        ring, state = self._keys.ring, self._keys.state
-        servers, counts = await self._keys.ask_servers(ChangeServerKeys()), await count_by_key(self._store, ring)
+        ring = self._keys.ring
+        state = self._keys.state
+        servers = await self._keys.ask_servers(ChangeServerKeys())
+        counts = await count_by_key(self._store, ring)
         held = {name: keys["IDs"] for name, keys in servers.items() if keys is not None}
         keys = [
             KeyStatus(
@@ -158,7 +164,8 @@ class Securing:
 
     async def exposed(self, request: ListExposedSecrets) -> dict[str, list[str]]:
         """Return the secrets that only their owners can replace, and that existed before the key was."""
-        index, result = self._keys.state.exposed_index or self._store.index, dict[str, list[str]]()
+        index = self._keys.state.exposed_index or self._store.index
+        result = dict[str, list[str]]()
         for number, value in enumerate(sealed_values(self._store)):
             if not value.field.is_ca_key and value.create_index <= index:
                 result.setdefault(value.field.kind, []).append(value.id)

@@ -91,7 +91,9 @@ class VaultSession:
         self, settings: VaultSettings, tls: ssl.SSLContext, token: str, proxy_environment: ProxyEnvironment
     ) -> None:
         self._proxy_environment = proxy_environment
-        self._settings, self._tls, self.token = settings, tls, token
+        self._settings = settings
+        self._tls = tls
+        self.token = token
 
     async def request(
         self, path: str, body: Mapping[str, Any] | None, result: type[_Response[D]], namespace: str = ""
@@ -183,7 +185,8 @@ async def vault_session(
     settings: VaultSettings, proxy_environment: ProxyEnvironment = dict
 ) -> AsyncIterator[VaultSession]:
     """Log in if there is an auth method, and revoke that token afterwards. Raises Refused."""
-    method, tls = settings.auth_method, await asyncio.to_thread(_tls_context, settings)
+    method = settings.auth_method
+    tls = await asyncio.to_thread(_tls_context, settings)
     if method is None or method.type == "token":
         token = str(method.params.get("token", "")) if method else settings.token
         if settings.token_file:
@@ -237,5 +240,6 @@ def _tls_context(settings: VaultSettings) -> ssl.SSLContext:
     except (OSError, ValueError) as error:
         raise Refused(f"the leader cannot load Vault's {name}: {getattr(error, 'strerror', error)}") from None
     if settings.tls_skip_verify:
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
     return context

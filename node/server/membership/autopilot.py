@@ -58,9 +58,11 @@ def health(
     """
     last_contact_max_s = config.last_contact_threshold_s or last_contact_max_s
     servers: list[AutopilotServer] = []
-    healthy_voters = voters = 0
+    healthy_voters = 0
+    voters = 0
     for member in status.members:
-        is_leader, name = member.id == status.leader, names.get(member.id, member.id)
+        is_leader = member.id == status.leader
+        name = names.get(member.id, member.id)
         lag = 0 if is_leader else status.lag.get(member.id, status.last_index)
         last_index = max(0, status.last_index - lag)
         last_contact_s = 0.0 if is_leader else status.last_contact_s.get(member.id, 0.0)
@@ -102,7 +104,7 @@ def state(report: Mapping[str, Any]) -> dict[str, Any]:
             **fields,
             "NodeStatus": row["SerfStatus"],
             "ReadReplica": False,
-            "Status": "leader" if row["Leader"] else "voter" if row["Voter"] else "non-voter",
+            "Status": _raft_status(row),
             "Meta": {},
             "NodeType": "voter",
         }
@@ -154,3 +156,9 @@ def _surplus(status: RaftStatus, dead_for_s: Mapping[str, float], min_quorum: in
     needed, after_s = (2, PAIR_AFTER_S) if len(voters) % 2 else (1, REPLACED_AFTER_S)
     dead = [id for id in voters if min(dead_for_s.get(id, 0.0), status.last_contact_s.get(id, 0.0)) >= after_s]
     return dead if len(dead) >= needed and len(voters) - needed >= min_quorum else []
+
+
+def _raft_status(row: dict[str, Any]) -> str:
+    if row["Leader"]:
+        return "leader"
+    return "voter" if row["Voter"] else "non-voter"

@@ -28,7 +28,10 @@ from node.backend.protocol.declarations import (
 )
 from raftstate.raft.membership import Member
 
-EMPTY, BOOTSTRAPPED, JOINING, MEMBER = "empty", "founded", "joining", "member"
+EMPTY = "empty"
+BOOTSTRAPPED = "founded"
+JOINING = "joining"
+MEMBER = "member"
 
 
 class BootstrapStatus(msgspec.Struct, frozen=True):

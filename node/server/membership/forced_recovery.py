@@ -89,7 +89,8 @@ def force_members(config: ClusterConfig, node: NodeConfig, members: Members) -> 
     if node.name not in members.voters:
         raise Refused(f"{node.name} must be among the voters, because the cluster continues from its state")
     data_dir = open_data_dir(config, node)
-    disk, directory = RealDisk(), node.data_dir / "raft"
+    disk = RealDisk()
+    directory = node.data_dir / "raft"
     try:
         state = read_stored_state(disk, str(directory))
         members = _with_stored_ids(members, state.members)
@@ -108,7 +109,8 @@ def force_members(config: ClusterConfig, node: NodeConfig, members: Members) -> 
 
 def _with_stored_ids(members: Members, stored: Members) -> Members:
     """Return the members by Raft ID, which stays the same when a server is renamed in the file."""
-    ids, id_by_address = {item.id for item in stored.all}, {item.address: item.id for item in stored.all}
+    ids = {item.id for item in stored.all}
+    id_by_address = {item.address: item.id for item in stored.all}
     return Members.of(
         item if item.id in ids else msgspec.structs.replace(item, id=id_by_address.get(item.address, item.id))
         for item in members.all

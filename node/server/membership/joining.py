@@ -31,7 +31,8 @@ ADD_TIMEOUT_S = 60.0
 REMOVE_TIMEOUT_S = 4.0
 VOTE_WAIT_S = 10.0
 RETRY_INTERVAL_S = 1.0
-STUCK_AFTER_S, LOG_INTERVAL_S = 5.0, 60.0
+STUCK_AFTER_S = 5.0
+LOG_INTERVAL_S = 60.0
 """For a server that cannot rejoin: the delay before the first warning, and the interval between warnings."""
 
 

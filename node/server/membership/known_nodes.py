@@ -31,7 +31,8 @@ class KnownNodes:
     """The nodes known to one server, with their health from the catalog."""
 
     def __init__(self, replica: Replica, liveness: Liveness) -> None:
-        self._replica, self._liveness = replica, liveness
+        self._replica = replica
+        self._liveness = liveness
         replica.stabilization_s = lambda: self._autopilot().server_stabilization_time_s
 
     @property

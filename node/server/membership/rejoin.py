@@ -30,7 +30,9 @@ from node.server.membership.remembered_members import last_known_servers
 from raftstate.raft.membership import CommittedMembers, Member
 from raftstate.storage.disk import Disk, RealDisk, write_durably
 
-SET_ASIDE, LEAVE, JOIN = "set-aside", "leave", "join"
+SET_ASIDE = "set-aside"
+LEAVE = "leave"
+JOIN = "join"
 STAGES = (SET_ASIDE, LEAVE, JOIN)
 _RESTORE_ADVICE = (
     "restore a backup instead: empty all servers' data directories, start them, and run `lictor snapshot restore "
@@ -66,7 +68,8 @@ class RejoinMarker:
     """The marker of one data directory. Call its methods while holding the directory's lock."""
 
     def __init__(self, disk: Disk, data_dir: Path) -> None:
-        self._disk, self._data_dir = disk, str(data_dir)
+        self._disk = disk
+        self._data_dir = str(data_dir)
         self.path = os.path.join(self._data_dir, "raft-rejoin")
 
     def read(self) -> Marker | None:

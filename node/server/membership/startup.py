@@ -36,10 +36,12 @@ from raftstate.storage.snapshots import SnapshotStore
 
 log = logging.getLogger("lictor.server")
 
-FAST_POLL_INTERVAL_S, SLOW_POLL_INTERVAL_S = 0.05, 0.5
+FAST_POLL_INTERVAL_S = 0.05
+SLOW_POLL_INTERVAL_S = 0.5
 """The status polling interval during the first seconds, and afterwards."""
 FAST_POLL_PERIOD_S = 5.0
-LOG_AFTER_S, LOG_INTERVAL_S = 3.5, 30.0
+LOG_AFTER_S = 3.5
+LOG_INTERVAL_S = 30.0
 """For a waiting server: the delay before the reason is logged, and the interval between repeats."""
 OTHERS_WAIT_S = 3.0
 """How long the initial servers wait for other servers, which may have cluster state too."""

@@ -17,12 +17,14 @@ class WanPort:
     """The listener on ``wan_port``, if the node has one."""
 
     def __init__(self, config: ClusterConfig, node: NodeConfig) -> None:
-        self._config, self._node = config, node
+        self._config = config
+        self._node = node
         self._listener: Listener | None = None
 
     async def open(self, context: ssl.SSLContext, joining: JoinEndpoint) -> None:
         """Start listening. If the port is unavailable, only log a warning: the RPC port accepts joins too."""
-        config, node = self._config, self._node
+        config = self._config
+        node = self._node
         if not node.wan_port:
             return
         listener = Listener(context, config.datacenter, Methods(), limits=config.limits, joining=_links_only(joining))

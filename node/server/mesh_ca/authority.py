@@ -77,9 +77,14 @@ class MeshCa:
     ) -> None:
         """``domains``: the mesh's DNS domains in addition to ``consul``."""
         self._domains = tuple(dict.fromkeys(filter(None, (CONSUL_DOMAIN, *domains))))
-        self._datacenter, self._trust_domain, self._leaf_ttl_s = datacenter, trust_domain, leaf_ttl_s
-        self._ring, self._require_agreed_clock = ring, require_agreed_clock
-        self._run_query, self._instance_of, self._apply = run_query, instance_of, apply
+        self._datacenter = datacenter
+        self._trust_domain = trust_domain
+        self._leaf_ttl_s = leaf_ttl_s
+        self._ring = ring
+        self._require_agreed_clock = require_agreed_clock
+        self._run_query = run_query
+        self._instance_of = instance_of
+        self._apply = apply
         self._signer: Signer | None = None
         self._roots_lock = asyncio.Lock()
 
@@ -195,7 +200,8 @@ class MeshCa:
         self, old: Signer | None, request_id: str | None = None, signed: Signed | None = None
     ) -> CARoot:
         trust_domain = self._roots().trust_domain
-        now, key = utc_now(), signed.signer.key if signed else new_key()
+        now = utc_now()
+        key = signed.signer.key if signed else new_key()
         # The start of a later root is also the time of the rotation, from which the old roots are retired.
         if signed is not None:
             root = msgspec.structs.replace(signed.signer.root, external_chain=signed.chain)
@@ -296,7 +302,8 @@ class MeshCa:
 
     def sign_api(self, csr_pem: str, names: tuple[str, ...], node: str, host_id: str) -> str:
         """Like `sign`, for the HTTPS and xDS listeners of an agent with ``auto_encrypt``."""
-        signer, plan = self.active_signer(), authorize_api(parse_csr(csr_pem), names, self._datacenter)
+        signer = self.active_signer()
+        plan = authorize_api(parse_csr(csr_pem), names, self._datacenter)
         leaf = sign_leaf(plan, signer, now=utc_now(), ttl_s=self.leaf_ttl_s(), serial=new_serial(host_id))
         log.info("ca: signed a certificate for the API of %s, as %s", node, ", ".join(plan.hosts))
         return leaf + self._intermediates_for_clients(self._roots().roots)

@@ -47,7 +47,8 @@ log = logging.getLogger("lictor.ca")
 
 RETRY_S = 0.25
 TRUST_BYTES_MAX = 512 * 1024
-IMPORTED_SERVICES_MAX, NAME_CHARS_MAX = 2000, 128
+IMPORTED_SERVICES_MAX = 2000
+NAME_CHARS_MAX = 128
 """How many of a peer's services get a virtual address, and the longest name of one."""
 WRITE_BYTES_PER_S = 64 * 1024
 """Limits how fast a linked cluster can make the Raft log grow."""
@@ -57,8 +58,11 @@ class TrustFollower:
     """Keeps the table of linked clusters' trust current."""
 
     def __init__(self, replica: Replica, backend: Backend, datacenter: str) -> None:
-        self._replica, self._backend, self._datacenter = replica, backend, datacenter.lower()
-        self._tasks, self._wake = Tasks("linked trust"), asyncio.Event()
+        self._replica = replica
+        self._backend = backend
+        self._datacenter = datacenter.lower()
+        self._tasks = Tasks("linked trust")
+        self._wake = asyncio.Event()
         self._following: dict[tuple[str, LinkedCluster], asyncio.Task[Any]] = {}
         self._is_running = False
         self._unsubscribe: Callable[[], None] = lambda: None

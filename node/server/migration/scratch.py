@@ -179,4 +179,7 @@ class ScratchBackend:
     def _unsupported(self, *arguments: Any, **options: Any) -> NoReturn:
         raise Unsupported("a rehearsal has no other clusters, certificates or snapshots")
 
-    peer = sign_leaf = snapshot_save = snapshot_restore = _unsupported
+    peer = _unsupported
+    sign_leaf = _unsupported
+    snapshot_save = _unsupported
+    snapshot_restore = _unsupported

@@ -109,12 +109,19 @@ class ServerRpc:
         ``checks_version`` returns the version of the external node checks assigned to an agent. ``is_overloaded``:
         whether more agents are connecting than this server can handle.
         """
-        self._backend, self._handlers, self._duties, self._reports = backend, handlers, duties, reports
-        self._access, self._clock, self._defaults = access, clock, defaults
+        self._backend = backend
+        self._handlers = handlers
+        self._duties = duties
+        self._reports = reports
+        self._access = access
+        self._clock = clock
+        self._defaults = defaults
         self._events = events
         self._queries = QueryRpc(backend, access, limits)
-        self._checks_version, self._is_overloaded = checks_version, is_overloaded
-        self._is_banned, self._auto_encrypt = is_banned, auto_encrypt
+        self._checks_version = checks_version
+        self._is_overloaded = is_overloaded
+        self._is_banned = is_banned
+        self._auto_encrypt = auto_encrypt
         self._pending_heartbeats: set[str] = set()
         self._limits = limits
         self._large_writes = LargeWrites()
@@ -122,7 +129,9 @@ class ServerRpc:
         self._failed_forwards: Counter[str | None] = Counter()
         """By leader: how often forwarding heartbeats has failed since it last succeeded."""
         self._disk = Stall()
-        self._reply, self._packed_reply, self._reply_until = HeartbeatReply(False, 2**31 - 1, ()), b"", 0.0
+        self._reply = HeartbeatReply(False, 2**31 - 1, ())
+        self._packed_reply = b""
+        self._reply_until = 0.0
         self._tasks = Tasks("server rpc")
         self.methods = Methods()
         for name, unary in (
@@ -276,7 +285,8 @@ class ServerRpc:
     async def operator(self, call: Call) -> bytes:
         """Run an operator RPC."""
         request = decode(call.body, OperatorRequest)
-        spec, is_server = spec_of(request.rpc_name, request.params), call.peer.role == SERVER
+        spec = spec_of(request.rpc_name, request.params)
+        is_server = call.peer.role == SERVER
         if spec.callers is Callers.NOBODY:
             raise BadRequest(f"{spec.name} must be run through each node's own API, not over RPC")
         request = msgspec.structs.replace(request, caller=self._caller(call, request))
@@ -396,7 +406,8 @@ class ServerRpc:
             await self._has_heartbeats.wait()
             await asyncio.sleep(BATCH_INTERVAL_S)
             self._has_heartbeats.clear()
-            nodes, self._pending_heartbeats = sorted(self._pending_heartbeats), set()
+            nodes = sorted(self._pending_heartbeats)
+            self._pending_heartbeats = set()
             overloaded = self._is_overloaded()
             report = self._reports.next_report(asyncio.get_running_loop().time())
             if self._backend.replica.is_leader:

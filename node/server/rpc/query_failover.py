@@ -40,7 +40,10 @@ class QueryExecutor:
     def __init__(
         self, config: ClusterConfig, backend: Backend, tokens: TokenResolver | None, secrets: TokenSecrets
     ) -> None:
-        self._config, self._backend, self._tokens, self._secrets = config, backend, tokens, secrets
+        self._config = config
+        self._backend = backend
+        self._tokens = tokens
+        self._secrets = secrets
         self._fallback: ConsulFallback | None = None
 
     async def close(self) -> None:
@@ -55,12 +58,15 @@ class QueryExecutor:
         service = replace(query.service, connect=query.service.connect or request.connect)
         token = self._own_token(query) or request.token
         backend: Reads = self._backend
-        filtered = is_hidden = False
+        filtered = False
+        is_hidden = False
         if self._tokens is not None:
-            caller, reader = await self._reader(request.token), await self._reader(token)
+            caller = await self._reader(request.token)
+            reader = await self._reader(token)
             readable, _ = await caller.filter_result("prepared_query.list", {}, [query])
             is_hidden = not readable and not reader.can_read("service", service.service)
-            backend, filtered = FilteredBackend(backend, reader), not reader.can_read_all("service", "node")
+            backend = FilteredBackend(backend, reader)
+            filtered = not reader.can_read_all("service", "node")
         rows, _ = await instances(backend, service, mode)
         local = Execution(rows, self._config.datacenter, filtered=filtered)
         found = local if rows else await self._fail_over(local, service, token, mode)
@@ -82,7 +88,8 @@ class QueryExecutor:
         """Return the instances of the first target that has any. Stale results are used only as a last resort."""
         nearest, in_consul = await self._other_datacenters()
         targets = failover_order(query.failover, nearest)
-        empty, stale = local, None
+        empty = local
+        stale = None
         for count, datacenter in enumerate(targets, 1):
             read = self._read_consul if datacenter in in_consul else self._read_linked
             try:

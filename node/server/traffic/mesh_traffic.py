@@ -62,7 +62,8 @@ from raftstate.model.wire import to_msgpack
 
 log = logging.getLogger("lictor.server")
 
-WATCHED_INTERVAL_S, IDLE_INTERVAL_S = 2.0, 15.0
+WATCHED_INTERVAL_S = 2.0
+IDLE_INTERVAL_S = 15.0
 """An agent's report interval while a client is watching, and otherwise."""
 REPORTS_PER_S_MAX = 500
 """The maximum total rate of reports. With more agents, each reports less often."""
@@ -114,7 +115,10 @@ class MeshTraffic:
 
         ``servers``: names and addresses of the other servers; ``agents``: the nodes that run an agent.
         """
-        self._node, self._call_server, self._servers, self._agents = node, call_server, servers, agents
+        self._node = node
+        self._call_server = call_server
+        self._servers = servers
+        self._agents = agents
         self._reports: dict[str, _LastReport] = {}
         self._gathered: dict[str, _LastReport] = {}
         """The recent reports of all servers' agents. They bridge the time in which a stopped server's agents move."""
@@ -149,12 +153,14 @@ class MeshTraffic:
         node = rpc.node or self._node
         if node not in self._reports and len(self._reports) >= AGENTS_MAX:
             raise BadRequest(f"this server already holds the reports of {AGENTS_MAX} agents")
-        report, previous = read_report(rpc.report), self._reports.get(node)
+        report = read_report(rpc.report)
+        previous = self._reports.get(node)
         # After a longer gap, the agent has probably been reporting to another server, which recorded those calls.
         if previous is not None and self._now() - previous.at < STALE_AFTER_S:
             self._history.record(previous.report, report, time.time())
         self._reports[node] = _LastReport(self._now(), report)
-        release = self._waiting[node] = asyncio.Event()
+        release = asyncio.Event()
+        self._waiting[node] = release
         try:
             if not self.probes.has_pending(node):
                 async with asyncio.timeout(self._report_interval_s()):

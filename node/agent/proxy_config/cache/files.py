@@ -25,7 +25,8 @@ T = TypeVar("T")
 BATCH_SIZE = 64
 PAUSE_FACTOR = 20
 """Non-urgent writes are spaced out so that at most a twentieth of the time is spent on them."""
-PAUSE_MIN_S, PAUSE_MAX_S = 0.2, 5.0
+PAUSE_MIN_S = 0.2
+PAUSE_MAX_S = 5.0
 
 Content = Callable[[], msgspec.Struct]
 """Returns a file's content. It is called on the event loop; the result is encoded in a thread."""
@@ -40,8 +41,10 @@ class CacheFiles:
         """The files to write, by path. A value of None removes the file."""
         self._deferred: dict[Path, Content | None] = {}
         """The same for writes that are not urgent. They are made only while ``_pending`` is empty."""
-        self._dirty, self._urgent = asyncio.Event(), asyncio.Event()
-        self._closing = self._failing = False
+        self._dirty = asyncio.Event()
+        self._urgent = asyncio.Event()
+        self._closing = False
+        self._failing = False
         self._tasks = Tasks("sidecar cache files")
         self._writer: asyncio.Task[None] | None = None
 

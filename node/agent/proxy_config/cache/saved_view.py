@@ -49,7 +49,9 @@ class SavedView:
     def __init__(
         self, views: Views, files: CacheFiles, name: str, params: Mapping[str, Any], restored: ViewFile | None = None
     ) -> None:
-        self._views, self._files, self._restored = views, files, restored
+        self._views = views
+        self._files = files
+        self._restored = restored
         self.id = canonical(name, params)
         self._urgent = not name.startswith(VOLATILE_QUERY_PREFIXES)
         self.refcount = 0

@@ -64,8 +64,11 @@ class SidecarCache:
         is_registered: Callable[[str], bool],
         on_forget: Callable[[str], None],
     ) -> None:
-        self._options, self._backend, self._files = options, backend, files
-        self._is_registered, self._on_forget = is_registered, on_forget
+        self._options = options
+        self._backend = backend
+        self._files = files
+        self._is_registered = is_registered
+        self._on_forget = on_forget
         self.views = views
         self._saved: dict[str, SavedView] = {}
         self._sidecars: dict[str, _Sidecar] = {}
@@ -140,7 +143,8 @@ class SidecarCache:
         cached = self._sidecars.get(file.id)
         if cached is None or cached.file == file:
             return
-        before, cached.file = cached.file, file
+        before = cached.file
+        cached.file = file
         for view_id in file.views - before.views:
             self._saved[view_id].refcount += 1
         self._files.put(FOLDER, file.id, lambda: file)
@@ -188,7 +192,8 @@ class SidecarViews:
     """The views of one configuration stream; see :class:`node.backend.state_reads.live_views.ViewSource`."""
 
     def __init__(self, cache: SidecarCache, file: SidecarFile) -> None:
-        self._cache, self._file = cache, file
+        self._cache = cache
+        self._file = file
         self.is_starting = False
         """Whether the sidecar has no configuration yet, so that even cached data is better than none."""
         self._saved: dict[View, SavedView] = {}
@@ -236,7 +241,8 @@ class SidecarViews:
     def complete(self, on_demand: tuple[str, ...] = ()) -> None:
         """Record that the views held now form a complete configuration, to be cached after the stream ends."""
         if self._changed or on_demand != self._file.on_demand:
-            self._changed, self._file = False, msgspec.structs.replace(self._file, on_demand=on_demand)
+            self._file = msgspec.structs.replace(self._file, on_demand=on_demand)
+            self._changed = False
             views = frozenset({saved.id for saved in self._saved.values()})
             self._cache.retain(msgspec.structs.replace(self._file, views=views))
 

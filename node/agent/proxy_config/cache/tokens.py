@@ -40,7 +40,8 @@ class SidecarTokens:
     """Watches the tokens. ``on_rejected`` is called with a sidecar's id and a sentence that names its token."""
 
     def __init__(self, files: CacheFiles, on_rejected: Callable[[str, str], None]) -> None:
-        self._files, self._on_rejected = files, on_rejected
+        self._files = files
+        self._on_rejected = on_rejected
         self._tokens: dict[str, TokenFile] = {}
         self._errors: dict[str, str] = {}
         """By sidecar: why its token was rejected."""
@@ -135,7 +136,8 @@ class SidecarTokens:
 
     def _follow_default(self, access: AccessControl, sidecar_id: str) -> bool:
         """Switch a sidecar that has no token to the agent's current default token; return whether that is new."""
-        token, hashed = self._tokens[sidecar_id], access.hash_for("")
+        token = self._tokens[sidecar_id]
+        hashed = access.hash_for("")
         if not token.is_default or token.secret_hash == hashed:
             return False
         self._update(sidecar_id, secret_hash=hashed, accessor_id="", grants=self._saved_grants(hashed))

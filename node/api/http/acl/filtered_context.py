@@ -32,7 +32,8 @@ class _FilteredItems(Mapping[str, T]):
     """The services or checks of this node that a token may read."""
 
     def __init__(self, items: Mapping[str, T], reader: Reader) -> None:
-        self._all, self._reader = items, reader
+        self._all = items
+        self._reader = reader
 
     def _may_read(self, item: T) -> bool:
         row = item.row
@@ -70,7 +71,8 @@ class FilteredTraffic(MeshView):
     """The traffic of the mesh between services that a token may read."""
 
     def __init__(self, unfiltered: MeshView, reader: Reader) -> None:
-        self._unfiltered, self._reader = unfiltered, reader
+        self._unfiltered = unfiltered
+        self._reader = reader
 
     async def read(self, min_index: int = 0, wait_s: float = 0.0) -> tuple[int, dict[str, Any]]:
         """See MeshView.read."""

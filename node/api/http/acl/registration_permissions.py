@@ -35,7 +35,8 @@ def registration_permissions(agent: LocalAgent, definition: ServiceDefinition) -
     if (gateway := agent.local.gateway_of(row)) is not None:
         if gateway.row.kind == KIND_MESH_GATEWAY:  # its configuration lists every instance in the mesh
             permissions += [Permission(resource, READ, scope=ALL) for resource in ("service", "node")]
-        proxy_write, gateway_write = service_write(row.service), service_write(gateway.row.service)
+        proxy_write = service_write(row.service)
+        gateway_write = service_write(gateway.row.service)
         return [
             gateway_write if replace(permission, hidden_as=None) == proxy_write else permission
             for permission in permissions
@@ -81,7 +82,8 @@ def _replacement_permissions(agent: LocalAgent, definition: CheckDefinition) -> 
 
 def _alias_permissions(agent: LocalAgent, definition: CheckDefinition) -> list[Permission]:
     """Return the permissions needed to read the service or node that an alias check mirrors."""
-    id, node = definition.alias_service, definition.alias_node
+    id = definition.alias_service
+    node = definition.alias_node
     if node and node != agent.options.node:
         return [Permission("node", READ, node), *([Permission("service", READ, id)] if id else [])]
     target = agent.local.services.get(id)
@@ -115,7 +117,8 @@ def _check_in_path(ctx: Context, request: web.Request) -> Iterable[Permission]:
     id = request.match_info["id"]
     existing = ctx.agent.local.checks.get(id)
     if existing is not None:
-        service, node = existing.row.service_name, ctx.agent.options.node
+        service = existing.row.service_name
+        node = ctx.agent.options.node
         if may_read(request, "service", service) if service else may_read(request, "node", node):
             return (service_write(service) if service else node_write(node),)
     require_any_read(request, "service", "node")
@@ -125,7 +128,8 @@ def _check_in_path(ctx: Context, request: web.Request) -> Iterable[Permission]:
     return ()
 
 
-SERVICE_WRITE, CHECK_WRITE = by_path(_service_in_path), by_path(_check_in_path)
+SERVICE_WRITE = by_path(_service_in_path)
+CHECK_WRITE = by_path(_check_in_path)
 """Permission to change the local service or check whose ID is in the path. The handler rejects an unknown ID, and an
 ID hidden by ACLs is treated as unknown.
 """

@@ -122,7 +122,9 @@ async def members(ctx: Context, *, wan: bool = False) -> list[MemberRow]:
     local_view = await try_operator(ctx, GetKnownServers())  # works without a leader or a token
     servers = {server["Node"]: server["Address"] for server in local_view["Servers"]} if local_view else {}
     local_node = ctx.agent.node_row()
-    nodes, failed, warnings = {local_node.node: local_node}, set[str](), dict[str, list[str]]()
+    nodes = {local_node.node: local_node}
+    failed = set[str]()
+    warnings = dict[str, list[str]]()
     if not ctx.backend.contact().known_leader:
         warnings[local_node.node] = [NO_LEADER]
     with suppress(NodeError, TimeoutError):
@@ -370,10 +372,12 @@ async def force_leave(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def _stays_alive(ctx: Context, name: str) -> bool:
     """Whether a node's agent keeps sending heartbeats. This waits, because an agent that just stopped looks alive."""
     loop = asyncio.get_running_loop()
-    deadline, index = loop.time() + min(ctx.options.node_ttl_s + 1, FORCE_LEAVE_WAIT_S_MAX), 0
+    deadline = loop.time() + min(ctx.options.node_ttl_s + 1, FORCE_LEAVE_WAIT_S_MAX)
+    index = 0
     while (wait_s := deadline - loop.time()) > 0:
         result = await ctx.unfiltered.query("health.node", {"node": name}, min_index=index, wait_s=wait_s)
-        checks, index = result.decode(list[Check]), result.index
+        checks = result.decode(list[Check])
+        index = result.index
         if not any(row.check_id == SERF_HEALTH and row.status != CRITICAL for row in checks):
             return False
     return True

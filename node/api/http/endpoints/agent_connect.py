@@ -54,7 +54,8 @@ routes = Routes("agent connect", write=BODY)
 LEAF_WAIT_S = 10.0
 CLOSE_DELAY_S = 0.5
 """How long a sidecar has to read the last line. HTTP clients discard unread data when the connection closes."""
-DNS_QUERY_BYTES_MAX, NAMESPACE_FLAGS_CHARS_MAX = 4096, 1000
+DNS_QUERY_BYTES_MAX = 4096
+NAMESPACE_FLAGS_CHARS_MAX = 1000
 
 
 routes.add(

@@ -48,10 +48,8 @@ async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 def _service_row(ctx: Context, service: LocalService) -> AgentServiceRow:
     """Return a service, including the proxy settings that only its agent knows."""
-    rendered, proxy_definition = (
-        agent_service_shape(service.row, ctx.agent.options.datacenter),
-        service.definition.proxy,
-    )
+    rendered = agent_service_shape(service.row, ctx.agent.options.datacenter)
+    proxy_definition = service.definition.proxy
     if proxy_definition is None or not rendered.proxy:
         return rendered
     pairs = zip(rendered.proxy.upstreams, proxy_definition.upstreams, strict=True)

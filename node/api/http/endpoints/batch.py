@@ -36,7 +36,8 @@ from raftstate.model.wire import Wire
 from raftstate.state import commands as c
 
 routes = Routes("batch", write=COMMAND)
-SET, DELETE = "set", "delete"
+SET = "set"
+DELETE = "delete"
 
 
 class KeyBody(Wire, frozen=True):
@@ -131,7 +132,8 @@ class _ChangeBuilder:
     """Builds the commands for one request."""
 
     def __init__(self, ctx: Context, request: web.Request) -> None:
-        self._ctx, self._request = ctx, request
+        self._ctx = ctx
+        self._request = request
         self.policies: dict[str, str] = {}
         """Policy names by ID, including policies that this request creates. Needed for roles."""
 

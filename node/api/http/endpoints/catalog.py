@@ -78,7 +78,8 @@ async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 async def _instances(ctx: Context, request: web.Request, query: str, params: dict[str, Any]) -> web.StreamResponse:
     result = await read(ctx, request, query, params)
-    origin, central = await near_location(ctx, result.options), await central_config(ctx, request)
+    origin = await near_location(ctx, result.options)
+    central = await central_config(ctx, request)
 
     return await rows_response(
         ctx,

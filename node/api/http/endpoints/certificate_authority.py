@@ -104,7 +104,8 @@ async def set_configuration(ctx: Context, request: web.Request) -> web.StreamRes
     stored = await _stored_config(ctx)
     if body.state and body.state != stored.state:
         raise BadRequest("State is managed by the CA and cannot be set")
-    leaf_ttl, others = {}, {}
+    leaf_ttl = {}
+    others = {}
     for name, value in body.config.items():
         if fold(name) == "leafcertttl":
             _require_ttl(value)
@@ -292,10 +293,12 @@ async def _is_registered(ctx: Context, body: RevocationBody) -> bool:
 @routes.add("DELETE", "/v1/connect/revocations", response=bool)
 async def restore(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Remove a revocation: ``?kind=&value=&service=&node=``."""
-    kind, value = request.query.get("kind", ""), request.query.get("value", "")
+    kind = request.query.get("kind", "")
+    value = request.query.get("value", "")
     if kind not in REVOCATION_KINDS or not value:
         raise BadRequest(f"?kind= must be one of {', '.join(REVOCATION_KINDS)} and ?value= must be set")
-    node, service = request.query.get("node", ""), request.query.get("service", "")
+    node = request.query.get("node", "")
+    service = request.query.get("service", "")
     _check_node(kind, node, service)
     if kind == ON_NODE:
         rows = (await ctx.backend.query("connect.revocations", {})).decode(list[Revocation])

@@ -98,7 +98,8 @@ def _entry_response(request: web.Request, entry: dict[str, Any]) -> dict[str, An
 
     Consul's Go client can decode most durations only as numbers. Other clients get them as they were written.
     """
-    kind, entry = KINDS.get(entry["Kind"]), without_key(entry)  # servers of a newer release may have other kinds
+    kind = KINDS.get(entry["Kind"])  # servers of a newer release may have other kinds
+    entry = without_key(entry)
     if kind is None:
         return entry
     if request.headers.get("User-Agent", "").startswith("Go-http-client/"):

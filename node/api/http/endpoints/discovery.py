@@ -25,7 +25,8 @@ def _label(text: str) -> str:
 
 def target(row: InstanceHealth) -> TargetGroup:
     """Return one target group with the labels of Prometheus' ``consul_sd_config``."""
-    node, service = row.node, row.service
+    node = row.node
+    service = row.service
     host = row.dial_address().strip("[]")
     labels = {
         "__meta_consul_address": node.address,
@@ -51,7 +52,8 @@ async def prometheus(ctx: Context, request: web.Request) -> web.StreamResponse:
     Instances whose address is not an IP address or hostname are omitted, because Prometheus would reject them.
     """
     options = read_options(request.query, request.headers)
-    services, tags = request.query.getall("service", []), {tag.lower() for tag in request.query.getall("tag", [])}
+    services = request.query.getall("service", [])
+    tags = {tag.lower() for tag in request.query.getall("tag", [])}
     catalog = await ctx.backend.query("catalog.services", {}, mode="stale")
     instances = CatalogInstances(ctx, services or catalog.raw)
     matches = await filter_of(options, CatalogServiceRow)

@@ -48,7 +48,8 @@ class Event(Wire, frozen=True):
 @routes.add("PUT", "/v1/event/fire/{name:.*}", access=requires_write("event", "name"), body=bytes, response=Event)
 async def fire(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Fire an event. ``?node=``, ``?service=`` and ``?tag=`` are regular expressions that select recipients."""
-    name, query = path_part(request, "name", "name"), request.query
+    name = path_part(request, "name", "name")
+    query = request.query
     if query.get("tag") and not query.get("service"):
         raise BadRequest("Cannot provide tag filter without service filter")
     payload = await read_body(request, PAYLOAD_MAX)
@@ -96,11 +97,14 @@ def targets_this_node(ctx: Context, event: Event) -> bool:
 @routes.add("GET", "/v1/event/list", response=list[Event])
 async def list_all(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Recent events for this node, oldest first, filtered by ``?name=``. Supports blocking queries."""
-    options, name_filter = read_options(request.query, request.headers), request.query.get("name", "")
+    options = read_options(request.query, request.headers)
+    name_filter = request.query.get("name", "")
     loop = asyncio.get_running_loop()
     deadline = loop.time() + options.wait_s
     while True:
-        result, events, hidden = await ctx.unfiltered.query("kv.list", {"prefix": PREFIX}), [], False
+        result = await ctx.unfiltered.query("kv.list", {"prefix": PREFIX})
+        events = []
+        hidden = False
         for entry in sorted(result.decode(list[KVEntry]), key=lambda entry: entry.create_index):
             event = msgspec.json.decode(entry.value or b"{}", type=Event)
             if not ctx.may_read("event", event.name):

@@ -114,7 +114,8 @@ def as_json(samples: Iterable[Sample]) -> dict[str, list[dict[str, Any]]]:
         for labels, item in _labelled(metric)
     ]
     for name, (_, series) in sorted(_by_consul_name(TIMINGS).items()):
-        count, total_ms = sum(item.count for item in series), sum(item.sum_s for item in series) * 1000
+        count = sum(item.count for item in series)
+        total_ms = sum(item.sum_s for item in series) * 1000
         timings.append(_json_row(name, (), count, total_ms, _recent_ms(series)))
     gauges = [{"Name": sample.name, "Value": sample.value, "Labels": dict(sample.labels)} for sample in samples]
     return {"Gauges": gauges, "Points": [], "Counters": counters, "Samples": timings}

@@ -35,7 +35,8 @@ def _passing(request: web.Request) -> bool:
 async def _instances(ctx: Context, request: web.Request, query: str, params: dict[str, Any]) -> web.StreamResponse:
     passing = _passing(request)
     result = await read(ctx, request, query, params)
-    origin, central = await near_location(ctx, result.options), await central_config(ctx, request)
+    origin = await near_location(ctx, result.options)
+    central = await central_config(ctx, request)
 
     def keep(row: InstanceHealth) -> bool:
         return (not passing or row.status() == PASSING) and has_meta(row.node.meta, result.options)

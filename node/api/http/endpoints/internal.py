@@ -152,7 +152,8 @@ async def topology(ctx: Context, request: web.Request) -> web.StreamResponse:
         for upstream in row.service.proxy.upstreams
         if upstream.destination_name
     }
-    upstreams, downstreams = [], []
+    upstreams = []
+    downstreams = []
     by_service, hidden = await _summaries(
         ctx, sorted({*names, *filter(partial(ctx.may_read, "service"), upstream_names)})
     )

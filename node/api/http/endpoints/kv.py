@@ -109,7 +109,8 @@ async def put(ctx: Context, request: web.Request) -> web.StreamResponse:
     conditions = [name for name in ("cas", "acquire", "release") if name in request.query]
     if len(conditions) > 1:
         raise BadRequest(f"Conflicting flags: {' and '.join(conditions)}")
-    flags, cas = query_uint(request, "flags") or 0, query_uint(request, "cas")
+    flags = query_uint(request, "flags") or 0
+    cas = query_uint(request, "cas")
     value = await _value(ctx, request, key)
     command: Any
     if cas is not None:
@@ -137,7 +138,8 @@ async def _value(ctx: Context, request: web.Request, key: str) -> bytes:
 @routes.add("DELETE", "/v1/kv/{key:.*}", response=bool)
 async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Delete a key, or with ``?recurse`` all keys under a prefix."""
-    key, cas = request.match_info["key"], query_uint(request, "cas")
+    key = request.match_info["key"]
+    cas = query_uint(request, "cas")
     check_writable(key)
     if "recurse" in request.query:
         if cas is not None:

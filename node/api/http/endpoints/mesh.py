@@ -168,7 +168,8 @@ def _intention(body: IntentionBody) -> Intention:
         raise BadRequest(
             f"{row.source_name} => {row.destination_name} needs either an Action (allow or deny) or Permissions"
         )
-    source, destination = source_of(row.source_name, "SourceName"), name_of(row.destination_name, "DestinationName")
+    source = source_of(row.source_name, "SourceName")
+    destination = name_of(row.destination_name, "DestinationName")
     sides = {"source_name": source, "destination_name": destination}
     for side, name in tuple(sides.items()):
         service, colon, instance = name.partition(":")
@@ -206,5 +207,6 @@ def _tap(request: web.Request) -> Tap:
     if unknown := set(query) - {*_FILTERS, "dc", "datacenter", "token"}:
         raise BadRequest(f"unknown parameter {min(unknown)!r}; the supported parameters are {', '.join(_FILTERS)}")
     service = path_part(request, "service", "service name")
-    path, method = query.get("path", ""), query.get("method", "").upper()
+    path = query.get("path", "")
+    method = query.get("method", "").upper()
     return Tap(uuid.uuid4().hex, service, query.get("source", ""), path, method, status)

@@ -148,7 +148,8 @@ def _agent_gauges(ctx: Context) -> Iterator[Sample]:
 
 
 def _process_gauges(ctx: Context) -> Iterator[Sample]:
-    usage, tasks = resource.getrusage(resource.RUSAGE_SELF), len(asyncio.all_tasks())
+    usage = resource.getrusage(resource.RUSAGE_SELF)
+    tasks = len(asyncio.all_tasks())
     yield Sample("lictor.process.tasks", tasks)
     yield Sample("lictor.process.cpu_seconds", usage.ru_utime + usage.ru_stime)
     yield Sample("lictor.process.rss_bytes_max", usage.ru_maxrss * 1024)
@@ -209,9 +210,11 @@ async def _peering_gauges(ctx: Context) -> list[Sample]:
     stored = ctx.unfiltered.query_now("peering.list", {})
     if stored is None or not stored.raw:
         return []
-    links, samples = await try_operator(ctx, GetPeerLinks()) or {}, []
+    links = await try_operator(ctx, GetPeerLinks()) or {}
+    samples = []
     for row in stored.decode(list[Peering]):
-        link, labels = links.get(row.id), (("peer", row.name),)
+        link = links.get(row.id)
+        labels = (("peer", row.name),)
         consul_labels = (("peer_id", row.id), ("peer_name", row.name))
         is_up = link is not None and link["Up"]
         if row.state != PENDING:

@@ -107,7 +107,8 @@ async def _proxy_log(
             f"the agent on {ctx.agent.options.node} has no log of a sidecar or gateway {name[:80]!r}. Run this on "
             "its host (see lictor sidecars), with a token that can read it. Envoy and releases before 0.4.0 send none"
         )
-    records, after = logs.records(readable(), level), logs.last_number
+    records = logs.records(readable(), level)
+    after = logs.last_number
     history = text(records[max(0, len(records) - count) :])
     if request.query.get("follow", "true") == "false":
         return web.Response(text=history)
@@ -116,7 +117,8 @@ async def _proxy_log(
     await response.write(history.encode())
     while request.transport is not None and not request.transport.is_closing():
         await asyncio.sleep(PROXY_POLL_S)
-        records, after = logs.records(readable(), level, after), logs.last_number
+        records = logs.records(readable(), level, after)
+        after = logs.last_number
         if records:
             await response.write(text(records).encode())
     return response

@@ -237,7 +237,8 @@ async def usage(ctx: Context, request: web.Request) -> web.StreamResponse:
     nodes = await ctx.backend.query("catalog.nodes", {})
     services = await ctx.backend.query("catalog.services", {})
     mesh = dict.fromkeys(_MESH_KINDS, 0)
-    instances = applications = 0
+    instances = 0
+    applications = 0
     async for row in CatalogInstances(ctx, services.raw):
         service = row.service
         instances += 1

@@ -64,7 +64,8 @@ def _require(value: str, field: str) -> str:
 async def generate_token(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Generate a token with which another cluster can establish a peering. It works once, and expires."""
     body = await body_as(ctx, request, TokenRequest)
-    name, addresses = _require(body.peer_name, "PeerName"), body.server_external_addresses or ()
+    name = _require(body.peer_name, "PeerName")
+    addresses = body.server_external_addresses or ()
     rpc = rpcs.GenerateToken(name, body.meta or {}, addresses, body.ttl or rpcs.TOKEN_TTL_S)
     return json_response(await call_operator(ctx.unfiltered, rpc))
 
@@ -73,7 +74,8 @@ async def generate_token(ctx: Context, request: web.Request) -> web.StreamRespon
 async def establish(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Establish a peering with another cluster's token."""
     body = await body_as(ctx, request, EstablishRequest)
-    name, token = _require(body.peer_name, "PeerName"), _require(body.peering_token, "PeeringToken")
+    name = _require(body.peer_name, "PeerName")
+    token = _require(body.peering_token, "PeeringToken")
     await call_operator(ctx.unfiltered, rpcs.Establish(name, token, body.meta or {}))
     return json_response({})
 

@@ -265,7 +265,8 @@ async def execute(ctx: Context, request: web.Request) -> web.StreamResponse:
     mode = _mode(request)
     name = request.match_info["id"]
     row = await resolve_query(ctx.unfiltered, name, mode)
-    found, contact = Execution([], ctx.datacenter), ctx.backend.contact()
+    found = Execution([], ctx.datacenter)
+    contact = ctx.backend.contact()
     headers: dict[str, str] = {}
     # Only a datacenter's own nodes can use the token that is stored in its query.
     needs_server = ctx.is_remote and bool(row.token_hash)
@@ -280,19 +281,22 @@ async def execute(ctx: Context, request: web.Request) -> web.StreamResponse:
                 raise NotFound(NOT_FOUND)  # an empty result would reveal the service's name
             is_restricted = not reader.can_read_all("service", "node")
         matches, result = await instances(backend, row.service, mode, connect=connect)
-        found, headers = Execution(matches, ctx.datacenter, filtered=is_restricted), headers_of(result)
+        found = Execution(matches, ctx.datacenter, filtered=is_restricted)
+        headers = headers_of(result)
     if needs_server or (not found.instances and row.service.failover.is_set):
         token = request_token(request) if ctx.access is None else ctx.access.secret_for(request_token(request))
         found = await execute_on_server(ctx.unfiltered, name, token, mode, connect=connect)
         if found.outage_ms:
-            contact, mode = Contact(False, found.outage_ms), "stale"
+            contact = Contact(False, found.outage_ms)
+            mode = "stale"
         index = int(headers.get("X-Consul-Index", row.modify_index))
         headers |= query_headers(index, contact.known_leader, contact.last_contact_ms, consistency_name(mode))
     near = "" if found.failovers else request.query.get("near", "") or row.service.near
     origin = await location_near(backend, near, ctx.agent.node_row(), request.remote or "")
     matches = shuffled_by_distance(found.instances, origin)[: limit or None]
     if ctx.agent.options.translates(found.datacenter):
-        matches, headers = list(map(translate_instance, matches)), headers | TRANSLATED_HEADER
+        matches = list(map(translate_instance, matches))
+        headers = headers | TRANSLATED_HEADER
     value: ExecutedRow = {
         "Service": row.service.service,
         "Nodes": [peer_health_shape(found.peer, item) for item in matches],

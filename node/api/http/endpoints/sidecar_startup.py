@@ -32,7 +32,8 @@ async def startup(ctx: Context, request: web.Request) -> web.StreamResponse:
     reachable."""
     service = path_part(request, "service", "service name")
     instance = request.query.get("instance") or service
-    agent, sidecar_id = ctx.agent, instance + SIDECAR_SUFFIX
+    agent = ctx.agent
+    sidecar_id = instance + SIDECAR_SUFFIX
     reserved: set[int] = set()
     declared = False
     for item in agent.local.services.values():
@@ -81,7 +82,8 @@ async def start_error(ctx: Context, request: web.Request) -> web.StreamResponse:
 
     A token that may only read the service can report only that the sidecar's own token is missing.
     """
-    sidecar_id, body = request.match_info["id"], await body_as(ctx, request, StartError)
+    sidecar_id = request.match_info["id"]
+    body = await body_as(ctx, request, StartError)
     sidecar = ctx.local.services.get(sidecar_id)
     if sidecar is None or sidecar.row.proxy is None:
         raise NotFound(f"no sidecar {sidecar_id!r} is registered with this agent")

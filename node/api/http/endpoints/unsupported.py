@@ -12,7 +12,8 @@ from raftstate.model.values.input_warnings import warn
 
 routes = Routes("unsupported", read=OPEN, write=OPEN)
 
-_ONE_NAMESPACE, _ONE_PARTITION = "only the 'default' namespace exists", "only the 'default' partition exists"
+_ONE_NAMESPACE = "only the 'default' namespace exists"
+_ONE_PARTITION = "only the 'default' partition exists"
 _FEDERATE = "connect datacenters with WAN federation: see docs/tasks/multi-datacenter.md"
 _REASONS = {
     "namespace": ("This endpoint", _ONE_NAMESPACE),
@@ -36,7 +37,8 @@ _ENTERPRISE = frozenset({"namespace", "namespaces", "partition", "partitions", "
 @routes.add("GET PUT POST DELETE", f"/v1/{{family:{'|'.join(_REASONS)}}}{{rest:(?:/.*)?}}", response=Never)
 async def left_out(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Reject an unsupported endpoint, and suggest an alternative."""
-    family, rest = request.match_info["family"], request.match_info["rest"]
+    family = request.match_info["family"]
+    rest = request.match_info["rest"]
     what, alternative = _REASONS[family]
     if family == "operator":
         family = rest.split("/")[1] if rest else ""

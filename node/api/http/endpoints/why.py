@@ -51,7 +51,8 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
         return await _explain_url(ctx, query["url"], query.get("method", "").upper() or "GET")
     if not query.get("source") or not query.get("destination"):
         raise BadRequest("source and destination are required")
-    path, method = query.get("path", ""), query.get("method", "").upper()
+    path = query.get("path", "")
+    method = query.get("method", "").upper()
     if path and not path.startswith("/"):
         raise BadRequest("path must begin with /")
     notes = []
@@ -118,7 +119,9 @@ async def _called_service(ctx: Context, name: str) -> str:
     if (called := await called_service(ctx, host)) != host:
         return called
     external = ExternalServices(await entries_of(ctx.backend))
-    ports = [int(port)] if port.isdecimal() and len(port) <= 5 else [] if port else external.ports
+    if port and not (port.isdecimal() and len(port) <= 5):
+        return name
+    ports = [int(port)] if port else external.ports
     return next(filter(None, (external.service_of({"Host": host, "Port": item}) for item in ports)), name)
 
 

@@ -19,7 +19,8 @@ class CatalogInstances:
     """The instances of these services, in order. Each batch is a separate read."""
 
     def __init__(self, ctx: Context, names: Iterable[str]) -> None:
-        self._ctx, self._names = ctx, iter(dict.fromkeys(names))
+        self._ctx = ctx
+        self._names = iter(dict.fromkeys(names))
         self.filtered = False
         """Whether ACLs filtered any instance out."""
 

@@ -21,7 +21,8 @@ _EMPTY: dict[str, Any] = {"catalog.services": {}, "catalog.node": None}
 
 def check_peer_request(request: web.Request, datacenter: str) -> None:
     """Raise BadRequest unless the request can be served from a peer. ``datacenter``: this agent's own."""
-    path, query = request.path, request.query
+    path = request.path
+    query = request.query
     if request.method != "GET" or not path.startswith(PATHS):
         raise BadRequest('Invalid query parameter: "peer" applies only to reading the catalog and health')
     if query.get("dc", "").lower() not in ("", datacenter.lower()):
@@ -41,7 +42,9 @@ class PeerReads:
     """A peer's backend, with Consul's behavior for a peer that does not exist: it exports nothing."""
 
     def __init__(self, home: Backend, peer: str) -> None:
-        self._home, self._peer, self._backend = home, peer.lower(), home.peer(peer)
+        self._home = home
+        self._peer = peer.lower()
+        self._backend = home.peer(peer)
 
     async def _peering(self) -> tuple[bool, int]:
         """Return whether the peering is established, and the index of the peerings."""

@@ -114,7 +114,8 @@ async def _read_remote(
     ctx: Context, request: web.Request, name: str, params: dict[str, Any], options: ReadOptions
 ) -> ReadResult:
     """Read from another datacenter. Remote watches replace local views."""
-    backend, body = ctx.unfiltered, cast(Any, request.content)
+    backend = ctx.unfiltered
+    body = cast(Any, request.content)
     mode = "stale" if options.cached and options.max_age_s != 0 else cast(ReadMode, options.mode)
     was_cached = mode == "stale" and backend.query_now(name, params) is not None
     can_park = isinstance(body, Body) and request.method == "GET" and options.min_index > 0
@@ -146,7 +147,8 @@ async def _read_peer(
     def is_allowed() -> bool:
         return ctx.reader is None or can_read_imports(ctx.reader.principal.authorizer)
 
-    peer, body = PeerReads(ctx.unfiltered, request.query["peer"]), cast(Any, request.content)
+    peer = PeerReads(ctx.unfiltered, request.query["peer"])
+    body = cast(Any, request.content)
     was_cached = peer.query_now(name, params) is not None
     can_park = isinstance(body, Body) and options.min_index > 0
     if is_allowed():

@@ -75,7 +75,8 @@ def _validate(comparison: Comparison, row: Any) -> Any:
 
     Rows may omit a numeric or boolean field whose value is zero. For such a field, return that value.
     """
-    kind, is_struct_field = row, True
+    kind = row
+    is_struct_field = True
     for depth, part in enumerate(comparison.path):
         is_struct_field = is_struct_field and _has_fields(kind)
         kind = _field(kind, part)
@@ -89,7 +90,8 @@ def _field(kind: Any, name: str) -> Any:
     """Return the type of a field, or None if it does not exist. For a list, look in its element type."""
     if kind in _UNTYPED:
         return Any
-    origin, arguments = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    arguments = get_args(kind)
     if origin in (list, tuple):
         return arguments[0] if name.isascii() and name.isdigit() else _field(arguments[0], name)
     if origin is dict:
@@ -118,7 +120,9 @@ def _unwrap(kind: Any) -> Any:
 
 def _check_value(comparison: Comparison, kind: Any) -> None:
     """Reject a comparison that no value of the type can satisfy."""
-    path, operator, text = ".".join(comparison.path), comparison.operator, comparison.text
+    path = ".".join(comparison.path)
+    operator = comparison.operator
+    text = comparison.text
     if kind in _UNTYPED or operator == "empty":
         return
     composite = _has_fields(kind) or get_origin(kind) in (dict, list, tuple)

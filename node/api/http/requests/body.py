@@ -30,7 +30,8 @@ class Body:
         return not self._data
 
     def read_all(self) -> bytes:
-        data, self._data = self._data, b""
+        data = self._data
+        self._data = b""
         return data
 
     async def iter_any(self) -> AsyncIterator[bytes]:
@@ -66,7 +67,10 @@ class Parked(Exception):
         """The request, whose share the wait uses too."""
         self.remote = remote
         """The backend to wait on, if the query is for another datacenter."""
-        self.name, self.params, self.min_index, self.wait_s = name, params, min_index, wait_s
+        self.name = name
+        self.params = params
+        self.min_index = min_index
+        self.wait_s = wait_s
         self.stale = stale
         """Whether this is a `?stale` read. If so, this node's local state decides whether to wait."""
 

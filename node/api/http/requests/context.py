@@ -85,7 +85,8 @@ class RenderCache:
     """LRU cache of JSON bodies, each valid while the rows it was rendered from are unchanged."""
 
     def __init__(self, entries_max: int = 512, bytes_max: int = 1 << 20) -> None:
-        self._entries_max, self._bytes_max = entries_max, bytes_max
+        self._entries_max = entries_max
+        self._bytes_max = bytes_max
         self._bodies: dict[str, tuple[Any, bytes]] = {}
 
     def get(self, key: str, raw: Any) -> bytes | None:
@@ -157,7 +158,9 @@ class Context:
     mesh: MeshView = field(init=False)
 
     def __post_init__(self) -> None:
-        self.backend, self.local, self.mesh = self.unfiltered, self.agent.local, MeshView(self.unfiltered)
+        self.backend = self.unfiltered
+        self.local = self.agent.local
+        self.mesh = MeshView(self.unfiltered)
         self.home = self
 
     @property
@@ -259,9 +262,12 @@ def _requires_on_agent(access: int) -> Access:
     return by_path(lambda ctx, request: (Permission("agent", access, ctx.agent.options.node),), unfiltered=True)
 
 
-AGENT_READ, AGENT_WRITE = _requires_on_agent(READ), _requires_on_agent(WRITE)
-OPERATOR_READ, OPERATOR_WRITE = _requires("operator", READ), _requires("operator", WRITE)
-ACL_READ, ACL_WRITE = _requires("acl", READ), _requires("acl", WRITE)
+AGENT_READ = _requires_on_agent(READ)
+AGENT_WRITE = _requires_on_agent(WRITE)
+OPERATOR_READ = _requires("operator", READ)
+OPERATOR_WRITE = _requires("operator", WRITE)
+ACL_READ = _requires("acl", READ)
+ACL_WRITE = _requires("acl", WRITE)
 
 
 class Route(msgspec.Struct, frozen=True):
@@ -308,7 +314,9 @@ class Routes:
         """
         self.group = group.replace(" ", "_")
         self.table: list[Route] = []
-        self._wrap, self._read, self._write = wrap, read, write
+        self._wrap = wrap
+        self._read = read
+        self._write = write
 
     def add(
         self,

@@ -11,7 +11,10 @@ class HttpError(Exception):
 
     def __init__(self, status: int, text: str, headers: dict[str, str] | None = None, *, reason: str = "") -> None:
         super().__init__(text)
-        self.status, self.text, self.headers, self.reason = status, text, headers or {}, reason
+        self.status = status
+        self.text = text
+        self.headers = headers or {}
+        self.reason = reason
 
 
 class BadRequest(HttpError):

@@ -138,7 +138,9 @@ def _cached_options(query: tuple[tuple[str, str], ...], cache_control: str) -> R
 
 def read_options(query: MultiMapping[str], headers: Mapping[str, str]) -> ReadOptions:
     """Parse a read's parameters. Raises :class:`BadRequest`."""
-    stale, consistent, leader = "stale" in query, "consistent" in query, "leader" in query
+    stale = "stale" in query
+    consistent = "consistent" in query
+    leader = "leader" in query
     if stale and (consistent or leader):
         raise BadRequest("Cannot specify ?stale with ?consistent, conflicting semantics.")
     cached = "cached" in query
@@ -151,7 +153,8 @@ def read_options(query: MultiMapping[str], headers: Mapping[str, str]) -> ReadOp
         wait_s += random.uniform(0.0, wait_s / 16)
     else:
         wait_s = 0.0
-    max_age_s = stale_if_error_s = None
+    max_age_s = None
+    stale_if_error_s = None
     for directive in headers.get("Cache-Control", "").split(","):
         name, _, value = directive.strip().partition("=")
         if name in ("max-age", "stale-if-error"):
@@ -172,7 +175,9 @@ def read_options(query: MultiMapping[str], headers: Mapping[str, str]) -> ReadOp
         if max_stale_s < 0:
             raise BadRequest("Invalid max_stale value " + repr(query["max_stale"][:40]) + ": it is negative")
         stale = True
-    mode = "consistent" if consistent else "stale" if stale else "default"
+    mode = "stale" if stale else "default"
+    if consistent:
+        mode = "consistent"
     return ReadOptions(
         mode=mode,
         cached=cached,

@@ -103,11 +103,13 @@ class RequestLog:
             )
 
     def _window(self, route: str) -> _Window:
-        window, now = self._windows.get(route), self._clock()
+        window = self._windows.get(route)
+        now = self._clock()
         if window is None or window.expires_at <= now:
             if window is not None and window.suppressed:
                 log.warning("%d earlier warnings for %s were suppressed", window.suppressed, _route_label(route))
-            window = self._windows[route] = _Window(now + WINDOW_S)
+            window = _Window(now + WINDOW_S)
+            self._windows[route] = window
         return window
 
 

@@ -10,7 +10,8 @@ from raftstate.model.wire import Wire
 DIMENSIONS = 8
 
 
-ALIVE, FAILED = 1, 4
+ALIVE = 1
+FAILED = 4
 """The values of a member's status."""
 
 

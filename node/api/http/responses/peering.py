@@ -76,7 +76,8 @@ _NO_LINK = PeerLinkStatus(
 
 def peering_row(row: Peering, link: PeerLinkStatus | None) -> PeeringRow:
     """Return a peering as the API shows it, without the hash of its token's secret."""
-    remote, status = row.remote, link or _NO_LINK
+    remote = row.remote
+    status = link or _NO_LINK
     return {
         "ID": row.id,
         "Name": row.name,

@@ -42,7 +42,8 @@ _NO_MODE = MeshGatewayConfig()
 _EMPTY_FIELDS: dict[str, Any] = {"mesh_gateway": _NO_MODE, "expose": ExposeRow()}
 _NO_PROXY = ProxyRow(mode="", **_EMPTY_FIELDS)
 """What Consul returns for services that are not proxies."""
-_NATIVE, _NOT_NATIVE = ConnectRow(native=True), ConnectRow()
+_NATIVE = ConnectRow(native=True)
+_NOT_NATIVE = ConnectRow()
 
 
 def _node_meta(meta: dict[str, str]) -> dict[str, str] | None:

@@ -37,7 +37,8 @@ class OtherDatacenters:
 
     def __init__(self, home: Context, routes: Mapping[str, Route]) -> None:
         """``routes``: see `routes_by_name`."""
-        self._home, self._routes = home, routes
+        self._home = home
+        self._routes = routes
         self._contexts: dict[str, Context] = {}
         self._links: dict[str, Any] = {}
         """By datacenter: the link from which its context was built."""
@@ -85,11 +86,13 @@ class OtherDatacenters:
             raise NoPath.unknown(datacenter)
         known = self._links.get(key)
         if not (known is raw or known == raw):
-            self._contexts[key], self._links[key] = self._create_context(msgspec.convert(raw, Link)), raw
+            self._contexts[key] = self._create_context(msgspec.convert(raw, Link))
+            self._links[key] = raw
         return self._contexts[key]
 
     async def _link(self, key: str) -> Any:
-        backend, params = self._home.unfiltered, {"name": key}
+        backend = self._home.unfiltered
+        params = {"name": key}
         try:
             result = backend.query_now("federation.link", params) or await backend.query(
                 "federation.link", params, mode="stale"

@@ -71,7 +71,8 @@ async def serve_containers(runner: web.AppRunner, node: NodeConfig, networks: di
     The network is added to ``networks`` so that the listener rejects other clients: a host also accepts traffic for
     this address on its other interfaces.
     """
-    address, warned = node.container_address, False
+    address = node.container_address
+    warned = False
     while True:
         network = network_of(address)
         if network is not None:

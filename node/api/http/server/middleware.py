@@ -44,7 +44,8 @@ _parser_loaded = False
 _CONTROLS = re.compile(r"[\x00-\x1f\x7f]")
 METHODS = ("GET", "PUT", "POST", "DELETE")
 """In the order of Consul's ``Allow`` header."""
-WARNINGS_MAX, WARNING_CHARS_MAX = 8, 400
+WARNINGS_MAX = 8
+WARNING_CHARS_MAX = 400
 """Per response. Proxies commonly limit response headers to 4 KiB."""
 NO_LEADER_TEXT = "No cluster leader"
 """Consul's clients recognize this beginning."""
@@ -75,7 +76,8 @@ async def guard(request: web.Request, handler: Next) -> web.StreamResponse:
 
 
 def _caller_of(request: web.Request) -> Caller:
-    ctx, token = request.app[CONTEXT], ""
+    ctx = request.app[CONTEXT]
+    token = ""
     if ctx.access is not None:
         token = ctx.access.secret_for(bearer_token(request.headers, request.query.get("token", "")))
         token = token if token.isascii() else token.encode(errors="replace").decode()  # a header may be any bytes
@@ -92,7 +94,9 @@ def _header_value(text: str) -> str:
 
 
 def _log(request: web.Request, response: web.StreamResponse, warnings: list[str], caller: Caller) -> None:
-    route, peer, body = path_of(request.match_info), request.remote or "local", request.get(REQUEST_BODY, b"")
+    route = path_of(request.match_info)
+    peer = request.remote or "local"
+    body = request.get(REQUEST_BODY, b"")
     exchange = Exchange(request.method, request.path, route, peer, response.status, body)
     is_text = exchange.failed and isinstance(response, web.Response) and response.content_type == "text/plain"
     reason = cast(web.Response, response).text if is_text else request.get(FAILURE_REASON)
@@ -202,10 +206,13 @@ async def _load_filter_parser() -> None:
 
 def node_error(error: NodeError) -> web.Response:
     """Return the response for a backend error."""
-    status, text, headers = error.http_status, str(error), {}
+    status = error.http_status
+    text = str(error)
+    headers = {}
     if error.reason == UnknownOutcome.reason:
         text += f". A retry with the same {REQUEST_ID_HEADER} header is safe"
-        status, headers = 500, {OUTCOME_HEADER: "unknown"}
+        status = 500
+        headers = {OUTCOME_HEADER: "unknown"}
     elif isinstance(error, NoLeader):
         text = text if text.startswith(NO_LEADER_TEXT) else f"{NO_LEADER_TEXT}: {text}"
     elif isinstance(error, Busy):

@@ -20,7 +20,8 @@ _GZIP_HEADERS = {"Content-Encoding": "gzip", "Vary": "Accept-Encoding"}
 
 async def apply_format(request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
     """Return the response in the form that the request asks for."""
-    is_pretty, accepted = "pretty" in request.query, request.headers.get("Accept-Encoding", "")
+    is_pretty = "pretty" in request.query
+    accepted = request.headers.get("Accept-Encoding", "")
     if not (is_pretty or accepted):
         return response
     if type(response) is StreamedList:
@@ -35,7 +36,8 @@ async def apply_format(request: web.Request, response: web.StreamResponse) -> we
     if response.content_type != "application/json":
         return response
     if is_pretty:
-        response.body = body = msgspec.json.format(body, indent=4) + b"\n"
+        body = msgspec.json.format(body, indent=4) + b"\n"
+        response.body = body
     if len(body) >= GZIP_BYTES_MIN and _accepts_gzip(accepted):
         is_large = len(body) >= THREAD_BYTES_MIN
         response.body = await asyncio.to_thread(_compress, body) if is_large else _compress_cached(body)

@@ -26,7 +26,9 @@ from raftstate.model.proxy.plan import HTTP_PROTOCOLS
 from raftstate.model.rows.intention import WILDCARD, Intention
 from raftstate.state import commands as c
 
-SERVICE_DEFAULTS, PROXY_DEFAULTS, ROUTER = "service-defaults", "proxy-defaults", "service-router"
+SERVICE_DEFAULTS = "service-defaults"
+PROXY_DEFAULTS = "proxy-defaults"
+ROUTER = "service-router"
 GATEWAYS = {API_GATEWAY.name: "http", INGRESS_GATEWAY.name: "tcp"}
 """The ingress gateway kinds, each with its default listener protocol."""
 Entries = Mapping[tuple[str, str], Mapping[str, Any]]
@@ -40,7 +42,8 @@ async def validate_protocols(ctx: Context, *changes: Any) -> None:
     entries = {(entry["Kind"], entry["Name"]): entry for entry in stored}
     rows = (await ctx.unfiltered.query("intentions.list", {})).decode(list[Intention])
     l7_services = {row.id: row.destination_service or row.destination_name for row in rows if _is_l7(row)}
-    before, l7_names = violations(entries, l7_services.values()), {WILDCARD, *l7_services.values()}
+    before = violations(entries, l7_services.values())
+    l7_names = {WILDCARD, *l7_services.values()}
     for change in changes:
         await _apply(ctx, change, entries, l7_services)
     new = violations(entries, l7_services.values()) - before
@@ -130,7 +133,8 @@ def _authz_violations(entries: Entries, kind: str, name: str) -> Iterator[str]:
 
 def _request_test_violations(entries: Entries, name: str, entry: Mapping[str, Any]) -> set[str]:
     """Return why a ``request-tests`` entry cannot be applied."""
-    kind, mirror_targets = REQUEST_TESTS.name, list(REQUEST_TESTS.references(entry))
+    kind = REQUEST_TESTS.name
+    mirror_targets = list(REQUEST_TESTS.references(entry))
     if name in mirror_targets:
         return {f"{kind} {name!r}: Mirrors: {name!r} cannot mirror requests to itself; specify another service"}
     is_gateway = _listener_protocols(entries, name) is not None

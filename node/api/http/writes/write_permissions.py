@@ -40,7 +40,8 @@ async def denied_operations(ctx: Context, request: web.Request, ops: tuple[c.Txn
     principal = request.get(PRINCIPAL)
     if principal is None or principal.authorizer.allows_everything:
         return []
-    run_query, errors = _cached_queries(ctx), []
+    run_query = _cached_queries(ctx)
+    errors = []
     for number, op in enumerate(ops):
         permissions = list(await txn_permissions(op, run_query))
         if ctx.options.key_list_policy:

@@ -142,7 +142,8 @@ async def body_as(ctx: Context, request: web.Request, kind: type[T], *, optional
     """
     data = request.get(REQUEST_BODY)  # already read if the request was redirected to another datacenter
     if data is None:
-        data = request[REQUEST_BODY] = await read_body(request, ctx.options.body_bytes_max)
+        data = await read_body(request, ctx.options.body_bytes_max)
+        request[REQUEST_BODY] = data
     try:
         return loads(_to_utf8(data, request), kind, optional=optional)
     except BadJson as error:
@@ -176,7 +177,8 @@ def decode_content(data: bytes, header: str, limit: int) -> bytes:
 
 def _decompress(data: bytes, coding: str, limit: int) -> bytes:
     # Some clients send "deflate" without the zlib header, whose low four bits are 8 (RFC 1950).
-    wbits = 31 if coding != "deflate" else 15 if data and data[0] & 0x0F == 8 else -15
+    deflate_wbits = 15 if data and data[0] & 0x0F == 8 else -15
+    wbits = deflate_wbits if coding == "deflate" else 31
     output = b""
     streams = 0
     while data:

@@ -27,8 +27,11 @@ from raftstate.model.rows.acme import AcmeChallenge
 
 log = logging.getLogger("lictor.acme")
 
-POLL_MIN_S, POLL_MAX_S, RETRY_AFTER_MAX_S = 0.25, 30.0, 3600.0
-VALIDATION_TIMEOUT_S, ISSUANCE_TIMEOUT_S = 3600.0, 86_400.0
+POLL_MIN_S = 0.25
+POLL_MAX_S = 30.0
+RETRY_AFTER_MAX_S = 3600.0
+VALIDATION_TIMEOUT_S = 3600.0
+ISSUANCE_TIMEOUT_S = 86_400.0
 
 
 @dataclass(frozen=True)
@@ -96,7 +99,10 @@ class Directory:
         proxy_environment: ProxyEnvironment = dict,
     ) -> None:
         """``external_key`` is the external account binding key and ``proxy`` an HTTP proxy URL. Both may be empty."""
-        self._spec, self._account_key, self._external_key, self._proxy = spec, account_key, external_key, proxy
+        self._spec = spec
+        self._account_key = account_key
+        self._external_key = external_key
+        self._proxy = proxy
         self._proxy_environment = proxy_environment
         self._urls: dict[str, Any] = {}
         self._transport: Transport
@@ -156,7 +162,8 @@ class Directory:
 
     async def _register_account(self) -> None:
         """Create the account or, if its key is known to the CA, find it and update its contact."""
-        transport, url = self._transport, self._urls["newAccount"]
+        transport = self._transport
+        url = self._urls["newAccount"]
         contact = [f"mailto:{self._spec.email}"] if self._spec.email else []
         payload: dict[str, Any] = {"termsOfServiceAgreed": True, **({"contact": contact} if contact else {})}
         if (external := self._spec.external_account) is not None:
@@ -225,7 +232,8 @@ class Directory:
 
     async def _poll(self, url: str, status: str, timeout_s: float) -> dict[str, Any]:
         """Poll a resource until its status changes, and return it. An outage of the CA does not end the wait."""
-        deadline, backoff = time.monotonic() + timeout_s, Backoff(POLL_MIN_S, POLL_MAX_S, factor=1.5, jitter=0.0)
+        deadline = time.monotonic() + timeout_s
+        backoff = Backoff(POLL_MIN_S, POLL_MAX_S, factor=1.5, jitter=0.0)
         while time.monotonic() < deadline:
             try:
                 response = await self._transport.post(url)

@@ -30,8 +30,11 @@ from raftstate.model.rows.acme import AcmeChallenge
 
 log = logging.getLogger("lictor.acme")
 
-PRESENT, CLEANUP = "present", "cleanup"
-TTL_S, UPDATE_TIMEOUT_S, HOOK_TIMEOUT_S = 60, 10.0, 120.0
+PRESENT = "present"
+CLEANUP = "cleanup"
+TTL_S = 60
+UPDATE_TIMEOUT_S = 10.0
+HOOK_TIMEOUT_S = 120.0
 Publish = Callable[[str, str, str], Awaitable[None]]
 """(action, record name, value). Raises OrderError."""
 
@@ -39,7 +42,8 @@ Publish = Callable[[str, str, str], Awaitable[None]]
 @asynccontextmanager
 async def published(challenges: Iterable[AcmeChallenge], publish: Publish) -> AsyncIterator[dict[str, str]]:
     """Add the records, and remove them afterwards. Yields the errors from adding them, by host."""
-    records, errors_by_host = [], {}
+    records = []
+    errors_by_host = {}
     try:
         for challenge in challenges:
             name = f"_acme-challenge.{challenge.host.removeprefix('*.')}."

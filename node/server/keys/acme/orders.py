@@ -44,7 +44,8 @@ log = logging.getLogger("lictor.acme")
 POLL_S = 1.0
 CONCURRENCY_MAX = 4
 """Maximum number of concurrent orders."""
-PROPAGATION_S, SELF_CHECK_TIMEOUT_S = 10.0, 120.0
+PROPAGATION_S = 10.0
+SELF_CHECK_TIMEOUT_S = 120.0
 """How long gateways may take to serve the challenges before a problem is reported, and the total wait for them.
 
 After the total wait, the CA is asked to validate anyway, because it may reach gateways that a server cannot.
@@ -84,15 +85,21 @@ class CertificateOrders:
 
         ``external_key`` decrypts an entry's external account key or TSIG secret, given the entry's name.
         """
-        self._store, self._is_leader, self._write, self._secrets = store, is_leader, write, secrets
-        self._external_key, self._proxy, self._dns_hook = external_key, proxy, dns_hook
+        self._store = store
+        self._is_leader = is_leader
+        self._write = write
+        self._secrets = secrets
+        self._external_key = external_key
+        self._proxy = proxy
+        self._dns_hook = dns_hook
         self._proxy_environment = proxy_environment
         self._tasks = Tasks("acme")
         self._in_flight: dict[str, tuple[int, asyncio.Task[None]]] = {}
         """Each entry's running task, with the entry's ModifyIndex when the task started."""
         self._ordering: set[str] = set()
         """The entries whose running task is an order."""
-        self._order_slots, self._accounts_lock = asyncio.Semaphore(CONCURRENCY_MAX), asyncio.Lock()
+        self._order_slots = asyncio.Semaphore(CONCURRENCY_MAX)
+        self._accounts_lock = asyncio.Lock()
         self._renewal_polls: dict[str, tuple[float, int]] = {}
         """When each certificate's suggested renewal time is polled next, and how many polls have failed in a row."""
         self._host_locks: WeakValueDictionary[tuple[str, frozenset[str]], asyncio.Lock] = WeakValueDictionary()
@@ -155,7 +162,8 @@ class CertificateOrders:
 
     async def _due_work(self, name: str, entry: ConfigEntry, now: float) -> Coroutine[Any, Any, None] | None:
         """Return the work that a certificate needs now, if any."""
-        spec, row = msgspec.convert(entry.entry, AcmeEntry), self._row(name)
+        spec = msgspec.convert(entry.entry, AcmeEntry)
+        row = self._row(name)
         if row.certificate and not await self._is_usable(row):
             row = replace(row, certificate="")
         if schedule.due_s(spec, entry.modify_index, row) <= now:
@@ -255,7 +263,8 @@ class CertificateOrders:
             try:
                 return await self._order_under_lock(name, replace(spec, hosts=hosts), RECHECK_TIMEOUT_S), problem
             except (NodeError, RaftError) as next_error:
-                error, problem = next_error, f"{problem}; {next_error}"
+                error = next_error
+                problem = f"{problem}; {next_error}"
         return self._row(name), problem
 
     async def _order_under_lock(self, name: str, spec: AcmeEntry, check_timeout_s: float) -> AcmeCertificate:

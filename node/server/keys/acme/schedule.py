@@ -17,18 +17,23 @@ from raftstate.model.rows.acme import AcmeCertificate
 from raftstate.model.values.times import format_time
 from raftstate.model.wire import to_json
 
-RENEWAL_FRACTION, RENEWAL_JITTER = 2 / 3, 0.05
+RENEWAL_FRACTION = 2 / 3
+RENEWAL_JITTER = 0.05
 """Fractions of a certificate's lifetime: when it is renewed, and the maximum jitter that is subtracted to spread
 renewals out.
 """
-REJECTED_BACKOFF_S, UNREACHABLE_BACKOFF_S, BACKOFF_MAX_S = 300.0, 60.0, 3600.0
+REJECTED_BACKOFF_S = 300.0
+UNREACHABLE_BACKOFF_S = 60.0
+BACKOFF_MAX_S = 3600.0
 """Initial backoff after a rejected order and after a connection failure, and the maximum.
 
 The backoff doubles with each failure, because Let's Encrypt allows five failures per host per hour.
 """
 RENEWAL_FRACTION_MAX = 3 / 4
 """How far into a certificate's lifetime the CA may postpone its renewal."""
-RENEWAL_POLL_S, RENEWAL_POLL_MIN_S, RENEWAL_POLL_MAX_S = 6 * 3600.0, 60.0, 86_400.0
+RENEWAL_POLL_S = 6 * 3600.0
+RENEWAL_POLL_MIN_S = 60.0
+RENEWAL_POLL_MAX_S = 86_400.0
 """How often to poll the CA for its suggested renewal time, and the bounds for the interval that it asks for."""
 
 
@@ -58,8 +63,10 @@ class OrderError(NodeError):
         have failed, ``hosts`` maps each of them to the reason.
         """
         super().__init__(text)
-        self.rejected, self.retry_after_s = rejected, retry_after_s
-        self.kind, self.hosts = kind, hosts or {}
+        self.rejected = rejected
+        self.retry_after_s = retry_after_s
+        self.kind = kind
+        self.hosts = hosts or {}
 
 
 def validation_error(hosts: Mapping[str, str], *, rejected: bool = True) -> OrderError:
@@ -90,7 +97,8 @@ def fallback_hosts(
         return ()
     if not row.certificate:
         return remaining_hosts
-    renew_s, covered_hosts = parse_timestamp(row.renew_at), set(row.hosts)
+    renew_s = parse_timestamp(row.renew_at)
+    covered_hosts = set(row.hosts)
     if covered_hosts & errors_by_host.keys():
         return remaining_hosts if now >= (renew_s + parse_timestamp(row.expires_at)) / 2 else ()
     return remaining_hosts if now >= renew_s or not covered_hosts.issuperset(remaining_hosts) else ()
@@ -132,7 +140,8 @@ def renewal_and_expiry(chain: str, jitter: float) -> tuple[float, float]:
 
 def _at_fraction(chain: str, fraction: float) -> float:
     leaf = x509.load_pem_x509_certificates(chain.encode())[0]
-    not_before, not_after = leaf.not_valid_before_utc.timestamp(), leaf.not_valid_after_utc.timestamp()
+    not_before = leaf.not_valid_before_utc.timestamp()
+    not_after = leaf.not_valid_after_utc.timestamp()
     return not_before + (not_after - not_before) * fraction
 
 

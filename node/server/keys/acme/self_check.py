@@ -74,7 +74,8 @@ async def _probe_http(address: str, challenge: AcmeChallenge) -> bool:
 
 async def _probe_tls(address: str, challenge: AcmeChallenge) -> bool:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # only the challenge extension matters
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE  # only the challenge extension matters
     context.set_alpn_protocols([PROTOCOL])
     _, writer = await asyncio.open_connection(address, HTTPS_PORT, ssl=context, server_hostname=challenge.host)
     try:

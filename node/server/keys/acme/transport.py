@@ -29,7 +29,10 @@ from proxy.http_client.errors import (
 from proxy.http_client.policy import Policy
 
 REQUEST_TIMEOUT_S = 30.0
-NONCE_ATTEMPTS, ATTEMPTS, RETRY_S, RETRY_AFTER_MAX_S = 10, 6, 1.0, 120.0
+NONCE_ATTEMPTS = 10
+ATTEMPTS = 6
+RETRY_S = 1.0
+RETRY_AFTER_MAX_S = 120.0
 """A ``Retry-After`` above `RETRY_AFTER_MAX_S` ends the order, and determines when it is retried."""
 
 
@@ -84,12 +87,15 @@ class Transport:
         self, account_key: str, tls: ssl.SSLContext, proxy: str, proxy_environment: ProxyEnvironment
     ) -> None:
         self._key = cast(EllipticCurvePrivateKey, load_pem_private_key(account_key.encode(), None))
-        self._tls, self._proxy = tls, proxy
+        self._tls = tls
+        self._proxy = proxy
         self._proxy_environment = proxy_environment
         point = self._key.public_key().public_numbers()
         self.jwk = {"crv": "P-256", "kty": "EC", "x": _coordinate(point.x), "y": _coordinate(point.y)}
         self.thumbprint = base64url(hashlib.sha256(json.dumps(self.jwk, separators=(",", ":")).encode()).digest())
-        self.nonce_url = self.account_url = self._nonce = ""
+        self.nonce_url = ""
+        self.account_url = ""
+        self._nonce = ""
 
     async def get(self, url: str) -> Response:
         """Send an unsigned request. Raises OrderError."""

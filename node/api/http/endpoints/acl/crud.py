@@ -149,7 +149,8 @@ class ObjectType(Generic[Row, Body]):
 
     async def update(self, ctx: Context, request: web.Request) -> web.StreamResponse:
         """Replace a row."""
-        key, body = self._key_params(request)[self.key], await body_as(ctx, request, self.body)
+        key = self._key_params(request)[self.key]
+        body = await body_as(ctx, request, self.body)
         provided = getattr(body, self.key)
         if provided and (provided if self.key == "name" else provided.lower()) != key:
             raise BadRequest(f"{self.what.capitalize()} {self.key.upper()} in URL and payload do not match")
@@ -181,8 +182,10 @@ def add_endpoints(routes: Routes, object_type: ObjectType[Any, Any], *, listing:
 
     ``listing`` and ``deletion`` are the summaries of the list and delete endpoints.
     """
-    what, path = object_type.what, f"/v1/acl/{object_type.what.replace(' ', '-')}"
-    item, with_article = f"{path}/{{{object_type.key}}}", f"{'an' if what[0] in 'aeiou' else 'a'} {what}"
+    what = object_type.what
+    path = f"/v1/acl/{object_type.what.replace(' ', '-')}"
+    item = f"{path}/{{{object_type.key}}}"
+    with_article = f"{'an' if what[0] in 'aeiou' else 'a'} {what}"
 
     def add(methods: str, path: str, handler: Handler, name: str, summary: str, **options: Any) -> None:
         routes.add(methods, path, name=name.replace(" ", "_"), summary=summary, **options)(handler)

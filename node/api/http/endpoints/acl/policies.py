@@ -41,7 +41,8 @@ async def _role_and_secret(ctx: Context, body: RoleBody, id: str, old: Role | No
 
 
 async def _roles(ctx: Context, request: web.Request, rows: Sequence[Role], is_list: bool) -> list[RoleRow]:
-    names, policy = await policy_names(ctx), request.query.get("policy", "").lower() if is_list else ""
+    names = await policy_names(ctx)
+    policy = request.query.get("policy", "").lower() if is_list else ""
     return [role_row(row, names) for row in rows if policy in ("", *row.policies)]
 
 

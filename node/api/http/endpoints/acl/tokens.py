@@ -53,7 +53,8 @@ from raftstate.model.wire import Wire
 from raftstate.state import commands as c
 
 routes = Routes("tokens", when_enabled, read=ACL_READ, write=ACL_WRITE)
-TTL_MIN_S, TTL_MAX_S = 60.0, 366 * 24 * 3600.0
+TTL_MIN_S = 60.0
+TTL_MAX_S = 366 * 24 * 3600.0
 """The limits on a token's TTL. Consul allows only 24 hours, which is too short for a CI job or Prometheus."""
 
 RESERVED = "00000000-0000-0000-0000-0000000000"
@@ -195,7 +196,9 @@ def _require_unexpired(row: Token | None, headers: dict[str, str] | None = None)
 async def tokens(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All tokens, optionally filtered by ``?policy=``, ``?role=``, ``?authmethod=`` and ``?servicename=``."""
     result = await read(ctx, request, "acl.list", rows=False)
-    policies, roles, now = await policy_names(ctx), await role_names(ctx), utc_now()
+    policies = await policy_names(ctx)
+    roles = await role_names(ctx)
+    now = utc_now()
     filters = {name: request.query.get(name, "").lower() for name in ("policy", "role")}
     filters |= {name: request.query.get(name, "") for name in ("authmethod", "servicename")}
     rows: list[Token] = []

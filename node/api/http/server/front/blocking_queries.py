@@ -40,7 +40,8 @@ class Group:
     __slots__ = ("expired", "head", "parked", "readers", "task")
 
     def __init__(self, head: Head, parked: Parked) -> None:
-        self.head, self.parked = head, parked
+        self.head = head
+        self.parked = parked
         self.readers: dict[Client, asyncio.TimerHandle] = {}
         self.expired: list[Client] = []
         """Readers that timed out while the group's response was being built."""
@@ -80,7 +81,8 @@ class ParkedQueries:
     def _park(self, reader: Client, head: Head, parked: Parked, wait_s: float) -> None:
         group = self._groups.get(head.raw)
         if group is None:
-            group = self._groups[head.raw] = Group(head, parked)
+            group = Group(head, parked)
+            self._groups[head.raw] = group
             group.task = self._tasks.spawn(self._run(group))
         group.readers[reader] = asyncio.get_running_loop().call_later(wait_s, self._expire, reader)
         self._by_reader[reader] = group
@@ -106,7 +108,8 @@ class ParkedQueries:
 
     async def _run(self, group: Group) -> None:
         """Wait for a newer result, then respond to the whole group."""
-        head, parked = group.head, group.parked
+        head = group.head
+        parked = group.parked
         wait_for_change = self._wait_for_change if parked.remote is None else parked.remote.wait_for_change
         while group.readers:
             may_block = not self._is_released
@@ -133,7 +136,8 @@ class ParkedQueries:
 
     def _resume(self, group: Group) -> bool:
         """Resume waiting after the query found nothing newer. Return False if the group has no readers left."""
-        expired, group.expired = group.expired, []
+        expired = group.expired
+        group.expired = []
         for reader in expired:
             if reader in group.readers:
                 self.remove(reader)

@@ -90,7 +90,9 @@ class Connection(asyncio.Protocol):
         """Whether `_serve` is on the stack."""
         self._discarding = False
         """Whether received bytes are dropped, because the connection is about to close."""
-        self._admitted = self._read_paused = self._write_paused = False
+        self._admitted = False
+        self._read_paused = False
+        self._write_paused = False
         listener.head_deadlines.start(self)  # already during a TLS handshake, so that a drain waits for it
 
     # Attributes that aiohttp's requests need from their protocol
@@ -203,7 +205,9 @@ class Connection(asyncio.Protocol):
 
     def _start_request(self) -> bool:
         """Start one request; return whether the next one may be started too."""
-        listener, received, head = self._listener, self._received, self._head
+        listener = self._listener
+        received = self._received
+        head = self._head
         if head is None:
             end = received.find(b"\r\n\r\n", max(0, self._searched - 3)) + 4
             if end < 4:
@@ -247,7 +251,8 @@ class Connection(asyncio.Protocol):
     def _run_handler(self, head: Head, body: Body) -> None:
         task = asyncio.Task(self._respond(head, body), loop=self._listener.loop, **_EAGER)
         if not task.done():  # an eager task may have finished already, and started the next request's task
-            self._task, self._task_head = task, head
+            self._task = task
+            self._task_head = head
 
     def _await_head(self) -> None:
         if len(self._received) > LONG_HEAD_BYTES_MAX:
@@ -338,7 +343,8 @@ class Connection(asyncio.Protocol):
     def log_shared(self, head: Head, response: bytes) -> None:
         """Log a request that reused the response to an identical request."""
         if logs_every_request():
-            path, status = head.target.partition("?")[0], int(status_of(response))
+            path = head.target.partition("?")[0]
+            status = int(status_of(response))
             self._listener.request_log.record(Exchange(head.method, path, path_of(head.match), self._peer, status))
 
     def rerun_handler(self, head: Head) -> None:
@@ -363,8 +369,10 @@ class Connection(asyncio.Protocol):
         transport = self._transport
         if transport is None:
             return
-        self._aiohttp = protocol = self._listener.create_aiohttp_protocol()
-        data, self._received = bytes(self._received), b""
+        protocol = self._listener.create_aiohttp_protocol()
+        self._aiohttp = protocol
+        data = bytes(self._received)
+        self._received = b""
         self._requests = RequestStream()
         protocol.connection_made(transport)
         self._feed_aiohttp(data)

@@ -109,7 +109,8 @@ class Deadlines(Generic[C]):
     """A queue of connection deadlines. All have the same timeout, so they expire in the order they were added."""
 
     def __init__(self, timeout_s: float, on_expired: Callable[[C], None]) -> None:
-        self._timeout_s, self._on_expired = timeout_s, on_expired
+        self._timeout_s = timeout_s
+        self._on_expired = on_expired
         self._deadlines: dict[C, float] = {}
         self._loop = asyncio.get_running_loop()  # cached: each lookup costs a system call
         self._timer: asyncio.TimerHandle | None = None

@@ -43,7 +43,8 @@ class ParsedHeaders:
     __slots__ = ("body_size", "headers", "looked_up_at", "may_write", "principal", "raw", "token", "token_hash")
 
     def __init__(self, headers: CIMultiDictProxy[str], raw: tuple[tuple[bytes, bytes], ...], body_size: int) -> None:
-        self.headers, self.raw = headers, raw
+        self.headers = headers
+        self.raw = raw
         self.body_size = body_size
         self.may_write: bool | None = None
         """Whether a write with these headers may take the fast path of `writes.py`; None until checked."""
@@ -73,7 +74,10 @@ class Head:
     )
 
     def __init__(self, method: str, target: str, fields: ParsedHeaders, raw: bytes) -> None:
-        self.method, self.target, self.fields, self.raw = method, target, fields, raw
+        self.method = method
+        self.target = target
+        self.fields = fields
+        self.raw = raw
         self.size = len(raw)
         """Bytes of the head, including the empty line."""
         self.body_size = fields.body_size
@@ -91,7 +95,8 @@ class Head:
         if self._message is None:
             path, _, query = self.target.partition("?")
             url = URL.build(path=path, query_string=query, encoded=True)
-            headers, raw = self.fields.headers, self.fields.raw
+            headers = self.fields.headers
+            raw = self.fields.raw
             self._message = RawRequestMessage(
                 self.method, self.target, HttpVersion11, headers, raw, False, None, False, False, url
             )
@@ -139,7 +144,8 @@ def parse_head(data: bytes) -> Head | None:
         return None
     headers: CIMultiDict[str] = CIMultiDict()
     for name, value in collector.fields:
-        key, value = name.decode("ascii"), value.strip(b" \t")
+        key = name.decode("ascii")
+        value = value.strip(b" \t")
         if not key or key in headers or key.lower() in _NOT_PLAIN or not _VALUE.fullmatch(value):
             return None
         headers[key] = value.decode("ascii")

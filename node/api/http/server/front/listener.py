@@ -51,7 +51,8 @@ class HttpListener:
         self.loop = asyncio.get_running_loop()
         self.handle = Router(app).handle
         self.create_aiohttp_protocol = server
-        self._aiohttp_handler, server.request_handler = server.request_handler, self._handle_for_aiohttp
+        self._aiohttp_handler = server.request_handler
+        server.request_handler = self._handle_for_aiohttp
         self._streams = streams
         self._aiohttp_requests = 0
         """How many requests that will end soon aiohttp is handling."""

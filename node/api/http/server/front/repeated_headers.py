@@ -31,7 +31,8 @@ def without_duplicates(head: bytes) -> bytes:
     lines = []
     for line in head.split(b"\r\n"):
         name, _, value = line.partition(b":")
-        name, value = name.lower(), value.strip(b" \t")
+        name = name.lower()
+        value = value.strip(b" \t")
         if name in values and (name != b"content-length" or values[name] == value):
             continue
         if name in SINGLE_VALUED:
@@ -78,10 +79,13 @@ class RequestStream:
                     break
                 self._next = "unknown"
                 continue
-            part, data = data[:end], data[end:]
+            part = data[:end]
+            data = data[end:]
             passed.append(self._consume(part))
             passed.append(data[: self._body])
-            data, self._body = data[self._body :], max(0, self._body - len(data))
+            skipped = min(self._body, len(data))
+            data = data[skipped:]
+            self._body -= skipped
         self._buffer = data
         return b"".join(passed)
 
@@ -114,7 +118,8 @@ class RequestStream:
 def _body_framing(head: bytes) -> tuple[_Next, int]:
     """Return the next state after a request head, and the length of the body."""
     headers = {name.lower(): value.strip(b" \t").lower() for name, value in _FRAMING.findall(head)}
-    coding, length = headers.get(b"transfer-encoding"), headers.get(b"content-length", b"0")
+    coding = headers.get(b"transfer-encoding")
+    length = headers.get(b"content-length", b"0")
     if headers.get(b"upgrade") in (b"websocket", b"tcp") or not length.isdigit() or len(length) > 18:
         return "unknown", 0
     if coding is None:

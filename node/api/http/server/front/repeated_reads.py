@@ -49,7 +49,11 @@ class CachedResponse:
         still_authorized: Callable[[], bool] | None = None,
         extra_headers: str = "",
     ) -> None:
-        self.name, self.params, self.raw, self.body, self.still_authorized = name, params, raw, body, still_authorized
+        self.name = name
+        self.params = params
+        self.raw = raw
+        self.body = body
+        self.still_authorized = still_authorized
         self.counter = counter
         """The response counter of this route."""
         self.context = None if still_authorized is None else copy_context()

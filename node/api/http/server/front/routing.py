@@ -46,7 +46,8 @@ class Router:
 
     async def match(self, request: web.Request) -> UrlMappingMatchInfo:
         """Return the request's route with its parameters, or the route that returns 404 or 405."""
-        method, path = request.method, request.rel_url.raw_path
+        method = request.method
+        path = request.rel_url.raw_path
         match_info = self._static_routes.get((method, path))
         if match_info is not None:
             return match_info

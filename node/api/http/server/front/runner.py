@@ -43,7 +43,9 @@ class FrontRunner(web.AppRunner):
             max_field_size=LONG_HEAD_BYTES_MAX,
             auto_decompress=False,  # `read_body` decompresses; aiohttp would return 500 for a corrupt body
         )
-        self._options, self._streams, self._builders = options, streams, builders
+        self._options = options
+        self._streams = streams
+        self._builders = builders
         self._listener: HttpListener | None = None
         self._factory: Any = None
 

@@ -60,7 +60,8 @@ class FastWrites:
     """
 
     def __init__(self, ctx: Context, backend: Submitting, builders: Mapping[tuple[str, str], CommandBuilder]) -> None:
-        self._ctx, self._backend = ctx, backend
+        self._ctx = ctx
+        self._backend = backend
         self._exact = {route: build for route, build in builders.items() if "{" not in route[1]}
         self._by_prefix = [
             (method, path, path.partition("{")[0], build) for (method, path), build in builders.items() if "{" in path
@@ -132,13 +133,15 @@ class FastWrites:
     def _is_permitted(self, access: AccessControl, fields: ParsedHeaders, command: Command) -> bool:
         """Whether the request's own token is known to permit the command."""
         if fields.token_hash is None:
-            fields.token = secret = bearer_token(fields.headers)
+            secret = bearer_token(fields.headers)
+            fields.token = secret
             fields.token_hash = access.hash_for(secret) if secret else ""
         if not fields.token_hash:
             return False  # the anonymous token, or the agent's own one, which may change
         now = self._loop.time()
         if fields.looked_up_at != now:  # once per event loop iteration
-            fields.principal, fields.looked_up_at = access.tokens.resolve_nowait(fields.token_hash), now
+            fields.principal = access.tokens.resolve_nowait(fields.token_hash)
+            fields.looked_up_at = now
         return fields.principal is not None and always_permits(fields.principal.authorizer, command)
 
     def _on_applied(
