@@ -137,7 +137,13 @@ PEERS = families.Family(
 @contextmanager
 def new_table() -> Iterator[None]:
     """Add a table of peers with its commands and queries."""
-    made = (families.handlers, families.queries, find_query, envelope._decoder, node.protocol.levels._commands)
+    made = (
+        families.handlers,
+        families.queries,
+        find_query,
+        envelope._decoder,
+        node.backend.protocol.levels._commands,
+    )
 
     def forget() -> None:
         for each in made:

@@ -23,7 +23,7 @@ EXAMPLE = Path(__file__).parents[5] / "examples" / "monitoring"
 
 
 def _known() -> set[str]:
-    node.http.endpoints.table.all_routes()
+    node.api.http.endpoints.table.all_routes()
     own = {*COUNTERS, *(f"{name}_{part}" for name in TIMINGS for part in ("bucket", "sum", "count"))}
     return own | {prometheus_name(name) for name in HELP_TEXTS} | set(HELP)
 
