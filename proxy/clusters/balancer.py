@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from proxy.clusters.hashing import Maglev, Ring
 from proxy.clusters.shares import BROKEN_RATE, REDUCED_SHARE, Shares, Standing
+from proxy.http.outcomes import ERROR, outcome_of_status
 from raftstate.model.proxy.breakdown import instance_name
 from raftstate.model.proxy.plan import CONNECT_TIMEOUT_S
 from raftstate.model.proxy.sidecar import Endpoint, key_of
@@ -283,21 +284,18 @@ class Balancer:
         return self._least_loaded(usable, first, slow_start_now)
 
     def _pick_by_share(self, usable: list[Instance], slow_start_now: float | None, *, is_retry: bool) -> Instance:
-        """Return the instance whose turn it is or, if that one passes, a typical one.
+        """Return the instance whose turn it is, skipping those that pass.
 
         A retry uses up no turn, or the instance that follows a failing one would never get its own.
         """
         if (self.options.prefer_node or self.options.prefer_zone) and self._random() >= self.shares.spill:
             usable = self._nearest(usable)
-        instance = self._pick_weighted(usable, slow_start_now) if is_retry else self._next(usable, slow_start_now)
-        standing = instance.standing
-        if self.shares.are_full or standing.takes_turn():
-            return instance
-        typical = [i for i in usable if i.standing.is_typical]
-        if not typical:
-            return instance
-        self.shares.budget.record_move(standing.error_rate)
-        return self._pick_weighted(typical, slow_start_now)
+        may_pass = not self.shares.are_full and any(i.standing.is_typical for i in usable)
+        while True:
+            instance = self._pick_weighted(usable, slow_start_now) if is_retry else self._next(usable, slow_start_now)
+            if not may_pass or instance.standing.takes_turn():
+                return instance
+            self.shares.budget.record_move(instance.standing.error_rate)
 
     def _next(self, usable: list[Instance], slow_start_now: float | None) -> Instance:
         """Return the next instance in turn. Each caller starts at a random place, in case it makes only few calls."""
@@ -313,6 +311,7 @@ class Balancer:
 
     def _update_shares(self, instances: list[Instance], now: float) -> None:
         for instance in instances:
+            instance.standing.weight = max(1, instance.endpoint.weight)
             instance.standing.is_ejected = instance.ejected_for_errors and instance.ejected_until > now
         node = self.options.prefer_node
         zone = self.options.prefer_zone
@@ -369,9 +368,10 @@ class Balancer:
     def responded(self, instance: Instance, status: int, now: float) -> bool:
         """Record the status of a response. Return whether it ejects the instance."""
         instance.timeouts = 0
-        is_error = status >= 500
+        is_error = outcome_of_status(status) == ERROR
         has_check = self.options.passive_health_check  # which then alone decides whether an instance is at fault
-        self.shares.record_response(instance.standing, status, is_error=is_error and not has_check)
+        failed = is_error or status == 429  # no evidence against the instance, but moved calls can be the cause
+        self.shares.record_response(instance.standing, status, is_error=is_error and not has_check, failed=failed)
         if has_check:
             if is_error:
                 return self.failed(instance, now)

@@ -1,6 +1,6 @@
 """The ``peak_ewma`` policy: reduces the share of an instance that fails more or is slower than most others. Pure.
 
-Instances are taken in turn. A *share* is the fraction of its turns that an instance takes; it passes on the rest.
+Instances are taken in turn. A *share* is the fraction of its turns that an instance takes; it passes the rest.
 Looking good earns nothing, because an instance that is broken can be quick, idle and free of errors.
 ``docs/design/load-balancing.md`` has all rules and their bounds.
 """
@@ -42,6 +42,7 @@ class Standing:
 
     def __init__(self) -> None:
         self.stats = CallStats()
+        self.weight = 1
         self.share = 1.0
         self.deserved_share = 1.0
         """What the evidence alone would give it. The failure budget can make ``share`` higher."""
@@ -49,7 +50,9 @@ class Standing:
         """Whether it is ejected for 5xx responses, which moves all of its calls."""
         self.is_suspect = False
         self.is_typical = True
-        """Whether it may take the turns that others pass on."""
+        """Whether it may get the calls that others lose."""
+        self.pace = 1.0
+        """The fraction of its turns that it takes: its share, unless it must not gain from the others' passing."""
         self.is_silent = False
         self.was_silent = False
         self.was_failing = False
@@ -63,7 +66,7 @@ class Standing:
 
     def takes_turn(self) -> bool:
         """Count a turn, and return whether the instance takes it."""
-        self._turns += self.share
+        self._turns += self.pace
         if self._turns < 1.0:
             return False
         self._turns -= 1.0
@@ -132,14 +135,13 @@ class Shares:
         self._baseline = math.inf
         """The lowest recent level of the nearby instances: their latency without a queue."""
 
-    def record_response(self, item: Standing, status: int, *, is_error: bool) -> None:
-        """Record a response. A 429 is no evidence against an instance, but it can result from moving calls to it."""
+    def record_response(self, item: Standing, status: int, *, is_error: bool, failed: bool) -> None:
+        """Record a response. ``is_error`` counts against the instance, and ``failed`` against the budget."""
         item.stats.end_silence()
         item.stats.served.add(1.0 if status < 300 else 0.0)
-        self._record(item, is_error=is_error, failed=status >= 500 or status == 429)
+        self._record(item, is_error=is_error, failed=failed)
 
     def _record(self, item: Standing, *, is_error: bool, failed: bool) -> None:
-        """Record an outcome. ``is_error`` counts against the instance, and ``failed`` against the budget."""
         item.stats.errors.add(1.0 if is_error else 0.0)
         item.stats.failures.add(1.0 if failed else 0.0)
         if not item.is_suspect:
@@ -180,6 +182,8 @@ class Shares:
             item.share = max(item.deserved_share, share_min)
         self.are_full = all(item.share >= 1.0 for item in group)
         self.can_move_calls = share_min < 1.0 and any(item.is_typical for item in group)
+        if not self.are_full:
+            _set_paces(group)
         self._update_budget(group)
         if far:
             self._update_spill(near, far, own.deviation, elapsed_s)
@@ -196,13 +200,14 @@ class Shares:
             item.was_failing = by_errors < by_latency
         item.deserved_share = min(target, item.deserved_share + RECOVERY_PER_S * elapsed_s)
         item.is_suspect = item.deserved_share < 1.0 or item.is_ejected
-        item.is_typical = not item.is_suspect and self._does_usual_work(item.stats)
+        item.is_typical = not item.is_suspect and self._does_usual_work(item)
 
-    def _does_usual_work(self, stats: CallStats) -> bool:
-        """Whether an instance is neither much faster than the others at their best, nor serves far fewer calls."""
+    def _does_usual_work(self, item: Standing) -> bool:
+        """Whether an instance works, serves its calls, and is not much faster than the others at their best."""
+        stats = item.stats
         is_quick = stats.level.samples > 1.0 and stats.level.value + SLOW_LEVEL < self._baseline < math.inf
         serves_few = stats.served.samples > 0.0 and stats.served.value < self._reference.served / 2
-        return not (is_quick or serves_few)
+        return item.error_rate <= BROKEN_RATE and not (is_quick or serves_few)
 
     def _update_budget(self, group: list[Standing]) -> None:
         rates = [item.stats.failures.value for item in group if not item.is_suspect]
@@ -235,6 +240,17 @@ class Shares:
         if math.isinf(reference.level):
             return text
         return f"{text}, against a median of {latency_s(reference.level) * 1000:.0f} ms"
+
+
+def _set_paces(group: list[Standing]) -> None:
+    """Let an unsuspected instance that is not typical pass as often as the others do on average.
+
+    It then gets the same calls as if nobody passed.
+    """
+    others = [item for item in group if item.is_suspect or item.is_typical]
+    average = sum([item.share * item.weight for item in others]) / sum([item.weight for item in others])
+    for item in group:
+        item.pace = item.share if item.is_suspect or item.is_typical else average
 
 
 def _cautious_error_rate(stats: CallStats) -> float:

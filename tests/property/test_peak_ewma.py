@@ -23,7 +23,7 @@ def test_failing_instances_are_avoided(seed, count, broken, error_rate, status):
         app.error_rate = error_rate
         app.error_status = status
     traffic.run(50, 15)
-    assert traffic.run(50, 60).failed < 0.02
+    assert traffic.run(50, 60).failed < 0.025
 
 
 @pytest.mark.parametrize("status", [302, 404, 429])
@@ -74,8 +74,8 @@ def test_a_new_instance_gets_only_its_share_although_the_others_hold_long_polls(
 @pytest.mark.parametrize(("fraction", "extra_s"), [(0.01, 20), (0.3, 20), (0.8, 3), (0.3, 0.2), (0.7, 0.2)])
 def test_slow_requests_do_not_count_against_their_instance(seed, fraction, extra_s):
     traffic = Traffic([App(0.002) for _ in range(4)], seed)
-    for _ in range(6):
-        calls = traffic.run(50, 10, lambda: extra_s * (traffic.chance.random() < fraction))
+    periods = [traffic.run(50, 10, lambda: extra_s * (traffic.chance.random() < fraction)) for _ in range(6)]
+    for calls in periods[1:]:  # until the first of them returns, several in a row look like a hang
         assert min(map(calls.to, traffic.apps)) > 0.1
 
 

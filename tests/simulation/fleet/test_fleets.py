@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from tests.simulation.fleet import clock
-from tests.simulation.fleet.cases import App, Case, Fleet, generate
+from tests.simulation.fleet.cases import NO_RESPONSE, App, Case, Fleet, generate
 from tests.simulation.fleet.properties import HARM
 from tests.simulation.fleet.search import check, shrink, source
 
@@ -24,7 +24,20 @@ FOUND: dict[str, Case] = {
         (App(0.3, workers=8), App(0.3, workers=8), App(0.3, 0.9, workers=8)), rate=60, is_regular=True, when_full=429
     ),
     "a surge while the other instance hangs": Fleet(
-        (App(0.75, fault="hung"), App(0.75, workers=15)), rate=23, when_full=500, disturbance_s=22, surge_s=1
+        (App(0.75, fault="hung"), App(0.75, 0.25, workers=15)),
+        rate=23,
+        spread=0.2,
+        when_full=500,
+        timeout_s=8,
+        surge_s=1,
+    ),
+    "moved calls that collide with regular ones": Fleet(
+        (*[App(0.035, workers=1)] * 4, App(0.035, workers=1, fault="failing", degree=0.13, status=NO_RESPONSE)),
+        rate=25,
+        is_tcp=True,
+        spread=0.2,
+        warm_s=6,
+        disturbance_s=20,
     ),
     "connections that fail at once and succeed late": Fleet(
         (App(14), App(14), App(fault="wrong", status=200)), rate=22, is_tcp=True, errors=0.21, disturbance_s=23
