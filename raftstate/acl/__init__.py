@@ -1,6 +1,6 @@
 """Consul's ACL policy language: parsing rules and evaluating them. Pure."""
 
-from raftstate.acl.authorizer import ALLOW_ALL, DENY_ALL, Authorizer, compile_rules
+from raftstate.acl.authorizer import ALLOW_ALL, DENY_ALL, Authorizer, RuleCompiler, compile_rules
 from raftstate.acl.rules import DENY, LIST, READ, WRITE, BadRules, Rule, parse_rules
 from raftstate.acl.templates import TEMPLATES, BadTemplate, node_rules, rules_of, service_rules
 
@@ -16,6 +16,7 @@ __all__ = [
     "BadRules",
     "BadTemplate",
     "Rule",
+    "RuleCompiler",
     "compile_rules",
     "node_rules",
     "parse_rules",

@@ -98,35 +98,53 @@ class Authorizer:
         return self._names[resource].max_access >= access
 
 
-def compile_rules(rules: Iterable[Rule], default: int) -> Authorizer:
-    """Compile all rules of a token. ``default`` (DENY or WRITE) applies where no rule matches.
+class RuleCompiler:
+    """Merges the rules of a token, one policy at a time. ``default`` (DENY or WRITE) applies where no rule matches.
 
     As in Consul, the ``acl`` resource is never granted by default.
     """
-    names = {resource: _ResourceRules(DENY if resource == "acl" else default) for resource in RESOURCES}
-    intentions: dict[tuple[bool, str], int | None] = {}
-    for rule in rules:
-        # A singleton resource has no names, so its rule covers everything.
-        is_prefix = rule.prefix or rule.resource in SINGLETON_RESOURCES
-        table = names[rule.resource].prefixes if is_prefix else names[rule.resource].exact
-        if rule.access is not None:
-            existing = table.get(rule.name)
-            table[rule.name] = rule.access if existing is None else stronger(existing, rule.access)
-        if rule.resource == "service":
-            key = (rule.prefix, rule.name)
-            explicit = intentions.get(key)
-            intentions[key] = rule.intentions if explicit is None else stronger(explicit, rule.intentions)
-    for (prefix, name), explicit in intentions.items():
-        services = names["service"].prefixes if prefix else names["service"].exact
+
+    def __init__(self, default: int) -> None:
+        self._names = {resource: _ResourceRules(DENY if resource == "acl" else default) for resource in RESOURCES}
+        self._explicit_intentions: dict[tuple[bool, str], int] = {}
+
+    def add(self, rules: Iterable[Rule]) -> None:
+        """Merge these rules with the earlier ones."""
+        for rule in rules:
+            # A singleton resource has no names, so its rule covers everything.
+            table = self._table(rule.resource, prefix=rule.prefix or rule.resource in SINGLETON_RESOURCES)
+            if rule.access is not None:
+                table[rule.name] = stronger(rule.access, table.get(rule.name))
+            if rule.resource == "service":
+                self._add_intentions(rule, table.get(rule.name, DENY))
+
+    def _add_intentions(self, rule: Rule, service_access: int) -> None:
+        key = (rule.prefix, rule.name)
+        if rule.intentions is not None:
+            self._explicit_intentions[key] = stronger(rule.intentions, self._explicit_intentions.get(key))
         # Unless a rule sets `intentions`, a service's intentions are readable if the service is, and never writable.
-        access = min(services.get(name, DENY), READ) if explicit is None else explicit
-        (names[INTENTION].prefixes if prefix else names[INTENTION].exact)[name] = access
-    for resource in OPERATOR_FALLBACK:
-        if not names[resource].prefixes:
-            names[resource].prefixes = names["operator"].prefixes
-    for item in names.values():
-        item.finalize()
-    return Authorizer(names)
+        access = self._explicit_intentions.get(key, min(service_access, READ))
+        self._table(INTENTION, prefix=rule.prefix)[rule.name] = access
+
+    def _table(self, resource: str, *, prefix: bool) -> dict[str, int]:
+        return self._names[resource].prefixes if prefix else self._names[resource].exact
+
+    def finish(self) -> Authorizer:
+        """Return the permissions. No rules may be added afterwards."""
+        names = self._names
+        for resource in OPERATOR_FALLBACK:
+            if not names[resource].prefixes:
+                names[resource].prefixes = names["operator"].prefixes
+        for item in names.values():
+            item.finalize()
+        return Authorizer(names)
+
+
+def compile_rules(rules: Iterable[Rule], default: int) -> Authorizer:
+    """Compile all rules of a token; see `RuleCompiler`."""
+    compiler = RuleCompiler(default)
+    compiler.add(rules)
+    return compiler.finish()
 
 
 def stronger(first: int, second: int | None) -> int:

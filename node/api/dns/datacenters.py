@@ -6,6 +6,7 @@ names that were in use keep resolving while its link is down.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -17,6 +18,7 @@ from node.api.dns.instances import Instances, remote_instances
 from node.api.dns.response_cache import always_stale, depend_on
 from node.backend.acl.readable import can_read_imports
 from node.backend.acl.tokens import AccessControl, using_token
+from node.backend.fairness.subtasks import subtask
 from node.backend.interface import Backend, QueryResult
 from node.backend.selection.failover import execute_on_server
 from node.backend.selection.gateways import at_listeners, entries_of, gateways_to
@@ -97,13 +99,13 @@ class OtherDatacenters:
             self._memos[key] = cached
         return cast(T, cached[1])
 
-    def usable(
+    async def usable(
         self, rows: Iterable[InstanceHealth], datacenter: str, tag: str = "", *, from_query: bool = False
     ) -> Instances:
         """Return the healthy instances with a tag. ``from_query``: a prepared query overrides ``only_passing``."""
         tagged = (row for row in rows if not tag or tag in map(str.lower, row.service.tags))
         translate = self._options.translates(datacenter)
-        return remote_instances(
+        return await remote_instances(
             tagged, datacenter, translate=translate, only_passing=self.only_passing and not from_query
         )
 
@@ -156,7 +158,11 @@ class _FederatedDirectory:
         shared = self._shared
         datacenter = self._datacenter
         key = datacenter, service, tag, connect, shared.only_passing
-        return shared.memo(key, result, lambda: shared.usable(result.decode(list[InstanceHealth]), datacenter, tag))
+
+        def start() -> asyncio.Future[Instances]:
+            return subtask(shared.usable(result.decode(list[InstanceHealth]), datacenter, tag))
+
+        return await asyncio.shield(shared.memo(key, result, start))
 
     async def mesh_name(self, service: str) -> str:
         result = await self.read("catalog.virtual_addresses")
@@ -186,7 +192,7 @@ class _FederatedDirectory:
         for name, ports in gateways.items():
             result = await self.read("health.service", {"service": name})
             rows += at_listeners(result.decode(list[InstanceHealth]), ports)
-        return self._shared.usable(rows, self._datacenter)
+        return await self._shared.usable(rows, self._datacenter)
 
     async def run_prepared_query(self, name: str, client: str) -> tuple[Instances, str, str]:
         depend_on(always_stale)
@@ -205,7 +211,7 @@ class _FederatedDirectory:
                     raise
                 return Instances(()), "", ""
         rows = [without_ignored_checks(row, query.service) for row in rows]
-        return self._shared.usable(rows, datacenter, from_query=True), query.service.service, query.dns_ttl
+        return await self._shared.usable(rows, datacenter, from_query=True), query.service.service, query.dns_ttl
 
     async def node(self, name: str) -> Node | None:
         result = await self.read("catalog.nodes")
@@ -254,7 +260,7 @@ class _ConsulDirectory:
 
     async def _instances(self, kind: str, service: str, tag: str) -> Instances:
         rows = await self._consul.instances(self._datacenter, service, self._shared.token, kind=kind)
-        return self._shared.usable(rows, self._datacenter, tag)
+        return await self._shared.usable(rows, self._datacenter, tag)
 
     async def run_prepared_query(self, name: str, client: str) -> tuple[Instances, str, str]:
         found = await self._consul.execute(self._datacenter, name, self._shared.token)
@@ -262,7 +268,7 @@ class _ConsulDirectory:
             return Instances(()), "", ""
         # Consul selected these instances, so any critical check must be one that the query ignores.
         rows = (replace(row, checks=tuple(c for c in row.checks if c.status != CRITICAL)) for row in found.nodes)
-        return self._shared.usable(rows, found.datacenter, from_query=True), found.service, found.dns.ttl
+        return await self._shared.usable(rows, found.datacenter, from_query=True), found.service, found.dns.ttl
 
     async def node(self, name: str) -> Node | None:
         node = await self._consul.node(self._datacenter, name, self._shared.token)

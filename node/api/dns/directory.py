@@ -14,6 +14,7 @@ from node.agent.proxy_config.cache.dns import DnsCache
 from node.api.dns.instances import Instances, Target, remote_instances, target_of
 from node.api.dns.response_cache import always_stale, depend_on
 from node.backend.acl.tokens import AccessControl
+from node.backend.fairness.scheduler import batches
 from node.backend.interface import Backend, Reads
 from node.backend.selection.failover import execute_on_server
 from node.backend.selection.gateways import at_listeners, entries_of, gateways_to
@@ -151,7 +152,7 @@ class ViewDirectory:
         authorizer = await self._authorizer()
         visible = _visible_to(authorizer)
         key = "dns, passing" if self.only_passing else "dns"
-        targets = view.mapped(key, self._target)
+        targets = await view.mapped_in_turns(key, self._target)
 
         def matching() -> dict[Any, Target]:
             return {
@@ -198,8 +199,8 @@ class ViewDirectory:
         gateways = await gateways_to(self._backend, self._local_node.datacenter, service, entries, kinds)
         for gateway, ports in gateways.items():
             result = await self._backend.query("health.service", {"service": gateway}, mode="stale")
-            rows = (row for row in result.decode(list[InstanceHealth]) if visible is None or visible(row))
-            targets += [self._target("", row) for row in at_listeners(rows, ports)]
+            async for batch in batches(result.decode(list[InstanceHealth])):
+                targets += [self._target("", row) for row in at_listeners(filter(visible, batch), ports)]
         return Instances(target for target in targets if target is not None)
 
     async def run_prepared_query(self, name: str, client: str) -> tuple[Instances, str, str]:
@@ -220,7 +221,11 @@ class ViewDirectory:
         if not rows and service_query.failover.is_set:
             return await self._fail_over(name, service_query), service_query.service, query.dns_ttl
         location = await location_near(backend, service_query.near, self._local_node, client) or NOWHERE
-        targets = (target_of(without_ignored_checks(row, service_query), self._datacenter, location) for row in rows)
+        targets = [
+            target_of(without_ignored_checks(row, service_query), self._datacenter, location)
+            async for batch in batches(rows)
+            for row in batch
+        ]
         return Instances(target for target in targets if target is not None), service_query.service, query.dns_ttl
 
     async def _fail_over(self, name: str, query: ServiceQuery) -> Instances:
@@ -234,7 +239,9 @@ class ViewDirectory:
         if found.outage_ms > self.max_stale_s * 1000:
             raise NodeError(f"the data of {found.dns_suffix} is older than max_stale")
         rows = (without_ignored_checks(row, query) for row in found.instances)
-        return remote_instances(rows, found.dns_suffix, translate=self.translate_wan_addrs and found.failovers > 0)
+        return await remote_instances(
+            rows, found.dns_suffix, translate=self.translate_wan_addrs and found.failovers > 0
+        )
 
     async def node(self, name: str) -> Node | None:
         """Return a node by name, matched case-insensitively."""

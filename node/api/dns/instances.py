@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from node.api.dns.dual_stack import by_family, instance_tags, instance_wan_tags
 from node.api.dns.message import Address, wire_name
+from node.backend.fairness.scheduler import batches
 from node.backend.selection.locality import Location, distance, location_of_instance
 from node.backend.selection.prepared_queries import NOWHERE
 from node.backend.selection.wan_addresses import translate_instance
@@ -109,14 +110,17 @@ def address_name(address: Address, datacenter: str) -> bytes:
     return _labels(f"{address.data.hex()}.addr.{datacenter}")
 
 
-def remote_instances(
+async def remote_instances(
     rows: Iterable[InstanceHealth], datacenter: str, *, translate: bool, only_passing: bool = False
 ) -> Instances:
     """Return the usable instances of another datacenter. ``translate``: use their WAN addresses."""
-    selected = (_at_wan_address(row) if translate else (row, None) for row in rows)
-    targets = (
-        target_of(row, datacenter.lower(), NOWHERE, only_passing=only_passing, tags=tags) for row, tags in selected
-    )
+    targets = []
+    async for batch in batches(list(rows)):
+        selected = (_at_wan_address(row) if translate else (row, None) for row in batch)
+        targets += [
+            target_of(row, datacenter.lower(), NOWHERE, only_passing=only_passing, tags=tags)
+            for row, tags in selected
+        ]
     return Instances(target for target in targets if target is not None)
 
 

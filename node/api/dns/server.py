@@ -20,6 +20,8 @@ from node.api.dns.message import Reply
 from node.api.dns.recursion import Recursors
 from node.api.dns.response_cache import ResponseCache, begin_entry
 from node.backend.acl.tokens import AccessControl
+from node.backend.fairness.scheduler import Work
+from node.backend.fairness.usage import Party, node_at
 from node.backend.interface import Backend
 from node.config.settings import DnsSettings
 from node.errors import NodeError
@@ -179,6 +181,10 @@ class DnsServer:
             self._response_cache.store(data, reply, entry, counter)
         return reply
 
+    async def _respond_in_turn(self, data: bytes, *, udp: bool, client: str) -> bytes | None:
+        party = Party(node_at(self._agent.options.node, client), "", "DNS")
+        return await Work(party, is_urgent=True).run(self.respond(data, udp=udp, client=client))
+
     async def respond_as(self, authorizer: Authorizer, query: DnsMessage, aliases: bool) -> DnsMessage:
         """Like `respond`, but with a client's permissions in place of the DNS token's. ``aliases``: use them."""
         upstreams = set[str]() if aliases else None
@@ -217,7 +223,7 @@ class DnsServer:
 
     async def _answer_datagram(self, data: bytes, sender: Any) -> None:
         try:
-            reply = await self.respond(data, udp=True, client=str(sender[0]))
+            reply = await self._respond_in_turn(data, udp=True, client=str(sender[0]))
             if reply is not None and (udp := self._draining_udp or self._udp) is not None:
                 with suppress(OSError):
                     udp.sendto(reply, sender)
@@ -239,7 +245,7 @@ class DnsServer:
                     if length > REQUEST_MAX:
                         return
                     data = await reader.readexactly(length)
-                reply = await self.respond(data, udp=False, client=client)
+                reply = await self._respond_in_turn(data, udp=False, client=client)
                 if reply is None:
                     return
                 writer.write(struct.pack("!H", len(reply)) + reply)

@@ -206,7 +206,7 @@ QUERIES: dict[str, QuerySpec] = {
     "replication.discarded": QuerySpec(_ACL),
     "migration.get": QuerySpec(_OPERATOR, callers=Callers.AGENTS),
     "hosts.bans": QuerySpec(Unfiltered.ACL, callers=Callers.SERVERS),
-    "internal.digest": QuerySpec(Unfiltered.ACL),
+    "internal.digest": QuerySpec(Unfiltered.ACL, callers=Callers.SERVERS),  # it reads every row in one step
     "internal.ca_signing_material": QuerySpec(Unfiltered.ACL, callers=Callers.NOBODY),
 }
 _UNKNOWN = QuerySpec(Unfiltered.ACL)

@@ -21,12 +21,14 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from itertools import accumulate
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
 
-from node.backend.fairness.scheduler import urgently
+from node.backend.fairness.scheduler import Work, pause, urgently
+from node.backend.fairness.usage import Party
 from node.backend.interface import Backend, QueryResult
 from node.backend.protocol.callers import SECRET_CHARS_MAX
 from node.config.settings import ClusterConfig
@@ -39,9 +41,11 @@ from node.host.text_files import NotText, read_text
 from raftstate.acl import (
     ALLOW_ALL,
     DENY,
+    DENY_ALL,
     WRITE,
     Authorizer,
     BadRules,
+    RuleCompiler,
     compile_rules,
     node_rules,
     parse_rules,
@@ -63,6 +67,10 @@ caller_token: ContextVar[str] = ContextVar("caller_token", default="")
 SECRET_CHARS_MIN = 32
 CACHE_SIZE = 2048
 """Size of the LRU cache of principals."""
+SMALL_CHARS_MAX = 2048
+"""A token's policies are compiled at once up to this size, which takes about 2 ms. Larger ones take turns."""
+COMPILER_NODE = "(ACL tokens)"
+"""Whom that is charged to. A token's callers share the work, and all tokens together get the share of one node."""
 CACHED_TIMEOUT_S = 1.0
 """How long to wait for the servers when the principal is cached."""
 UNCACHED_TIMEOUT_S = 2.0
@@ -158,6 +166,13 @@ class _Cached(NamedTuple):
     principal: Principal
 
 
+class _Compiling(NamedTuple):
+    """A query result, and the task that compiles its principal."""
+
+    raw: Any
+    task: asyncio.Task[Principal]
+
+
 class TokenResolver:
     """Resolves secrets to principals."""
 
@@ -179,6 +194,7 @@ class TokenResolver:
         self._management_hash = hash_secret(management_secret) if management_secret else ""
         self._management_principal = Principal("", ALLOW_ALL)
         self._cache: OrderedDict[str, _Cached] = OrderedDict()
+        self._compiling: dict[str, _Compiling] = {}
         self.saved_grants: Callable[[str], Grants | None] = lambda secret_hash: None
         """Returns what is cached on disk for a hash; used only while no server responds."""
         self._failed_at = -math.inf
@@ -190,6 +206,7 @@ class TokenResolver:
         if (default := WRITE if allow else DENY) != self.default:
             self.default = default
             self._cache.clear()
+            self._compiling.clear()
 
     async def resolve(self, secret: str) -> Principal:
         """Return the principal of a secret; the anonymous principal for an empty one. Raises Refused (403)."""
@@ -212,14 +229,14 @@ class TokenResolver:
     def resolve_nowait(self, secret_hash: str) -> Principal | None:
         """Return the principal if it is available without waiting.
 
-        The object is reused until its permissions change.
+        The object is reused until its permissions change. Large policies are then compiled in the background.
         """
         if secret_hash and secret_hash == self._management_hash:
             return self._management_principal
         if self.deny_offline_after_s and self._is_offline():
             return None
         result = self._backend.query_now("acl.resolve", self._params(secret_hash))
-        principal = None if result is None else self._principal(secret_hash, result)
+        principal = None if result is None else self._principal_nowait(secret_hash, result)
         return None if principal is None or self._has_expired(principal) else principal
 
     def _is_offline(self) -> bool:
@@ -235,7 +252,7 @@ class TokenResolver:
         params = self._params(secret_hash)
         result = self._backend.query_now("acl.resolve", params)
         if result is not None and result.raw is not None:
-            return self._principal(secret_hash, result)
+            return await self._principal(secret_hash, result)
         cached = self._cache.get(secret_hash)
         in_outage = time.monotonic() < self._failed_at + OUTAGE_S and not self._backend.contact().known_leader
         if in_outage and (last_known := self.last_known(secret_hash)) is not None:
@@ -249,7 +266,7 @@ class TokenResolver:
                 return last_known
             log.warning("cannot look up an ACL token: %s", str(error) or "the servers do not respond")
             raise Refused(UNVERIFIED, reason=TOKEN_UNVERIFIED, http_status=403) from error
-        return self._principal(secret_hash, result)
+        return await self._principal(secret_hash, result)
 
     async def _query(self, params: dict[str, str], cached: _Cached | None) -> QueryResult:
         async with asyncio.timeout(CACHED_TIMEOUT_S if cached is not None else UNCACHED_TIMEOUT_S):
@@ -277,7 +294,19 @@ class TokenResolver:
         grants = self.saved_grants(secret_hash)
         return principal_of(grants, self.default) if grants is not None else None
 
-    def _principal(self, secret_hash: str, result: QueryResult) -> Principal | None:
+    async def _principal(self, secret_hash: str, result: QueryResult) -> Principal | None:
+        principal = self._principal_nowait(secret_hash, result)
+        if principal is None and result.raw is not None:
+            return await asyncio.shield(self._compiling[secret_hash].task)
+        return principal
+
+    def _principal_nowait(self, secret_hash: str, result: QueryResult) -> Principal | None:
+        """Return None if the token does not exist, or while its large policies are being compiled."""
+        compiling = self._compiling.get(secret_hash)
+        if compiling is not None:
+            if compiling.raw == result.raw:
+                return None
+            del self._compiling[secret_hash]
         cached = self._cache.get(secret_hash)
         if cached is not None and (cached.raw is result.raw or cached.raw == result.raw):
             self._cache.move_to_end(secret_hash)
@@ -285,7 +314,27 @@ class TokenResolver:
         if result.raw is None:
             self._cache.pop(secret_hash, None)
             return None
-        principal = principal_of(result.decode(Grants), self.default)
+        grants = result.decode(Grants)
+        if _is_small(grants):
+            return self._remember(secret_hash, result, principal_of(grants, self.default))
+        task = asyncio.create_task(self._compile(secret_hash, result, grants))
+        self._compiling[secret_hash] = _Compiling(result.raw, task)
+        return None
+
+    async def _compile(self, secret_hash: str, result: QueryResult, grants: Grants) -> Principal:
+        """Compile for all requests with this token. The result is cached unless the token has changed meanwhile."""
+        work = Work(Party(COMPILER_NODE, grants.accessor_id, "compile policies"))
+        work.is_admitted = True
+        try:
+            principal = await work.run(principal_in_turns(grants, self.default))
+        finally:
+            compiling = self._compiling.get(secret_hash)
+            is_current = compiling is not None and compiling.task is asyncio.current_task()
+            if is_current:
+                del self._compiling[secret_hash]
+        return self._remember(secret_hash, result, principal) if is_current else principal
+
+    def _remember(self, secret_hash: str, result: QueryResult, principal: Principal) -> Principal:
         self._cache[secret_hash] = _Cached(result.raw, result.index, principal)
         if len(self._cache) > CACHE_SIZE:
             self._cache.popitem(last=False)
@@ -320,7 +369,7 @@ class TokenResolver:
                 continue
             index = result.index
             wait_s = WATCH_WAIT_S
-            principal = self._principal(secret_hash, result)
+            principal = await self._principal(secret_hash, result)
             if principal is None:
                 return "was deleted"
             if principal.expires_at is not None:
@@ -368,16 +417,41 @@ def initial_management_token(
 
 def principal_of(grants: Grants, default: int) -> Principal:
     """Return a token's principal. It has no permissions if this version cannot parse the token's rules."""
-    texts = [*grants.rules]
-    texts += [service_rules(identity.service_name) for identity in grants.service_identities]
-    texts += [node_rules(identity.node_name) for identity in grants.node_identities]
     try:
-        authorizer = compile_rules((rule for text in texts for rule in parse_rules(text)), default)
+        authorizer = compile_rules((rule for text in _policies(grants) for rule in parse_rules(text)), default)
     except BadRules as error:
-        log.warning(
-            "token %s has no permissions: one of its policies cannot be parsed: %s", grants.accessor_id, error
-        )
-        authorizer = compile_rules((), DENY)
+        authorizer = _no_permissions(grants, error)
+    return _principal_with(grants, authorizer)
+
+
+async def principal_in_turns(grants: Grants, default: int) -> Principal:
+    """Like `principal_of`, with a pause after each policy."""
+    compiler = RuleCompiler(default)
+    try:
+        for text in _policies(grants):
+            compiler.add(parse_rules(text))
+            await pause()
+    except BadRules as error:
+        return _principal_with(grants, _no_permissions(grants, error))
+    return _principal_with(grants, compiler.finish())
+
+
+def _policies(grants: Grants) -> Iterator[str]:
+    yield from grants.rules
+    yield from (service_rules(identity.service_name) for identity in grants.service_identities)
+    yield from (node_rules(identity.node_name) for identity in grants.node_identities)
+
+
+def _is_small(grants: Grants) -> bool:
+    return all(chars <= SMALL_CHARS_MAX for chars in accumulate(map(len, _policies(grants))))
+
+
+def _no_permissions(grants: Grants, error: BadRules) -> Authorizer:
+    log.warning("token %s has no permissions: one of its policies cannot be parsed: %s", grants.accessor_id, error)
+    return DENY_ALL
+
+
+def _principal_with(grants: Grants, authorizer: Authorizer) -> Principal:
     expires_at = None
     if grants.expiration_time:
         try:

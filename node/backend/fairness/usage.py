@@ -16,11 +16,17 @@ class Party(NamedTuple):
     """Whom a request is charged to. Each field divides the share of the one before it."""
 
     node: str
-    """The calling node, or the address of an HTTP client on another host."""
+    """The calling node, or the address of an HTTP or DNS client on another host."""
     accessor: str
     """The accessor ID of its ACL token, if it has one."""
     query: str
     """The name of a query, or an HTTP method and route."""
+
+
+def node_at(own_node: str, address: str) -> str:
+    """Return the name under which an HTTP or DNS client is charged: this node's if it is on this host."""
+    is_local = address in ("local", "::1") or address.startswith("127.")
+    return own_node if is_local else address
 
 
 class Usage(msgspec.Struct, gc=False):

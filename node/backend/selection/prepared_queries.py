@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from node.backend.acl.reading import FilteredBackend, Reader
 from node.backend.acl.tokens import AccessControl, Principal
+from node.backend.fairness.scheduler import batches
 from node.backend.interface import QueryResult, ReadMode, Reads
 from node.backend.selection.locality import Location, distance, location_of_instance, location_of_node
 from node.errors import Refused
@@ -47,7 +48,8 @@ async def instances(
     """Return the instances that match a query, unordered, and the query result that they come from."""
     name = "health.connect" if query.connect or connect else "health.service"
     result = await backend.query(name, {"service": query.service}, mode=mode)
-    return [row for row in result.decode(list[InstanceHealth]) if matches_query(row, query)], result
+    rows = result.decode(list[InstanceHealth])
+    return [row async for batch in batches(rows) for row in batch if matches_query(row, query)], result
 
 
 def matches_query(row: InstanceHealth, query: ServiceQuery) -> bool:

@@ -17,6 +17,7 @@ import msgspec
 
 from node.backend.acl.queries import query_spec
 from node.backend.acl.tokens import using_token
+from node.backend.fairness.scheduler import batches
 from node.backend.interface import Backend, ViewEvent, backend_of
 from node.backend.protocol.declarations import A, OperatorRpc, call_operator
 from node.backend.state_reads.observable import Observable
@@ -122,6 +123,20 @@ class View(Observable):
         self._mapped[name] = results
         self._stale[name] = set()
         return cast("dict[str, T]", results)
+
+    async def mapped_in_turns(self, name: Any, compute: Callable[[str, Any], T]) -> dict[str, T]:
+        """Like `mapped`, with pauses. Concurrent callers share the work. Do not keep the result across a wait."""
+        if name not in self._stale:
+            self._mapped[name] = dict.fromkeys(self.rows)
+            self._stale[name] = set(self.rows)
+        async for keys in batches(list(self._stale[name])):
+            results = self._mapped[name]
+            stale = self._stale.get(name, set())
+            for key in keys:
+                if key in stale and key in results and key in self.rows:
+                    results[key] = compute(key, self.rows[key])
+                    stale.remove(key)
+        return self.mapped(name, compute)
 
     def memo(self, key: Any, compute: Callable[[], T]) -> T:
         """Return the result of ``compute``, computed once for each change of the view."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
+from itertools import chain
 from typing import NamedTuple
 
 from node.observability.diagnosis.catalog import UPSTREAM
@@ -107,13 +108,15 @@ class Diagnosis:
 
     def steps(self) -> Iterator[None]:
         """Compute `problems` in short steps. Otherwise that takes one, of 0.5 s with a thousand failing services."""
+        for statuses in self.evidence.statuses.values():
+            yield from statuses.steps()
         yield from self._findings.steps()
         yield from self._groups.steps()
         yield from self._problems.steps()
 
     @cached_property
     def _findings(self) -> Stage[Finding]:
-        return Stage(finding for rule in RULES for finding in rule(self.evidence))
+        return Stage(finding for rule in RULES for finding in chain(rule(self.evidence), [None]))
 
     @cached_property
     def _groups(self) -> Stage[tuple[Finding, list[Finding]]]:

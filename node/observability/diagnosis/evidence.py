@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import cached_property
@@ -21,6 +21,7 @@ from node.observability.diagnosis.clusters import Datacenters, Peerings
 from node.observability.diagnosis.declared import Declared, Key
 from node.observability.diagnosis.instances import InstanceStatus, instance_status
 from node.observability.diagnosis.routing import Routing
+from node.observability.diagnosis.stages import Stage
 from node.observability.traffic.older import Entries
 from node.observability.traffic.pairs import Pair
 from node.observability.traffic.snapshot import Egress, ProxyState, Traffic
@@ -245,8 +246,12 @@ class Evidence:
 
     def statuses_of(self, service: str) -> list[InstanceStatus]:
         """Return the instances of a service or a gateway. One without a sidecar is not part of the mesh."""
-        endpoints = self.endpoints.get(service, ())
-        return [instance_status(row, endpoints, needs_proxy=False) for row in self.instances.get(service, ())]
+        return list(self.statuses[service].result()) if service in self.statuses else []
+
+    @cached_property
+    def statuses(self) -> Mapping[str, Stage[InstanceStatus]]:
+        """The results of `statuses_of`, for a caller that computes them in steps."""
+        return {name: Stage(_statuses(rows, self.endpoints.get(name, ()))) for name, rows in self.instances.items()}
 
     @cached_property
     def pairs_from(self) -> Mapping[str, Sequence[Pair]]:
@@ -318,3 +323,11 @@ def _attributed(streak: FailureStreak, replies: Sequence[FailureStreak]) -> Fail
         entry=reply.entry or streak.entry,
         succeeded_before=streak.is_regression,
     )
+
+
+def _statuses(rows: Iterable[InstanceHealth], endpoints: Iterable[InstanceHealth]) -> Iterator[InstanceStatus]:
+    by_node: dict[str, list[InstanceHealth]] = {}
+    for row in endpoints:
+        by_node.setdefault(row.node.node, []).append(row)
+    for row in rows:
+        yield instance_status(row, by_node.get(row.node.node, ()), needs_proxy=False)

@@ -9,19 +9,20 @@ T = TypeVar("T")
 
 
 class Stage(Generic[T]):
-    """A list that is computed once: item by item, or at once when it is needed."""
+    """A list that is computed once: item by item, or at once when it is needed. None ends a step without an item."""
 
-    def __init__(self, pending: Iterator[T]) -> None:
+    def __init__(self, pending: Iterator[T | None]) -> None:
         self._pending = pending
         self._items: list[T] = []
 
     def steps(self) -> Iterator[None]:
         """Compute one item for each step."""
         for item in self._pending:
-            self._items.append(item)
+            if item is not None:
+                self._items.append(item)
             yield
 
     def result(self) -> list[T]:
         """Return all items."""
-        self._items.extend(self._pending)
+        self._items.extend(item for item in self._pending if item is not None)
         return self._items

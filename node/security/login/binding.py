@@ -51,6 +51,14 @@ class Bindings(msgspec.Struct):
     node_identities: dict[NodeIdentity, None] = msgspec.field(default_factory=dict)
     templated_policies: dict[TemplatedPolicy, None] = msgspec.field(default_factory=dict)
 
+    def update(self, other: Bindings) -> None:
+        """Add the links of other rules."""
+        self.roles |= other.roles
+        self.policies |= other.policies
+        self.service_identities |= other.service_identities
+        self.node_identities |= other.node_identities
+        self.templated_policies |= other.templated_policies
+
     def __bool__(self) -> bool:
         return bool(
             self.roles or self.policies or self.service_identities or self.node_identities or self.templated_policies

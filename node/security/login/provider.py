@@ -8,8 +8,9 @@ from __future__ import annotations
 import base64
 import hashlib
 import logging
+import ssl
 import time
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 from yarl import URL
@@ -46,7 +47,6 @@ class Provider:
         self._config = method.config
         config = self._config
         self._pems = [pem_key(pem) for pem in config.jwt_validation_pub_keys]
-        self._tls = tls_context_for(config.jwks_ca_cert or config.oidc_discovery_ca_cert, "the CA certificate")
         self._discovery: Document | None = None
         self._keys: Document | None = None
         if config.jwks_url:
@@ -54,6 +54,11 @@ class Provider:
         elif config.oidc_discovery_url:
             address = checked_url(config.oidc_discovery_url.rstrip("/") + _DISCOVERY, "OIDCDiscoveryURL")
             self._discovery = self._document(address)
+
+    @cached_property
+    def _tls(self) -> ssl.SSLContext:
+        """Loading the system's CAs is slow, and a method with its own keys needs none."""
+        return tls_context_for(self._config.jwks_ca_cert or self._config.oidc_discovery_ca_cert, "the CA certificate")
 
     def _document(self, url: URL) -> Document:
         return Document(url, self._tls, proxy_environment=self._proxy_environment)

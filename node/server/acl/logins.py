@@ -21,6 +21,7 @@ from secrets import token_urlsafe
 import msgspec
 
 from node.backend.acl.tokens import NOT_FOUND, hash_secret, using_token
+from node.backend.fairness.scheduler import pause
 from node.backend.interface import Backend
 from node.backend.protocol.operator_rpcs import (
     GetReviewerExpiries,
@@ -40,12 +41,14 @@ from node.security.login.claims import Identity, identity_of
 from node.security.login.kubernetes import ApiServer, expiry_of
 from node.security.login.provider import Provider
 from node.server.backend.token_secrets import TokenSecrets
+from node.tasks import LOADING
 from proxy.http_client.environment import ProxyEnvironment
 from raftstate.clock import utc_now
 from raftstate.model.reason_codes import TOKEN_NOT_FOUND
 from raftstate.model.rows.acl import LOGIN_IDENTITY, Policy, Role, Token
 from raftstate.model.rows.auth_method import GLOBAL, JWT, KUBERNETES, OIDC, AuthMethod, BindingRule
 from raftstate.model.rows.cluster_keys import auth_method_secret_name
+from raftstate.model.values.filter import load_parser
 from raftstate.state import commands as c
 
 log = logging.getLogger("lictor.acl")
@@ -267,13 +270,14 @@ class Logins:
         rules = await self._backend.query("acl.binding_rules", {"auth_method": method.name})
         roles = await self._backend.query("acl.roles")
         policies = await self._backend.query("acl.policies")
-        return bind(
-            rules.decode(list[BindingRule]),
-            identity,
-            roles={row.name: row.id for row in roles.decode(list[Role])},
-            policies={row.name: row.id for row in policies.decode(list[Policy])},
-            datacenter=self._datacenter,
-        )
+        role_ids = {row.name: row.id for row in roles.decode(list[Role])}
+        policy_ids = {row.name: row.id for row in policies.decode(list[Policy])}
+        await LOADING.run(load_parser)
+        bindings = Bindings()
+        for rule in rules.decode(list[BindingRule]):
+            bindings.update(bind([rule], identity, roles=role_ids, policies=policy_ids, datacenter=self._datacenter))
+            await pause()  # compiling one selector may take a millisecond
+        return bindings
 
 
 def _check_meta(meta: dict[str, str]) -> None:

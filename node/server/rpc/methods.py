@@ -14,13 +14,13 @@ import msgspec
 from node.backend.acl.agent_calls import RpcAuthorizer
 from node.backend.acl.queries import query_spec
 from node.backend.fairness.large_writes import SMALL_BYTES_MAX, LargeWrites
-from node.backend.fairness.scheduler import scheduler
+from node.backend.fairness.scheduler import Work, scheduler
 from node.backend.fairness.usage import Party
 from node.backend.overload.limits import WRITE_RATE, ConfiguredLimits
 from node.backend.protocol import wire
 from node.backend.protocol.access_settings import AccessDefaults
 from node.backend.protocol.callers import API, Caller
-from node.backend.protocol.declarations import Callers, spec_of
+from node.backend.protocol.declarations import RPCS, Callers, spec_of
 from node.backend.protocol.wire import (
     SERVERS_ONLY,
     AgentsReport,
@@ -198,14 +198,18 @@ class ServerRpc:
             self._admit_write(call, request, name)
         return is_submitted
 
-    def _admit_write(self, call: Call, request: ApplyRequest | OperatorRequest, name: str) -> None:
-        """Record an agent's write, and limit it unless the agent makes it for itself. Raises Throttled."""
+    def _admit_write(self, call: Call, request: ApplyRequest, name: str) -> None:
+        """Record a write, and limit an agent's. Raises Throttled."""
         if call.peer.role == SERVER:
             if len(call.body) > SMALL_BYTES_MAX:  # `LargeWrites` charges it to the forwarding server
                 scheduler().ledger.of(self._party(call, request, name)).requests += 1
             return
         party = self._party(call, request, name)
         scheduler().ledger.of(party).requests += 1
+        self._limit_write(party, request)
+
+    def _limit_write(self, party: Party, request: ApplyRequest | OperatorRequest) -> None:
+        """Raise Throttled if a write exceeds the rate limit, unless the agent makes it for itself."""
         if self._limits is not None and request.caller is not None and request.caller.origin == API:
             self._limits.admit(party, WRITE_RATE)
 
@@ -271,6 +275,9 @@ class ServerRpc:
 
     async def sign(self, call: Call) -> bytes:
         """Sign a leaf for the node named in the caller's certificate. A server may forward its agents' requests."""
+        return await Work(Party(call.peer.node, "", wire.SIGN), is_urgent=True).run(self._sign(call))
+
+    async def _sign(self, call: Call) -> bytes:
         request = decode(call.body, SignRequest)
         if call.peer.role == SERVER:
             return await self._backend.sign_raw(request, forwarded=True)
@@ -283,8 +290,14 @@ class ServerRpc:
         return await self._backend.sign_raw(request, forwarded=False)
 
     async def operator(self, call: Call) -> bytes:
-        """Run an operator RPC."""
+        """Run an operator RPC. Those of servers, which also keep the cluster together, do not wait for reads."""
         request = decode(call.body, OperatorRequest)
+        party = self._party(call, request, request.rpc_name if request.rpc_name in RPCS else "unknown")
+        work = Work(party, is_urgent=call.peer.role == SERVER)
+        work.is_admitted = True  # it may have had an effect before it pauses
+        return await work.run(self._operate(call, request, party))
+
+    async def _operate(self, call: Call, request: OperatorRequest, party: Party) -> bytes:
         spec = spec_of(request.rpc_name, request.params)
         is_server = call.peer.role == SERVER
         if spec.callers is Callers.NOBODY:
@@ -299,8 +312,8 @@ class ServerRpc:
                     raise Refused(spec.permission.without_acls, http_status=403)
         if spec.caller_field and not (is_server and spec.on_leader):  # a server forwards its agents' calls
             request = msgspec.structs.replace(request, params={**request.params, spec.caller_field: call.peer.node})
-        if spec.carries_command:
-            self._admit_write(call, request, spec.name)
+        if spec.carries_command and not is_server:
+            self._limit_write(party, request)
         return await self._handlers.run(request)
 
     async def snapshot_save(self, call: Call) -> AsyncGenerator[bytes, None]:

@@ -16,7 +16,7 @@ from node.api.http.requests.options import path_part
 from node.api.http.responses.catalog import HealthRow
 from node.api.http.responses.respond import filtered_by_acls
 from node.api.http.responses.shapes import health_shape
-from node.backend.fairness.scheduler import pause
+from node.backend.fairness.scheduler import batches, pause
 from proxy.authz import compile_policy
 from raftstate.model.proxy.transparent import TRANSPARENT
 from raftstate.model.rows.catalog import CRITICAL, KIND_CONNECT_PROXY, PASSING, WARNING, InstanceHealth
@@ -177,7 +177,7 @@ async def topology(ctx: Context, request: web.Request) -> web.StreamResponse:
         "Downstreams": downstreams,
         # Based only on the token's permissions, because the body must not reveal whether hidden data exists.
         "FilteredByACLs": ctx.reader is not None and not ctx.reader.can_read_all("service", "node"),
-        "Instances": [health_shape(row) for row in proxies],
+        "Instances": [health_shape(row) async for batch in batches(proxies) for row in batch],
     }
     result.headers |= filtered_by_acls(hidden)
     return query_response(result, body)

@@ -23,6 +23,7 @@ from node.api.http.writes.ids import imported_id, new_id
 from node.api.http.writes.write_permissions import authorize_command
 from node.api.http.writes.writing import body_as, request_digest, request_id, write
 from node.backend.acl.tokens import Principal
+from node.backend.fairness.scheduler import batches
 from node.backend.interface import Contact, ReadMode, Reads
 from node.backend.selection.failover import Execution, execute_on_server
 from node.backend.selection.prepared_queries import (
@@ -299,7 +300,7 @@ async def execute(ctx: Context, request: web.Request) -> web.StreamResponse:
         headers = headers | TRANSLATED_HEADER
     value: ExecutedRow = {
         "Service": row.service.service,
-        "Nodes": [peer_health_shape(found.peer, item) for item in matches],
+        "Nodes": [peer_health_shape(found.peer, item) async for batch in batches(matches) for item in batch],
         "DNS": DnsRow(row.dns_ttl),
         "Datacenter": found.datacenter,
         "PeerName": found.peer,

@@ -11,18 +11,12 @@ from node.api.http.requests.context import REQUEST_CONTEXT, Context, Route
 from node.api.http.requests.permit import PRINCIPAL
 from node.api.http.server.request_limits import admit
 from node.backend.fairness.scheduler import Work
-from node.backend.fairness.usage import Party
+from node.backend.fairness.usage import Party, node_at
 
 _BULK_PATHS = frozenset({"/v1/txn", "/v1/mesh/simulate"})
 """Requests that can cost as much as a list, although their method is not GET."""
 _PATTERN = re.compile(r":[^}]*")
 """The pattern of a parameter in a route's path."""
-
-
-def node_at(own_node: str, address: str) -> str:
-    """Return the name under which an HTTP client is charged: this node's if it is on this host."""
-    is_local = address in ("local", "::1") or address.startswith("127.")
-    return own_node if is_local else address
 
 
 def party_of(route: Route, ctx: Context, request: web.Request) -> Party:

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from node.backend.fairness.scheduler import batches
+from node.backend.fairness.scheduler import batches, pause
 from node.backend.fairness.subtasks import gather
 from node.backend.protocol.reports import AgentProbeRequest
 from node.backend.selection.gateways import entries_of, ingress_routes_to
@@ -201,6 +201,7 @@ class PathCollector:
                 plan = msgspec.structs.replace(plan, error=f"subset {target.subset}: {error}")
                 break
             endpoints |= matching
+            await pause()
             external = PortTable().including(app.service.ports for app in apps if app.service.ports)
             for item in matching.values():
                 default = external.default if item.gateway else default_port_name(item.ports)
@@ -213,6 +214,7 @@ class PathCollector:
             ]
             callees += target_callees
             callees_by_target[target] = frozenset(item.key for item in target_callees)
+        await pause()
         services = tuple(dict.fromkeys(qualified_name(target.service, target.cluster) for target in targets))
         # Splits or failover may add other services.
         routed_to = () if any(target.service == destination for target in targets) else services

@@ -16,6 +16,7 @@ from node.api.http.requests.body import IndexedBody
 from node.api.http.requests.context import ACL_READ, ACL_WRITE, Context, Routes
 from node.api.http.requests.errors import BadRequest
 from node.api.http.responses.acl import AuthMethodRow, BindingRuleRow
+from node.backend.fairness.scheduler import pause
 from node.config.input.consul_json import Duration
 from node.security.login.binding import is_list_pattern, unknown_fields
 from raftstate.model.rows.acl import TemplateVariables, Token
@@ -146,6 +147,7 @@ async def _warn_of_rules(ctx: Context, method: AuthMethod) -> None:
     for rule in result.decode(list[BindingRule]):
         with suppress(BadFilter):
             _warn_of_unmapped_claims(f"binding rule {rule.id}", rule.selector, method)
+        await pause()
 
 
 def _warn_of_unmapped_claims(where: str, selector: str, method: AuthMethod) -> None:

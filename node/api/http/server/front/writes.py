@@ -23,7 +23,6 @@ from node.api.http.requests.cross_site import cross_site_error
 from node.api.http.requests.errors import HttpError
 from node.api.http.requests.request_log import Exchange, logs_every_request
 from node.api.http.responses.respond import JSON_TYPE
-from node.api.http.server.fair_share import node_at
 from node.api.http.server.front.client import Client
 from node.api.http.server.front.heads import Head, ParsedHeaders
 from node.api.http.server.front.responses import encode, json_ok
@@ -34,7 +33,7 @@ from node.backend.acl.commands import always_permits
 from node.backend.acl.tokens import AccessControl, bearer_token
 from node.backend.fairness.large_writes import SMALL_BYTES_MAX
 from node.backend.fairness.scheduler import scheduler
-from node.backend.fairness.usage import Party
+from node.backend.fairness.usage import Party, node_at
 from node.backend.interface import Applied, Submitting
 from node.config.input.consul_json import BadJson
 from node.errors import NodeError

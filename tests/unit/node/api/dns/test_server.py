@@ -20,6 +20,8 @@ from node.api.dns.answers import Zone
 from node.api.dns.instances import Instances, Target
 from node.api.dns.message import Address
 from node.api.dns.server import DnsServer
+from node.backend.fairness.scheduler import scheduler
+from node.backend.fairness.usage import Party
 from node.config.settings import DnsSettings
 from tests.support.http_api import Node, eventually, serving
 from tests.support.promises import PATIENCE_S
@@ -434,3 +436,12 @@ async def test_an_accepted_connection_is_served_during_shutdown(tmp_path: Path) 
         assert DNSRecord.parse((await reader.read())[2:]).header.rcode == RCODE.NXDOMAIN
         writer.close()
         await stopped
+
+
+@pytest.mark.parametrize("udp", [True, False])
+async def test_queries_are_charged_to_their_client_in_the_fair_queue(tmp_path: Path, udp: bool) -> None:
+    async with resolving(tmp_path) as (node, dns):
+        await ask(dns, "web.query.consul", udp=udp)
+        usage = scheduler().ledger.recent()[Party(node.agent.options.node, "", "DNS")]
+        assert usage.requests == 1
+        assert usage.cpu_s > 0

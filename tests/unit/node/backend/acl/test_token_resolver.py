@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
-from node.backend.acl.tokens import TokenResolver, hash_secret
+from node.backend.acl.tokens import SMALL_CHARS_MAX, TokenResolver, hash_secret
+from node.backend.fairness import scheduler
 from node.backend.interface import Contact, QueryResult
 from node.errors import NoLeader, Refused
-from raftstate.acl import READ
+from raftstate.acl import READ, WRITE
 from raftstate.model.rows.acl import Grants
 from raftstate.state import commands as c
 from tests.support.acl import token_with
@@ -95,3 +98,43 @@ async def test_a_token_that_was_denied_while_offline_works_again():
         await tokens.resolve("secret")
     backend.contact = lambda: Contact(True, 9_999)
     await tokens.resolve("secret")
+
+
+class ChangingBackend:
+    """Has one token, with large policies that give this access to every key."""
+
+    def __init__(self):
+        self.grant("write")
+
+    def grant(self, access):
+        policy = f'key_prefix "" {{ policy = "{access}" }}' + " " * SMALL_CHARS_MAX
+        self.grants = Grants("accessor", rules=(policy,) * 3) if access else None
+
+    def query_now(self, name, params):
+        return QueryResult(1, True, 0, self.grants, "stale", 1)
+
+
+async def test_large_policies_are_compiled_once_and_in_turns(monkeypatch):
+    monkeypatch.setattr(scheduler, "SLICE_S", 1e-9)
+    tokens = TokenResolver(ChangingBackend())
+    assert tokens.resolve_nowait("hash") is None
+    requests = asyncio.gather(tokens.resolve_hash("hash"), tokens.resolve_hash("hash"))
+    for _ in range(4):
+        await asyncio.sleep(0)
+    assert tokens.resolve_nowait("hash") is None
+    first, second = await requests
+    assert first is second is tokens.resolve_nowait("hash")
+    assert first.authorizer.allows("key", "a", WRITE)
+
+
+@pytest.mark.parametrize("access", ["read", None])
+async def test_policies_that_change_during_their_compilation_are_not_cached(access):
+    backend = ChangingBackend()
+    tokens = TokenResolver(backend)
+    earlier = asyncio.create_task(tokens.resolve_hash("hash"))
+    await asyncio.sleep(0)
+    backend.grant(access)
+    assert tokens.resolve_nowait("hash") is None
+    await earlier
+    known = tokens.last_known("hash")
+    assert known is None or not known.authorizer.allows("key", "a", WRITE)
