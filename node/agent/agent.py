@@ -25,7 +25,9 @@ from node.agent.proxy_config.leaf import LeafManager
 from node.agent.registrations import NotRegistered, Registrations
 from node.agent.renaming import NodeRenamer
 from node.agent.store import AgentStore
+from node.agent.streams.app_start import AppStart
 from node.agent.streams.manager import SidecarStreams
+from node.agent.streams.probes import SidecarProbes
 from node.agent.sync import AntiEntropy
 from node.backend.acl.tokens import AccessControl, lookup_key
 from node.backend.interface import Backend
@@ -92,7 +94,9 @@ class LocalAgent:
         self.checks = CheckManager(self.local, self.views, self._reap, options, self.ttl_states)
         self.key_reads = KeyReadReports(backend)
         self.key_sets = KeySets(directory / "key-sets", options.dns_domains)
-        self.streams = SidecarStreams(options, self.local, self._new_feed, self._register_sidecar, self._end_drain)
+        self.streams = SidecarStreams(
+            options, self.local, self._new_feed, self._register_sidecar, self._end_drain, self._new_app_start
+        )
         self.checks.route = self.streams.exposed_checks.route
         self.dns_cache = DnsCache(options, backend, self.views, directory / "dns-cache")
         self._cache_files = CacheFiles(directory / "cache")
@@ -265,6 +269,12 @@ class LocalAgent:
 
     async def _register_sidecar(self, definition: ServiceDefinition, origin: SidecarOrigin) -> None:
         await self.registrations.register_sidecar(definition, origin)
+
+    def _new_app_start(self, probes: SidecarProbes) -> AppStart:
+        return AppStart(self.local, self.views, probes, lambda: self.sync.has_leader, self._end_wait_for_app)
+
+    async def _end_wait_for_app(self, sidecar_id: str) -> None:
+        await self.registrations.end_wait_for_app(sidecar_id)
 
     async def _end_drain(self, sidecar_id: str) -> None:
         """End the maintenance mode of an Envoy that was killed or lost its agent during a drain."""

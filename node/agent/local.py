@@ -54,6 +54,8 @@ class SidecarOrigin(msgspec.Struct, frozen=True):
     """Whether the last process ran its app as a command."""
     facts: SidecarFacts | None = None
     """How the last process ran; None if there was none, or if release 0.5.0 or older has saved the registration."""
+    awaits_app: bool = False
+    """Whether its app has not listened since the process started; see `node.agent.streams.app_start`."""
 
     @property
     def is_declared(self) -> bool:

@@ -160,6 +160,22 @@ class Registrations:
         self._require_valid(definition)
         await self._run_shielded(self._register_one(definition, True, origin, STREAM_REGISTER_WAIT_S))
 
+    async def end_wait_for_app(self, sidecar_id: str) -> None:
+        """Record that a sidecar's app has listened."""
+        await self._run_shielded(self._end_wait_for_app(sidecar_id))
+
+    async def _end_wait_for_app(self, sidecar_id: str) -> None:
+        async with self._lock(sidecar_id):
+            saved = self._as_saved(sidecar_id)
+            if saved is None:
+                return
+            saved = msgspec.structs.replace(saved, origin=msgspec.structs.replace(saved.origin, awaits_app=False))
+            self._apply_service(saved)
+            try:
+                await self._store.save(sidecar_id, saved)
+            except OSError as error:
+                log.warning("cannot save that the application of %s has started: %s", sidecar_id, error)
+
     async def _register_one(
         self,
         definition: ServiceDefinition,

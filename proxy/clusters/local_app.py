@@ -12,7 +12,7 @@ from proxy.clusters.remote_source import RemoteSource
 from proxy.config.configuration import Configuration
 from proxy.net.namespace import NamespaceLink
 from proxy.net.poller import Poller
-from proxy.net.reachable import probe_port
+from proxy.net.reachable import accepts_connections, probe_port
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import SocketSource, TcpTransport, numeric_address, resolve
 from raftstate.model.proxy.sidecar import SidecarSelf
@@ -64,10 +64,8 @@ class LocalAppCluster:
         me = self._config.self
         if me is None or not (self._port or me.local_port):
             raise ConnectionRefusedError("no app is registered")
-        host, port = me.local_address or LOOPBACK, self._port or me.local_port
-        if port in self._config.loopback_ports:
-            return self._fallback.host(host, port), port
-        return host if self._namespace is None else self._namespace.app_host(host, port), port
+        port = self._port or me.local_port
+        return _app_host(self._config, port, self._namespace, self._fallback), port
 
     def unavailable(self) -> str:
         """Return a reason if the app is registered without a port."""
@@ -105,6 +103,26 @@ class LocalAppCluster:
     def diagnose(self, responses: Mapping[tuple[str, int, str], int]) -> str:
         """Return an empty string: the proxy rewrites no host and originates no TLS, so neither can be at fault."""
         return ""
+
+
+def _app_host(config: Configuration, port: int, namespace: NamespaceLink | None, fallback: LoopbackFallback) -> str:
+    host = (config.self.local_address if config.self is not None else "") or LOOPBACK
+    if port in config.loopback_ports:
+        return fallback.host(host, port)
+    return host if namespace is None else namespace.app_host(host, port)
+
+
+async def has_app_started(config: Configuration, namespace: NamespaceLink | None) -> bool:
+    """Whether the app listens on any of its ports. One that may serve on unlisted ports counts as started."""
+    me = config.self
+    if me is None:
+        return False
+    ports = {me.local_port, *(item.port for item in me.ports)} - {0}
+    if not ports or me.other_ports_protocol:
+        return True
+    fallback = LoopbackFallback()
+    addresses = [(_app_host(config, port, namespace, fallback), port) for port in ports]
+    return await accepts_connections(addresses, namespace.new_socket if namespace else socket.socket)
 
 
 async def _resolve_and_connect(transport: TcpTransport, host: str, port: int, source: SocketSource | None) -> None:

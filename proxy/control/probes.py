@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 
 from proxy.clusters.gateway_dialer import paths_to
+from proxy.clusters.local_app import has_app_started
 from proxy.clusters.probe import probe_instances
 from proxy.config.configuration import Configuration
+from proxy.net.namespace import NamespaceLink
 from proxy.net.tasks import Tasks
 from raftstate.model.proxy.sidecar import ProbeReport, ProbeRequest, ProbeResult
 from raftstate.model.values.address import LOOPBACK
@@ -15,9 +17,16 @@ from raftstate.model.values.address import LOOPBACK
 class Prober:
     """Sends a sidecar's probes, with the same certificate and trust bundle as its real calls."""
 
-    def __init__(self, config: Configuration, run_check: Callable[[str, str], Awaitable[ProbeResult]]) -> None:
-        """``run_check`` runs an encoded health check against the app's address."""
-        self._config, self._run_check = config, run_check
+    def __init__(
+        self,
+        config: Configuration,
+        run_check: Callable[[str, str], Awaitable[ProbeResult]],
+        namespace: NamespaceLink | None = None,
+    ) -> None:
+        """``run_check`` runs an encoded health check against the app's address. ``namespace``: the app's network."""
+        self._config = config
+        self._run_check = run_check
+        self._namespace = namespace
         self._reports: list[ProbeReport] = []
         self._tasks = Tasks("probes")
         self.on_outcome: Callable[[], None] = lambda: None
@@ -31,7 +40,9 @@ class Prober:
     async def _probe(self, request: ProbeRequest) -> None:
         config = self._config
         results: tuple[ProbeResult, ...]
-        if request.check:
+        if request.app:
+            results = (ProbeResult("" if await has_app_started(config, self._namespace) else "app-down"),)
+        elif request.check:
             address = config.self.local_address if config.self is not None else LOOPBACK
             results = (await self._run_check(request.check, address),)
         elif config.leaf is None:

@@ -11,11 +11,12 @@ import asyncio
 import errno
 import socket
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, connect_socket, interleave, race
 
+PROBE_TIMEOUT_S = 1.0
 _LINGER_RESET = struct.pack("ii", 1, 0)
 
 SocketFactory = Callable[[int, int], socket.socket]
@@ -30,6 +31,22 @@ async def probe_port(host: str, port: int, new_socket: SocketFactory = socket.so
         raise OSError(errno.EINVAL, f"{host[:300]!r} is not a valid hostname: {error}") from error
     addresses = interleave([(family, address) for family, _, _, _, address in address_infos])
     await race((probe_address(new_socket, *address) for address in addresses), ATTEMPT_DELAY_S, lambda _: None)
+
+
+async def accepts_connections(
+    addresses: Iterable[tuple[str, int]], new_socket: SocketFactory = socket.socket
+) -> bool:
+    """Whether any of these hosts and ports passes :func:`probe_port` within `PROBE_TIMEOUT_S`."""
+
+    async def accepts(host: str, port: int) -> bool:
+        try:
+            async with asyncio.timeout(PROBE_TIMEOUT_S):
+                await probe_port(host, port, new_socket)
+        except (OSError, OverflowError):  # the port may not have been validated yet
+            return False
+        return True
+
+    return any(await asyncio.gather(*(accepts(*address) for address in addresses)))
 
 
 async def probe_address(new_socket: SocketFactory, family: int, address: Any) -> None:

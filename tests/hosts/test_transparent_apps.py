@@ -124,7 +124,7 @@ def mesh() -> Iterator[Mesh]:
 def queue(mesh: Mesh) -> Sidecar:
     """A service on port 5672, whose app runs commands."""
     sidecar = mesh.service("queue", 5672, *SHELL)
-    mesh.operator.wait_healthy("queue")
+    mesh.operator.wait_listed("queue")
     return sidecar
 
 
@@ -305,7 +305,7 @@ def test_dropped_datagrams_are_counted_and_reported(mesh: Mesh, queue: Sidecar) 
 def test_a_refused_call_counts_once_although_both_families_are_tried(mesh: Mesh) -> None:
     mesh.operator.register("denying", 6200)
     Sidecar(mesh.operator, "denying", "-admin-port", "19001").wait_for()
-    mesh.operator.wait_healthy("denying")
+    mesh.operator.wait_listed("denying")
     count = "import socket; print(len({item[0] for item in socket.getaddrinfo('denying.service.consul', 1)}))"
     wait_until(lambda: mesh.web.run(python(count)) == (0, "2"))
 

@@ -96,6 +96,10 @@ class User:
         checks = self.api("GET", "agent/checks").values()
         return [check for check in checks if check["ServiceID"] in (f"{name}-1", f"{name}-1-sidecar-proxy")]
 
+    def wait_listed(self, name: str) -> None:
+        """Wait until the catalog lists a sidecar for a service whose app may not listen yet."""
+        wait_until(lambda: bool(self.api("GET", f"health/connect/{name}")))
+
     def wait_healthy(self, *names: str) -> None:
         """Wait until the catalog lists a healthy sidecar for each service."""
         for name in names:

@@ -19,6 +19,7 @@ from cli.terminal.flags import Args, Command, Flag, duration, port
 from cli.terminal.output import note
 from node.api.client.client import ApiClient
 from node.host.installation import envoy_install_command
+from node.host.network_identity import NETWORK_METADATA_KEY, network_identity
 from node.host.pipes import rereadable
 from node.processes.sidecar.envoy_bootstrap import Admin, MetricsEndpoint, bootstrap, needs_admin_port
 from node.processes.sidecar.public_address import public_address
@@ -365,6 +366,8 @@ def envoy(args: Args) -> int:
         return 0
     from node.processes.sidecar.envoy_run import EnvoyPlan, run_envoy
 
+    # Only now is it known where Envoy runs. A printed bootstrap may be for a container.
+    envoy_config["node"]["metadata"][NETWORK_METADATA_KEY] = network_identity()
     return run_envoy(
         EnvoyPlan(
             binary=find_binary(args.text("envoy-binary")),

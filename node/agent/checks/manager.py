@@ -20,7 +20,14 @@ from node.config.definitions.services_and_checks import SCRIPTS_DISABLED, CheckD
 from node.jobs import AgentJob
 from node.tasks import Tasks
 from proxy.net.jobs import rounds
-from raftstate.model.rows.catalog import CRITICAL, PASSING, TYPE_MAINTENANCE, Check, is_maintenance
+from raftstate.model.rows.catalog import (
+    ALIAS_CHECK_SUFFIX,
+    CRITICAL,
+    PASSING,
+    TYPE_MAINTENANCE,
+    Check,
+    is_maintenance,
+)
 from raftstate.model.values.pods import READY_CHECK
 
 log = logging.getLogger("lictor.agent.checks")
@@ -225,7 +232,9 @@ class CheckManager:
                 in_maintenance = any(row.service_id and (is_maintenance(row) or _is_unready(row)) for row in rows)
                 self._local.set_type(check, TYPE_MAINTENANCE if in_maintenance else check.definition.type())
         status = worst(row.status for row in rows)
-        if status == PASSING:
+        if status != CRITICAL and (port := self._awaited_port(check)):
+            self._set_status(check_id, CRITICAL, f"waiting for the application to listen on port {port}")
+        elif status == PASSING:
             # A node always has a liveness check, which is not part of its agent's local state.
             self._set_status(check_id, PASSING, "All checks passing." if rows or node else "No checks found.")
         else:
@@ -233,6 +242,13 @@ class CheckManager:
             self._set_status(
                 check_id, status, truncate(f"Aliased check {failing_check.name!r} failing: {failing_check.output}")
             )
+
+    def _awaited_port(self, alias: LocalCheck) -> int:
+        """Return the port of a sidecar's app that has not listened yet, or else 0."""
+        sidecar = self._local.services.get(alias.row.service_id)
+        if sidecar is None or sidecar.row.proxy is None or not alias.row.check_id.endswith(ALIAS_CHECK_SUFFIX):
+            return 0
+        return sidecar.row.proxy.local_service_port if sidecar.origin.awaits_app else 0
 
     async def _reap_loop(self) -> None:
         for _ in rounds():

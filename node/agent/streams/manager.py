@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from node.agent.local import LocalState, SidecarOrigin
 from node.agent.proxy_config.feed import SidecarFeed
+from node.agent.streams.app_start import AppStart
 from node.agent.streams.connected import ConnectedSidecar, StreamOwner, for_instance
 from node.agent.streams.exposed_checks import ExposedChecks
 from node.agent.streams.health import StreamHealth
@@ -53,7 +54,7 @@ class SidecarStreams:
 
     ``new_feed`` returns the updates for a sidecar's registration, its capabilities, and whether its app has its own
     network namespace. ``register`` saves the registration. ``end_drain`` ends the maintenance mode that a draining
-    Envoy left on a sidecar, if any.
+    Envoy left on a sidecar, if any. ``new_app_start`` returns what waits for the sidecars' apps.
     """
 
     def __init__(
@@ -63,6 +64,7 @@ class SidecarStreams:
         new_feed: Callable[[ServiceDefinition, Capabilities, bool], SidecarFeed],
         register: Callable[[ServiceDefinition, SidecarOrigin], Awaitable[None]],
         end_drain: Callable[[str], Coroutine[None, None, None]],
+        new_app_start: Callable[[SidecarProbes], AppStart],
     ) -> None:
         self._local = local
         self._new_feed = new_feed
@@ -81,6 +83,7 @@ class SidecarStreams:
         self.health = StreamHealth(options, local, self._connected)
         self.traffic = TrafficReports(self._connected)
         self.probes = SidecarProbes(self._connected)
+        self._app_start = new_app_start(self.probes)
         self.exposed_checks = ExposedChecks(local, options.address, self._connected, self.probes, self.health)
         self.limit_shares = LimitShares(self._connected)
         self.logs = ProxyLogs()
@@ -102,6 +105,8 @@ class SidecarStreams:
         shared: bool = False,
         is_local: bool = False,
         wraps_app: bool = False,
+        is_starting: bool = False,
+        is_local_envoy: bool = False,
     ) -> AsyncIterator[SidecarFeed]:
         """Register a sidecar and open its configuration stream.
 
@@ -111,10 +116,20 @@ class SidecarStreams:
         ``resumes`` means that an Envoy is reconnecting, so it may still be draining. ``namespace`` has the flags
         that give the app its own network namespace. ``shared``: the process is a shared proxy.
         ``is_local``: it is known to run in the agent's network namespace. ``wraps_app``: the app is its command.
+        ``is_starting``: the process has no configuration yet. ``is_local_envoy``: it is an Envoy in the agent's
+        network namespace, so that the agent can probe its app.
 
         Raises StreamInUse, BadDefinition, UnknownTarget, Refused.
         """
         sidecar_id = definition.service_id()
+        can_probe_app = capabilities.app_probes or is_local_envoy
+        if can_probe_app and is_starting and not replaces:
+            shares_network = is_local_envoy or (is_local and not namespace)
+            latest, _ = self.definitions.latest(definition)
+            awaits_app = await self._app_start.must_wait(latest, shares_network=shares_network)
+        else:
+            registered = self._local.services.get(sidecar_id)
+            awaits_app = can_probe_app and registered is not None and registered.origin.awaits_app
         previous = self._connected.get(sidecar_id)
         if previous is None or not (previous.yields_stream or (replaces and previous.owner.pid == replaces)):
             previous = None
@@ -125,7 +140,7 @@ class SidecarStreams:
         )
         owner = StreamOwner(pid, time.time())
         facts = SidecarFacts(owner.is_envoy, shared, split_flags(namespace))
-        origin = replace(origin, facts=facts)
+        origin = replace(origin, facts=facts, awaits_app=awaits_app)
         note = _note(facts, namespace)
         definition = self.definitions.complete(requested, note=note)
         assert definition.proxy is not None, "a complete registration has a Proxy"
@@ -143,7 +158,7 @@ class SidecarStreams:
         sidecar.shared = shared
         if previous is not None:
             previous.feed.close()
-        monitor: asyncio.Task[None] | None = None
+        tasks: list[asyncio.Task[None]] = []
         try:
             await self._register(definition, origin)
             if not resumes:
@@ -151,13 +166,14 @@ class SidecarStreams:
             self.health.opened(sidecar_id)
             if capabilities.acks:
                 self.traffic.subscribe(sidecar)
-                monitor = self._tasks.start_job(
-                    AgentJob.PROXY_ACKNOWLEDGEMENTS, partial(self.health.monitor_acks, sidecar)
-                )
+                monitor = partial(self.health.monitor_acks, sidecar)
+                tasks.append(self._tasks.start_job(AgentJob.PROXY_ACKNOWLEDGEMENTS, monitor))
+            if awaits_app:
+                tasks.append(self._tasks.spawn(self._app_start.wait(sidecar)))
             yield sidecar.feed
         finally:
-            if monitor is not None:
-                monitor.cancel()
+            for task in tasks:
+                task.cancel()
             if self._leaving.get(sidecar.instance) is sidecar:
                 del self._leaving[sidecar.instance]
                 self.traffic.forget(sidecar_id)

@@ -1,4 +1,4 @@
-"""Probes that a connected sidecar makes on request, for `lictor why`."""
+"""Probes that a connected sidecar makes on request, such as for `lictor why`."""
 
 from __future__ import annotations
 
@@ -68,10 +68,10 @@ class SidecarProbes:
         return sidecar.feed.used_upstreams() if sidecar is not None else ()
 
     async def request(
-        self, sidecar: ConnectedSidecar, callees: Sequence[Endpoint] = (), check: str = ""
+        self, sidecar: ConnectedSidecar, callees: Sequence[Endpoint] = (), check: str = "", *, app: bool = False
     ) -> tuple[ProbeResult, ...]:
         """Send a :class:`ProbeRequest` and wait for its results, without a timeout."""
-        request = ProbeRequest(uuid.uuid4().hex, tuple(callees), check)
+        request = ProbeRequest(uuid.uuid4().hex, tuple(callees), check, app)
         result: asyncio.Future[tuple[ProbeResult, ...]] = asyncio.get_running_loop().create_future()
         self._pending[request.id] = result
         sidecar.feed.request_probes(request)

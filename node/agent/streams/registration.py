@@ -15,6 +15,7 @@ from node.config.definitions.services_and_checks import BadDefinition, CheckDefi
 from node.errors import NodeError
 from raftstate.model.proxy.expose import Expose
 from raftstate.model.rows.catalog import (
+    ALIAS_CHECK_SUFFIX,
     KIND_CONNECT_PROXY,
     PASSING,
     SIDECAR_SUFFIX,
@@ -144,7 +145,9 @@ def _checks(sidecar_id: str, instance: str, notes: str) -> tuple[CheckDefinition
     return (
         CheckDefinition(check_id=check_id, name=STREAM_CHECK, notes=notes, status=PASSING, sidecar=True),
         CheckDefinition(
-            check_id=f"{check_id}:alias", name=f"Connect Sidecar Aliasing {instance}", alias_service=instance
+            check_id=check_id + ALIAS_CHECK_SUFFIX,
+            name=f"Connect Sidecar Aliasing {instance}",
+            alias_service=instance,
         ),
     )
 

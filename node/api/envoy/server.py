@@ -40,6 +40,7 @@ from node.backend.protocol.callers import API, Caller
 from node.config.definitions.services_and_checks import BadDefinition, ServiceDefinition
 from node.config.input.consul_json import BadJson, loads
 from node.errors import NodeError, Refused
+from node.host.network_identity import NETWORK_METADATA_KEY, is_own_network
 from node.tasks import WorkerThread, wait_for_event
 from node.version import unsupported_envoy
 from raftstate.model.proxy.sidecar import SidecarAck, SidecarUpdate
@@ -172,7 +173,10 @@ class XdsServer:
                 # For this stream's task: the servers check the token when they register and sign for the sidecar.
                 caller_token.set(self._access.secret_for(_acl_token(context)))
             resumes = bool(first.initial_resource_versions)
-            async with self._agent.streams.open(definition, ENVOY, ENVOY_PID, resumes=resumes) as feed:
+            is_local = is_own_network(messages.node_metadata(first).get(NETWORK_METADATA_KEY))
+            async with self._agent.streams.open(
+                definition, ENVOY, ENVOY_PID, resumes=resumes, is_starting=not resumes, is_local_envoy=is_local
+            ) as feed:
                 watch_token()
                 caller = Caller(API, self._agent.options.node, token=caller_token.get())
                 self._agent.key_reads.add(

@@ -120,12 +120,13 @@ class Runner:
             self.ports = msgspec.structs.replace(self.ports, upstreams=self.plan.ports_in_namespace())
             namespace.serve(self.sidecar.intercept)
             self._watchers.append(asyncio.ensure_future(self._stop_with_namespace(namespace)))
+        link = namespace.link if namespace else None
         stream = UpdateStream(
             agent_endpoint(self.api),
             self.plan.sidecar_id,
             self.plan.definition(self.ports),
             TrafficReports(self.sidecar, time.time(), self._backlog),
-            Prober(self.sidecar.config, partial(run_check, namespace=namespace.link if namespace else None)),
+            Prober(self.sidecar.config, partial(run_check, namespace=link), link),
             log=log_status,
             on_applied=self._on_applied,
             replaces=self.replaces,

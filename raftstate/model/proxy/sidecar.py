@@ -461,6 +461,8 @@ class ProbeRequest(Wire, frozen=True):
     callees: tuple[Endpoint, ...]
     check: str = ""
     """A check definition in JSON. The one result has the check's status as ``cause``, and its output as ``text``."""
+    app: bool = False
+    """Instead, test whether its own application listens. The one result has a ``cause`` if not."""
 
 
 CALLER_HUNG = "caller-hung"

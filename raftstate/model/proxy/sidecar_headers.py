@@ -36,6 +36,7 @@ CAPABILITY_HEADERS = {
     "draining": "X-Lictor-Draining",
     "connection_faults": "X-Lictor-Connection-Faults",
     "canaries": "X-Lictor-Canaries",
+    "app_probes": "X-Lictor-App-Probes",
 }
 """By field of `Capabilities`. A sidecar sends ``1`` in each header that it knows."""
 
@@ -73,6 +74,8 @@ class Capabilities(NamedTuple):
     """`RequestTests.connections`."""
     canaries: bool = False
     """`SplitterNode.sticky` and `SidecarTraffic.breakdown`."""
+    app_probes: bool = False
+    """`ProbeRequest.app`."""
     is_envoy: bool = False
 
     @classmethod

@@ -20,6 +20,8 @@ PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
 STATUSES = (PASSING, WARNING, CRITICAL)
 TOKEN_CHECK_SUFFIX = ":acl-token"  # noqa: S105 - no secret
 """ID suffix of the check that a sidecar has while its ACL token is rejected."""
+ALIAS_CHECK_SUFFIX = ":alias"
+"""ID suffix of the check with which a connected sidecar shows the health of its application."""
 STREAM_CHECK = "Sidecar Stream"
 """The name of the check that passes while a sidecar is connected to its agent."""
 SIDECAR_CHECK = "Sidecar running"

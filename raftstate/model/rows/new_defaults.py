@@ -76,6 +76,12 @@ KUBERNETES_SERVICE_ROUTING = NewDefault(
     "select pods by label",
     "docs/reference/kubernetes-routing.md",
 )
+WAIT_FOR_APP = NewDefault(
+    "wait-for-app",
+    "an instance without a health check is healthy as soon as its sidecar runs, so it gets calls while its "
+    "application is still starting",
+    "docs/tasks/deploy.md",
+)
 NEW_DEFAULTS = {
     item.name: item
     for item in (
@@ -86,6 +92,7 @@ NEW_DEFAULTS = {
         DRAIN_ON_LEAVE,
         CLUSTER_SETTINGS,
         KUBERNETES_SERVICE_ROUTING,
+        WAIT_FOR_APP,
     )
 }
 

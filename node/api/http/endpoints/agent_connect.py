@@ -149,6 +149,7 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
         definition = with_registered_clusters(definition, registered.row.proxy)
     replaces = request.headers.get(REPLACES_HEADER, "")[:20]
     streams = ctx.agent.streams
+    is_starting = request.headers.get(STARTING_HEADER, "") == "1"
     if is_replaced:
         feed_context = streams.open_draining(sidecar_id, capabilities)
     else:
@@ -162,12 +163,13 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
             shared=SHARED_HEADER in request.headers,
             wraps_app=WRAPS_APP_HEADER in request.headers,
             is_local=is_local_client(request),
+            is_starting=is_starting,
         )
     async with feed_context as feed:
         _report_key_read(ctx, request, feed.proxy.settings.destination_service_name)
         if ctx.access is not None:
             feed.proxy.authorizer = ctx.access.follow(request_token(request), request[PRINCIPAL])
-        if request.headers.get(STARTING_HEADER, "") == "1":
+        if is_starting:
             feed.mark_starting(takes_over=bool(replaces))
         if ctx.access is not None and not is_replaced:
             request[TOKEN_WATCHED] = True

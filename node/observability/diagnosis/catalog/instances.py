@@ -102,6 +102,11 @@ CHECK_FAILING = Code(
     },
     explained_by=[(PROXY, EXHAUSTED)],  # a proxy needs a connection to refresh its TTL check
 )
+APP_STARTING = Code(
+    "app-starting", "warning", WARNING,
+    "{instance} gets no calls yet: {output}",
+    "wait for it to start; if it has, check that it listens on the address and port that it is registered with",
+)
 POD_NOT_READY = Code(
     "pod-not-ready", "unhealthy", STOPPED,
     "{instance} is not ready: {reason}", "in Kubernetes: kubectl describe {kind} -n {namespace!q} {name!q}",

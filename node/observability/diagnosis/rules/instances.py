@@ -12,7 +12,7 @@ from node.observability.diagnosis.catalog import instances as codes
 from node.observability.diagnosis.declared import SERVICE, object_id
 from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import DEGRADED, STOPPED, WARNING, Finding, first_of
-from node.observability.diagnosis.instances import NODE_MAINTENANCE, InstanceStatus
+from node.observability.diagnosis.instances import NODE_MAINTENANCE, InstanceStatus, proxied_id
 from node.observability.diagnosis.rules import EXPIRY_WARNING_S, complete_rule, one_line, rule
 from node.observability.traffic.merge import time_text
 from node.observability.traffic.snapshot import ProxyState
@@ -21,7 +21,7 @@ from raftstate.entries.kinds.request_tests import REQUEST_TESTS
 from raftstate.model.proxy.permissive import merged_callers
 from raftstate.model.proxy.redirection import LOOP, MISSING, UNVERIFIED
 from raftstate.model.proxy.sidecar_facts import DownReason
-from raftstate.model.rows.catalog import ALL_GATEWAYS, GATEWAYS, SIDECAR_CHECK
+from raftstate.model.rows.catalog import ALIAS_CHECK_SUFFIX, ALL_GATEWAYS, CRITICAL, GATEWAYS, SIDECAR_CHECK
 from raftstate.model.values.clusters import describe_cluster
 from raftstate.model.values.pods import SYNC_PREFIX
 from raftstate.model.values.wording import join_names
@@ -180,6 +180,28 @@ def unavailable_instances(evidence: Evidence) -> Iterator[Finding]:
             yield replace(finding, severity=WARNING).within(context)
         else:
             yield replace(finding, others=len(down) - 1).within(_impact(finding, first, has_port=has_port))
+
+
+@rule
+def starting_applications(evidence: Evidence) -> Iterator[Finding]:
+    """The instances that callers avoid because their applications have not listened yet.
+
+    If that is true of all instances, callers try them anyway, and the failed calls are reported. The service may
+    also be a mere client.
+    """
+    for service, sidecars in evidence.endpoints.items():
+        outputs = {
+            (row.node.node, proxied_id(row)): check.output
+            for row in sidecars
+            for check in row.checks
+            if check.status == CRITICAL and check.check_id.endswith(ALIAS_CHECK_SUFFIX)
+        }
+        usable = [item for item in evidence.statuses_of(service) if item.is_usable] if outputs else []
+        waiting = [item for item in usable if item.key in outputs]
+        if 0 < len(waiting) < len(usable):
+            yield first_of(
+                [codes.APP_STARTING(output=one_line(outputs[item.key]), **_about(item, service)) for item in waiting]
+            )
 
 
 def _impact(finding: Finding, instance: InstanceStatus, *, has_port: bool) -> str:

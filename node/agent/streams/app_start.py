@@ -1,0 +1,92 @@
+"""Keeps a new sidecar unhealthy in the catalog until its application has listened once.
+
+The state is `SidecarOrigin.awaits_app`, which the sidecar's alias check shows. It is saved with the registration, so
+it outlasts a reload of the sidecar and a restart of the agent. Neither of them starts a new wait.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from node.agent.local import LocalState
+from node.agent.streams.connected import ConnectedSidecar
+from node.agent.streams.probes import PROBE_WAIT_S, SidecarProbes
+from node.backend.state_reads.live_views import View, Views
+from node.config.definitions.services_and_checks import ServiceDefinition
+from proxy.net.reachable import accepts_connections
+from raftstate.model.rows.catalog import ServiceProxy
+from raftstate.model.rows.new_defaults import WAIT_FOR_APP
+from raftstate.model.values.address import LOOPBACK
+
+DEFAULTS_WAIT_S = 1.0
+POLL_S_MIN = 0.05
+POLL_S_MAX = 1.0
+POLL_GROWTH = 1.1
+"""Polling adds about a tenth to the time that an application takes to start."""
+
+
+class AppStart:
+    """``has_leader``: whether the servers can be asked. ``end_wait`` saves that a sidecar's app has listened."""
+
+    def __init__(
+        self,
+        local: LocalState,
+        views: Views,
+        probes: SidecarProbes,
+        has_leader: Callable[[], bool],
+        end_wait: Callable[[str], Awaitable[None]],
+    ) -> None:
+        self._local = local
+        self._views = views
+        self._probes = probes
+        self._has_leader = has_leader
+        self._end_wait = end_wait
+
+    async def must_wait(self, sidecar: ServiceDefinition, *, shares_network: bool) -> bool:
+        """Whether a new process waits. ``shares_network``: the agent can probe its app, which saves a round trip."""
+        proxy = self._local.with_app_ports(sidecar.to_row(self._local.node)).proxy
+        if proxy is None or not _ports(proxy):
+            return False
+        defaults = self._views.acquire("config.new_defaults")
+        try:
+            if self._has_leader():
+                await defaults.ready(DEFAULTS_WAIT_S)
+            return _may_apply(defaults) and not (shares_network and await _listens(proxy))
+        finally:
+            self._views.release(defaults)
+
+    async def wait(self, sidecar: ConnectedSidecar) -> None:
+        """Poll until the app listens, or until the cluster turns the wait off."""
+        defaults = self._views.acquire("config.new_defaults")
+        try:
+            poll_s = POLL_S_MIN
+            while _may_apply(defaults) and not await self._has_started(sidecar):
+                await asyncio.sleep(poll_s)
+                poll_s = min(poll_s * POLL_GROWTH, POLL_S_MAX)
+        finally:
+            self._views.release(defaults)
+        await self._end_wait(sidecar.id)
+
+    async def _has_started(self, sidecar: ConnectedSidecar) -> bool:
+        if sidecar.owner.is_envoy:
+            registered = self._local.services.get(sidecar.id)
+            return registered is None or registered.row.proxy is None or await _listens(registered.row.proxy)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(PROBE_WAIT_S):
+                return not any(result.cause for result in await self._probes.request(sidecar, app=True))
+        return False
+
+
+def _may_apply(defaults: View) -> bool:
+    return not defaults.is_loaded or WAIT_FOR_APP.name in (defaults.row or ())
+
+
+def _ports(proxy: ServiceProxy) -> set[int]:
+    return {proxy.local_service_port, *(item.port for item in proxy.local_service_ports or ())} - {0}
+
+
+async def _listens(proxy: ServiceProxy) -> bool:
+    host = proxy.local_service_address or LOOPBACK
+    return not _ports(proxy) or await accepts_connections([(host, port) for port in _ports(proxy)])

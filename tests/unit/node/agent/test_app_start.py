@@ -1,0 +1,114 @@
+"""A new sidecar is unhealthy in the catalog until its application has listened once."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from node.config.definitions.proxy import ProxyDefinition
+from node.config.definitions.services_and_checks import ServiceDefinition
+from raftstate.model.proxy.sidecar_headers import ENVOY
+from tests.support.http_api import Node, eventually, serving
+from tests.support.small_mesh import poll
+
+
+@pytest.fixture
+def app() -> Iterator[socket.socket]:
+    """An application's socket, which does not listen yet."""
+    with socket.socket() as sock:
+        sock.bind(("127.0.0.1", 0))
+        yield sock
+
+
+async def choose(node: Node, *, waits: bool) -> None:
+    await node.put("/v1/config", {"Kind": "mesh", "NewDefaults": {"wait-for-app": waits}})
+
+
+@asynccontextmanager
+async def new_cluster(directory: Path) -> AsyncIterator[Node]:
+    async with serving(directory) as node:
+        await choose(node, waits=True)
+        await node.put("/v1/agent/service/register", {"Name": "api"})
+        yield node
+
+
+def stream(node: Node, port: int, pid: str = "of Envoy", **options: Any) -> AbstractAsyncContextManager[Any]:
+    proxy = ProxyDefinition(destination_service_name="api", destination_service_id="api", local_service_port=port)
+    definition = ServiceDefinition(name="api-sidecar-proxy", kind="connect-proxy", port=21000, proxy=proxy)
+    return node.agent.streams.open(definition, ENVOY, pid, **{"is_starting": True, "is_local_envoy": True, **options})
+
+
+async def is_healthy(node: Node) -> bool:
+    return bool(await node.get("/v1/health/connect/api?passing"))
+
+
+def waits(node: Node) -> bool:
+    return node.agent.local.health("api-sidecar-proxy")[0] == "critical"
+
+
+async def test_it_waits_from_its_registration_until_the_app_listens(tmp_path: Path, app: socket.socket) -> None:
+    port = app.getsockname()[1]
+    async with new_cluster(tmp_path) as node, stream(node, port):
+        (check,) = await node.get("/v1/health/state/critical")
+        assert (check["Type"], check["Output"]) == ("alias", f"waiting for the application to listen on port {port}")
+        await node.put("/v1/agent/service/register", {"Name": "api", "Tags": ["changed"]})
+        assert waits(node)
+        app.listen()
+        await poll(lambda: is_healthy(node))
+
+
+async def test_an_app_that_listens_already_is_healthy_at_once(tmp_path: Path, app: socket.socket) -> None:
+    app.listen()
+    async with new_cluster(tmp_path) as node, stream(node, app.getsockname()[1]):
+        assert await is_healthy(node)
+
+
+async def test_a_client_and_an_app_that_nobody_can_probe_do_not_wait(tmp_path: Path, app: socket.socket) -> None:
+    async with new_cluster(tmp_path) as node:
+        async with stream(node, 0):
+            assert not waits(node)
+        async with stream(node, app.getsockname()[1]):
+            assert waits(node)
+        async with stream(node, app.getsockname()[1], is_local_envoy=False):
+            assert not waits(node)
+
+
+async def test_an_upgraded_cluster_opts_in_and_can_end_a_wait(tmp_path: Path, app: socket.socket) -> None:
+    port = app.getsockname()[1]
+    async with serving(tmp_path) as node:
+        await node.put("/v1/agent/service/register", {"Name": "api"})
+        async with stream(node, port):
+            assert await is_healthy(node)
+        await choose(node, waits=True)
+        async with node.agent.views.acquired("config.new_defaults") as view:
+            await eventually(lambda: view.row)
+        async with stream(node, port):
+            assert waits(node)
+            await choose(node, waits=False)
+            await poll(lambda: is_healthy(node))
+
+
+@pytest.mark.parametrize("has_listened", [False, True])
+async def test_a_reload_and_an_agent_restart_change_nothing(
+    tmp_path: Path, app: socket.socket, has_listened: bool
+) -> None:
+    port = app.getsockname()[1]
+    async with new_cluster(tmp_path) as node, stream(node, port):
+        if has_listened:
+            app.listen()
+            await eventually(lambda: not waits(node))
+            app.close()
+        async with stream(node, port, replaces="of Envoy"):
+            assert waits(node) != has_listened
+    async with serving(tmp_path) as node:
+        assert waits(node) != has_listened
+        await choose(node, waits=True)
+        async with stream(node, port, is_starting=False):
+            assert waits(node) != has_listened
+        async with stream(node, port):
+            assert waits(node), "a new process waits again"
