@@ -565,7 +565,7 @@ class ServerNode:
 
     async def _replace_leaked_node_ca(self, request: ReplaceLeakedNodeCa) -> RotationResponse:
         """A leader of 0.6.0 would forget the leak, and keep trusting the CA."""
-        await self.level.require_upgraded_servers("replacing a leaked node CA")
+        await self.level.require_upgraded_servers("replacing a leaked node CA", level=5)
         return await self.certificates.rotate(request)
 
     def _make_listener(self) -> Listener:

@@ -17,6 +17,7 @@ import pytest
 
 from node.agent.servers.backend import RpcBackend
 from node.backend.interface import Backend
+from node.backend.protocol.canary_rpcs import NewCanary, StartCanary
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.levels import LEVEL_REASONS
 from node.backend.protocol.operator_rpcs import FinalizeUpgrade, TransferLeader
@@ -131,7 +132,21 @@ async def write_changed_at_level_3(backend: RpcBackend, name: str) -> None:
         (await backend.apply(command, timeout_s=PATIENCE_S)).unwrap()
 
 
-WRITE_CHANGED = {1: write_changed_at_level_2, 2: write_changed_at_level_3}
+async def write_changed_at_level_6(backend: RpcBackend, name: str) -> None:
+    """Start a rollout, which must not get thresholds yet."""
+    service = f"{name}-shop"
+    node = f"{name}-host"
+    sidecar = ServiceInstance(node, "v1", "proxy", KIND_CONNECT_PROXY, port=20000, proxy=ServiceProxy(service))
+    for command in (
+        c.RegisterNode(Node(node=node, address="192.0.2.1")),
+        c.RegisterService(sidecar),
+        c.SetConfigEntry("service-defaults", service, {"Protocol": "http"}),
+    ):
+        (await backend.apply(command, timeout_s=PATIENCE_S)).unwrap()
+    await call_operator(backend, StartCanary(service, NewCanary("version=v2"), request_id=name))
+
+
+WRITE_CHANGED = {1: write_changed_at_level_2, 2: write_changed_at_level_3, 5: write_changed_at_level_6}
 """By the old release's level. Until all servers are upgraded, the old behaviour must hold."""
 
 

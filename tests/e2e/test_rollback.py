@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from unittest.mock import patch
 
@@ -24,20 +25,20 @@ from raftstate.state import commands as c
 from raftstate.state.kv import SMALL_TREE_KEYS_MAX
 from raftstate.state.levels import HOLD_KEY, KEY, remaining_hold_s
 from tests.e2e.test_mixed_releases import NAMES, NEW, finalize, writing
+from tests.support.canary import HTTP, instance
 from tests.support.cluster import Cluster, make_config
 from tests.support.federation import Datacenter, federation
 from tests.support.newer import new_field, new_kind
 from tests.support.promises import PATIENCE_S
-from tests.support.released import Agent, agents, released
+from tests.support.released import V0_6, Agent, agents, released
 from tests.support.rpc import eventually
 
 pytestmark = pytest.mark.slow
 
-MESH = {"Kind": "mesh", "DrainTimeout": "5s"}
-"""An entry that needs level 5."""
+CANARY = {"To": "version=v2", "WarmUp": "1m"}
+"""A rollout that needs level 6."""
 
 
-@pytest.mark.smoke
 async def test_no_write_is_lost_in_an_upgrade_a_rollback_and_another_upgrade(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -119,10 +120,12 @@ async def test_status_shows_the_window_until_a_command_ends_it(
         return capsys.readouterr().out
 
     assert "rolled back for about 7 more days" in await lictor("status")
-    rejection = await upgraded.request("PUT", "/v1/config", MESH)
+    await upgraded.put("/v1/config", HTTP)
+    await upgraded.put("/v1/catalog/register", instance("v1"))
+    rejection = await upgraded.request("PUT", "/v1/canary/shop", CANARY)
     assert (rejection.status, "lictor upgrade -finalize" in rejection.text) == (409, True)
     assert json.loads(await lictor("upgrade", "-finalize", "-json")) == {"Changed": True, "FeatureLevel": LEVEL}
-    await upgraded.put("/v1/config", MESH)
+    await upgraded.put("/v1/canary/shop", CANARY)
     assert "No changes" in await lictor("upgrade", "-finalize")
     assert "rolled back" not in await lictor("status")
 
@@ -138,17 +141,28 @@ async def test_the_hold_counts_down_and_ends(upgraded: Datacenter, monkeypatch: 
     await eventually(lambda: leader.level.current == LEVEL)
 
 
+@asynccontextmanager
+async def beside_0_6(datacenter: Datacenter) -> AsyncIterator[None]:
+    """Pretend that another server still runs 0.6.0."""
+    leader = await datacenter.leader()
+    with patch.object(leader.level, "_query_levels", return_value={"server-2": V0_6.level}):
+        (await leader.backend.apply(c.KVSet(KEY, b"%d" % V0_6.level))).unwrap()
+        yield
+    await eventually(lambda: leader.level.current == LEVEL - 1)
+
+
 async def test_a_leaked_node_ca_is_replaced_only_if_no_server_would_forget_the_leak(upgraded: Datacenter) -> None:
     leader = await upgraded.leader()
-    with patch.object(leader.level, "_query_levels", return_value={"server-2": LEVEL - 1}):
+    async with beside_0_6(upgraded):
         rejection = await upgraded.request("PUT", "/v1/operator/node-ca/replace-leaked")
     assert (rejection.status, "server-2 runs an older release" in rejection.text) == (409, True)
     await eventually(leader.certificates.ca)
-    await upgraded.put("/v1/operator/node-ca/replace-leaked")
+    with patch.object(leader.level, "_query_levels", return_value={"server-2": V0_6.level + 1}):
+        await upgraded.put("/v1/operator/node-ca/replace-leaked")
     assert leader.level.current == LEVEL - 1
 
 
-async def test_kubernetes_sync_omits_what_the_last_release_cannot_store(upgraded: Datacenter) -> None:
+async def test_kubernetes_sync_omits_what_0_6_cannot_store(upgraded: Datacenter) -> None:
     port = PortMapping("sql", 80, 5432, (("10.1.0.2", 5433),))
     address = f"http://{upgraded.config.node('server-1').http_endpoint}"
 
@@ -161,6 +175,6 @@ async def test_kubernetes_sync_omits_what_the_last_release_cannot_store(upgraded
     async with aiohttp.ClientSession(address) as session:
         writer = CatalogWriter(Catalog(session), Selection("prod", frozenset({"shop"})), "uid")
         writer.plan.rows["shop", "db"] = KubernetesService("prod", "shop", "db", ("10.96.0.1",), (port,))
-        assert await synced_ports() == [{"Name": "sql", "Port": 80, "Target": 5432}]
-        await upgraded.put("/v1/operator/upgrade/finalize")
+        async with beside_0_6(upgraded):
+            assert await synced_ports() == [{"Name": "sql", "Port": 80, "Target": 5432}]
         assert (await synced_ports())[0]["EndpointTargets"] == [["10.1.0.2", 5433]]

@@ -1,4 +1,4 @@
-"""From 0.6.0's package to this one, back, and forward again, with the guide's commands and under traffic."""
+"""From 0.7.0's package to this one, back, and forward again, with the guide's commands and under traffic."""
 
 from __future__ import annotations
 
@@ -24,22 +24,23 @@ TRAFFIC = {
     "calls": f"{CALL} >>/run/calls 2>&1",
     "writes": f'((++n)); [ "$({WRITE})" != true ] || echo $n >>/run/writes',
 }
-NEW_WRITE = "lictor settings set default_intention_policy deny"
-"""0.6.0 cannot store it."""
+NEW_WRITE = "lictor canary start api -to version=v2 -warm-up 1m"
+"""0.7.0 cannot store it."""
 
 
 @pytest.fixture
-def machines(debian: Path, package_0_6: Path) -> Iterator[Machines]:
-    """Three servers and a client of 0.6.0. The client keeps writing keys, and calling ``api`` on the first server."""
+def machines(debian: Path, package_0_7: Path) -> Iterator[Machines]:
+    """Three servers and a client of 0.7.0. The client keeps writing keys, and calling ``api`` on the first server."""
     with Machines(debian) as machines:
         for name in (*SERVERS, "web"):
-            machines.add(name).upload(package_0_6)
+            machines.add(name).upload(package_0_7)
         machines.type("every host", "apt-get install -y ./lictor_*.deb")
         first = """
             lictor setup server
             echo hello >/srv/greeting
             systemd-run --property=DynamicUser=yes python3 -m http.server -b 127.0.0.1 -d /srv 8080
             lictor services add api -port 8080
+            echo '{"Kind": "service-defaults", "Name": "api", "Protocol": "http"}' | lictor config write -
             lictor intentions create web api
             lictor join-token create -services web >join.token && scp join.token web:
             lictor join-token create -role server -max-uses 2 >join.token
@@ -97,7 +98,7 @@ def roll_back(machines: Machines, package: Path) -> None:
         if name in SERVERS:
             machine.shell(AWAIT_HEALTH, timeout=300)
         machines.by_name["web"].wait_for(CALL)
-        await_version(machines, name, "0.6.0")
+        await_version(machines, name, "0.7.0")
         failed = take_failed_calls(machines)
         # Each service has one instance, and calls wait only 5 s for a proxy that restarts.
         assert name in SIDECARS or not failed, f"in the rollback of {name}"
@@ -121,7 +122,7 @@ def assert_no_write_is_lost(machines: Machines) -> None:
 
 
 def test_no_write_is_lost_in_an_upgrade_a_rollback_and_another_upgrade(
-    machines: Machines, packages: Path, package_0_6: Path
+    machines: Machines, packages: Path, package_0_7: Path
 ) -> None:
     (package,) = packages.glob("*.deb")
     server = machines.by_name["server-1"]
@@ -137,8 +138,7 @@ def test_no_write_is_lost_in_an_upgrade_a_rollback_and_another_upgrade(
     server.shell("lictor setup https")
     assert not take_failed_calls(machines)
 
-    server.shell("lictor setup https -remove")
-    roll_back(machines, package_0_6)
+    roll_back(machines, package_0_7)
     assert_no_write_is_lost(machines)
     accessor, secret = (json.loads(token)[field] for field in ("AccessorID", "SecretID"))
     server.shell(f"lictor acl token update -token {secret} -id {accessor} -description colleague")

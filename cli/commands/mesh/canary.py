@@ -26,6 +26,17 @@ OUTAGE_S_MAX = 120.0
 _JSON = Flag("json", "print the API response as JSON", switch=True)
 _WATCH = Flag("watch", "follow the rollout to its end, and exit with 1 if it is rolled back", switch=True)
 _TIMEOUT = Flag("timeout", "with -watch: exit with 1 after this long; the rollout continues", "TIME", duration)
+_FIELDS = {
+    "to": "To",
+    "steps": "Steps",
+    "min-calls": "MinCalls",
+    "sticky": "Sticky",
+    "error-margin": "ErrorMargin",
+    "client-error-margin": "ClientErrorMargin",
+    "p50-margin": "P50Margin",
+    "p95-margin": "P95Margin",
+}
+_DURATION_FIELDS = {"every": "Every", "warm-up": "WarmUp"}
 _EXIT_CODES = {"promoted": 0, "rolled-back": EXIT_FAILED}
 _COLOURS = {"promoted": "green", "rolled-back": "red", "paused": "yellow"}
 
@@ -46,6 +57,11 @@ def _percentages(text: str) -> list[float]:
     Flag("every", "the minimum duration of a step (default 5m)", "TIME", duration),
     Flag("min-calls", "the calls that each version needs in a step (default 100)", "N", whole_number),
     Flag("sticky", "keep each user on one version, by cookie:NAME, header:NAME or address", "KEY"),
+    Flag("warm-up", "for how long the new version may be slower in each step (default 45s)", "TIME", duration),
+    Flag("error-margin", "the rise in errors that rolls it back (default 1.5x,1%)", "MARGIN"),
+    Flag("client-error-margin", "the same for 4xx and their gRPC equivalents (default 1.2x,10%)", "MARGIN"),
+    Flag("p50-margin", "the same for the median latency (default 1.5x,10ms)", "MARGIN"),
+    Flag("p95-margin", "the same for the p95 latency (default 3x,100ms)", "MARGIN"),
     Flag("dry-run", "print the entries, and write nothing", switch=True),
     _WATCH,
     _TIMEOUT,
@@ -58,16 +74,17 @@ def start(args: Args) -> int:
     """Start moving a service's calls to a new version.
 
     Run it before you deploy the new version. The servers raise its share step by step, and roll it back if it has
-    clearly more errors or a higher latency than the stable version, or loses all healthy instances.
+    clearly more errors than the stable version, stays slower after its warm-up, or loses all healthy instances.
+
+    A margin has a factor and a difference, and the new version must be worse by both. If you give only one of them,
+    as in -p50-margin 50ms, the other keeps its default.
     """
     _check_timeout(args)
     dry_run = args.boolean("dry-run")
     if dry_run:
         args.reject([_WATCH], "a dry run starts nothing to watch")
-    fields = {"to": "To", "steps": "Steps", "min-calls": "MinCalls", "sticky": "Sticky"}
-    body = {field: args.value(flag) for flag, field in fields.items() if args.given(flag)}
-    if args.given("every"):
-        body["Every"] = f"{args.value('every'):f}s"
+    body = {field: args.value(flag) for flag, field in _FIELDS.items() if args.given(flag)}
+    body |= {field: f"{args.value(flag):f}s" for flag, field in _DURATION_FIELDS.items() if args.given(flag)}
     api = Api.of(args)
     started = api.canaries.start(_service(args), body, dry_run=dry_run)
     for warning in started["Warnings"]:
@@ -243,14 +260,22 @@ def _print_details(status: CanaryStatus) -> None:
     steps = [f"{weight:g}%" for weight in status["Steps"]]
     if current := len(steps) if status["State"] == "promoted" else status["Step"]:
         steps[current - 1] = f"[{steps[current - 1]}]"
-    echo(f"Steps: {' '.join(steps)}, each with at least {status['Every']} and {status['MinCalls']} calls\n")
+    echo(f"Steps: {' '.join(steps)}, each with at least {status['Every']} and {status['MinCalls']} calls")
+    if status.get("WarmUp"):  # release 0.7.0 does not report these
+        echo(
+            f"Margins: errors {status['ErrorMargin']}; 4xx {status['ClientErrorMargin']}; "
+            f"p50 {status['P50Margin']} and p95 {status['P95Margin']}, after a warm-up of {status['WarmUp']}"
+        )
+    echo()
     rows = [("stable", *_figures(status["Stable"])), ("canary", *_figures(status["Canary"]))]
-    print_table(("Version", "Healthy", "Calls", "Errors", "p50", "p95"), rows)
+    print_table(("Version", "Healthy", "Calls", "Errors", "p50", "p95", "4xx"), rows)
 
 
 def _figures(version: VersionFigures) -> tuple[object, ...]:
     calls = version["Calls"]
     if not calls:
-        return version["HealthyInstances"], 0, "-", "-", "-"
+        return version["HealthyInstances"], 0, "-", "-", "-", "-"
     errors = f"{version['Errors'] / calls:.1%}"
-    return version["HealthyInstances"], calls, errors, f"{version['P50Ms']:g} ms", f"{version['P95Ms']:g} ms"
+    latencies = f"{version['P50Ms']:g} ms", f"{version['P95Ms']:g} ms"
+    client_errors = f"{version['ClientErrors'] / calls:.1%}" if "ClientErrors" in version else "-"
+    return version["HealthyInstances"], calls, errors, *latencies, client_errors

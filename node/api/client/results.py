@@ -245,6 +245,11 @@ class CanaryStatus(TypedDict, total=False):
     Sticky: dict[str, str | bool]
     Stable: VersionFigures
     Canary: VersionFigures
+    WarmUp: str
+    ErrorMargin: str
+    ClientErrorMargin: str
+    P50Margin: str
+    P95Margin: str
 
 
 class CatalogServiceRow(TypedDict, total=False):
@@ -1878,6 +1883,7 @@ class VersionFigures(TypedDict, total=False):
     Errors: int
     P50Ms: float
     P95Ms: float
+    ClientErrors: int
 
 
 class Weights(TypedDict, total=False):

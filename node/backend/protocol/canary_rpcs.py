@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from node.backend.protocol.declarations import Callers, Need, OperatorRpc, Params, Retry, Reveals, Spec, Text
 from raftstate.acl import WRITE
-from raftstate.model.rows.canary import Canary, PauseCause, State
+from raftstate.model.rows.canary import Canary, Margin, PauseCause, State
 from raftstate.model.values.durations import format_duration
 from raftstate.model.values.outcomes import Outcomes
 from raftstate.model.wire import Wire, from_fields_of
@@ -24,6 +24,16 @@ class NewCanary(Wire, frozen=True):
     every: str = "5m"
     min_calls: int = 100
     sticky: str = ""
+    warm_up: str = ""
+    error_margin: str = ""
+    client_error_margin: str = ""
+    p50_margin: str = ""
+    p95_margin: str = ""
+
+    @property
+    def has_thresholds(self) -> bool:
+        """Whether it sets the warm-up or a margin."""
+        return any((self.warm_up, self.error_margin, self.client_error_margin, self.p50_margin, self.p95_margin))
 
 
 class VersionFigures(Wire, frozen=True):
@@ -34,6 +44,7 @@ class VersionFigures(Wire, frozen=True):
     errors: int
     p50_ms: float
     p95_ms: float
+    client_errors: int = 0
 
 
 class CanaryStatus(Wire, frozen=True):
@@ -54,6 +65,12 @@ class CanaryStatus(Wire, frozen=True):
     sticky: dict[str, str | bool]
     stable: VersionFigures
     canary: VersionFigures
+    warm_up: str = ""
+    """Like the margins, in the form of `NewCanary`. Release 0.7.0 omits them."""
+    error_margin: str = ""
+    client_error_margin: str = ""
+    p50_margin: str = ""
+    p95_margin: str = ""
 
 
 class StartedCanary(Wire, frozen=True):
@@ -67,6 +84,7 @@ class StartedCanary(Wire, frozen=True):
 def status_of(canary: Canary) -> CanaryStatus:
     """Return a stored rollout as the API shows it."""
     progress = canary.progress
+    thresholds = canary.thresholds
     return from_fields_of(
         CanaryStatus,
         canary,
@@ -79,12 +97,25 @@ def status_of(canary: Canary) -> CanaryStatus:
         sticky=canary.schedule.sticky,
         stable=_figures(progress.stable_instances, progress.total.stable),
         canary=_figures(progress.canary_instances, progress.total.canary),
+        warm_up=format_duration(thresholds.warm_up_s),
+        error_margin=_rate_margin(thresholds.error_rate),
+        client_error_margin=_rate_margin(thresholds.client_error_rate),
+        p50_margin=_latency_margin(thresholds.p50_ms),
+        p95_margin=_latency_margin(thresholds.p95_ms),
     )
+
+
+def _rate_margin(margin: Margin) -> str:
+    return f"{margin.factor:g}x,{margin.difference * 100:g}%"
+
+
+def _latency_margin(margin: Margin) -> str:
+    return f"{margin.factor:g}x,{format_duration(margin.difference / 1000)}"
 
 
 def _figures(instances: int, outcomes: Outcomes) -> VersionFigures:
     p50_ms, p95_ms = (round(outcomes.latency.quantile_ms(share), 1) for share in (0.5, 0.95))
-    return VersionFigures(instances, outcomes.calls, outcomes.errors, p50_ms, p95_ms)
+    return VersionFigures(instances, outcomes.calls, outcomes.errors, p50_ms, p95_ms, outcomes.client_errors)
 
 
 def _spec(name: str) -> Spec:

@@ -71,6 +71,7 @@ DETAILED_OBJECTS = PUBLIC_OBJECTS | frozenset(
     JWKSCluster LeastRequestConfig Local LocalServicePorts Locations NewDefaults Pod PrioritizeByLocality
     ProxyProtocol RFC2136 RequestHeaders RequestNormalization ResponseFilters ResponseHeaders RetryPolicy
     RetryPolicyBackOff RingHashConfig Schedule Target Vault VerifyClaims
+    ClientErrorRate ErrorRate P50Ms P95Ms Thresholds
     """.split()  # noqa: SIM905
 )
 _PUBLIC_LISTS = frozenset({"Header", "Headers", "QueryParam", "Query"})

@@ -188,9 +188,9 @@ class FeatureLevel:
             raise finalize_error(outdated)
         return {"Changed": True, "FeatureLevel": LEVEL}
 
-    async def require_upgraded_servers(self, what: str) -> None:
-        """Raise Refused unless all servers are known to run this release, whether or not the level is held."""
-        if self.current < LEVEL and (outdated := _servers_below(await self._query_levels(), LEVEL)):
+    async def require_upgraded_servers(self, what: str, level: int) -> None:
+        """Raise Refused unless all servers are known to support a level, whether or not it is held."""
+        if self.current < level and (outdated := _servers_below(await self._query_levels(), level)):
             raise older_servers_error(what, outdated)
 
     def _rejection(self, what: str, level: int, outdated: ServerLevels) -> Refused:

@@ -3,7 +3,12 @@ it."""
 
 from __future__ import annotations
 
-from typing import Any, Final, Literal
+from collections.abc import Mapping
+from functools import reduce
+from typing import Any, ClassVar, Final, Literal
+
+from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
 
 from raftstate.model.values.outcomes import Outcomes
 from raftstate.model.wire import Row, Wire
@@ -16,12 +21,40 @@ PAUSED: Final = "paused"
 PROMOTED: Final = "promoted"
 ROLLED_BACK: Final = "rolled-back"
 
+THRESHOLDS_LEVEL: Final = 6
+
 PauseCause = Literal["", "operator", "edit", "outage"]
 BY_OPERATOR: Final = "operator"
 BY_EDIT: Final = "edit"
 """Someone else has written the entries, so the leader leaves them alone."""
 BY_OUTAGE: Final = "outage"
 """The stable version is failing too. This pause ends automatically."""
+
+
+class Margin(Wire, frozen=True):
+    """How much worse a measure must be to matter: by both the factor and the difference."""
+
+    factor: float
+    difference: float
+
+    def is_exceeded(self, value: float, baseline: float) -> bool:
+        """Whether a value is that much above a baseline."""
+        return value >= max(baseline * self.factor, baseline + self.difference)
+
+
+class Thresholds(Wire, frozen=True):
+    """How much worse than the stable version the canary may be."""
+
+    warm_up_s: float
+    """For how long it may be slower in each step."""
+    error_rate: Margin
+    client_error_rate: Margin
+    p50_ms: Margin
+    p95_ms: Margin
+
+
+DEFAULT_THRESHOLDS = Thresholds(45.0, Margin(1.5, 0.01), Margin(1.2, 0.1), Margin(1.5, 10.0), Margin(3.0, 100.0))
+_WITHOUT_WARM_UP = replace(DEFAULT_THRESHOLDS, warm_up_s=0.0)
 
 
 class Schedule(Wire, frozen=True):
@@ -33,6 +66,10 @@ class Schedule(Wire, frozen=True):
     min_calls: int
     sticky: dict[str, str | bool] = {}
     """``Sticky`` of the splitter."""
+    thresholds: Thresholds | UnsetType = UNSET
+    """Unset if the rollout was started below `THRESHOLDS_LEVEL`."""
+
+    field_levels: ClassVar[Mapping[str, int]] = {"thresholds": THRESHOLDS_LEVEL}
 
 
 class Sample(Wire, frozen=True):
@@ -51,11 +88,24 @@ class Sample(Wire, frozen=True):
         return Sample(self.stable.plus(other.stable), self.canary.plus(other.canary))
 
 
+class WarmUp(Wire, frozen=True):
+    """The time that a canary has had since it was found slower in this step; see
+    `node.server.traffic.canary.warm_up`."""
+
+    spent_s: float = 0.0
+    """The duration of the rounds in which it was still slower."""
+    round_s: float = 0.0
+    """The duration of the current round."""
+    calls_needed: int = 0
+    """The calls with which the current round can clear the canary; 0 if no round is open."""
+
+
 class Progress(Wire, frozen=True):
     """What leaders have observed in the current step. It has durations but no times, so their clocks may differ."""
 
     elapsed_s: float = 0.0
     total: Sample = Sample()
+    """Its latencies start again with each round of a `WarmUp`."""
     recent: tuple[Sample, ...] = ()
     """The samples of the last few observations, oldest first."""
     looks: int = 0
@@ -73,6 +123,14 @@ class Progress(Wire, frozen=True):
     """Whether reports have been missing since the canary's last call."""
     waits_for: str = ""
     """Why the step has not passed yet."""
+    warm_up: WarmUp | UnsetType = UNSET
+
+    field_levels: ClassVar[Mapping[str, int]] = {"warm_up": THRESHOLDS_LEVEL}
+
+    @property
+    def recent_total(self) -> Sample:
+        """The sum of the recent samples."""
+        return reduce(Sample.plus, self.recent, Sample())
 
 
 class Canary(Row, frozen=True):
@@ -102,6 +160,11 @@ class Canary(Row, frozen=True):
     def is_active(self) -> bool:
         """Whether it has not ended."""
         return self.state not in (PROMOTED, ROLLED_BACK)
+
+    @property
+    def thresholds(self) -> Thresholds:
+        """The thresholds that apply. A rollout that stores none cannot store a warm-up either."""
+        return self.schedule.thresholds or _WITHOUT_WARM_UP
 
     @property
     def weight(self) -> float:

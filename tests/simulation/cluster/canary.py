@@ -23,6 +23,8 @@ PORTS = {"guest": 9500, "good": 9501, "failing": 9502, "slow": 9503, "dying": 95
 UPSTREAM_PORT = 7500
 MIN_CALLS = 60
 WITHDRAWAL_S = 30
+WARM_UP_ROUNDS_S = 24
+"""A slow version gets two more measurements."""
 
 
 def check_canary(world: World) -> None:
@@ -45,7 +47,8 @@ def check_canary(world: World) -> None:
 
 
 def _roll_out(world: World, host: Host, version: str) -> None:
-    world.insist(partial(host.run, f"canary start shop -to version={version} -steps 25 -min-calls {MIN_CALLS}"))
+    flags = f"-to version={version} -steps 25 -min-calls {MIN_CALLS} -warm-up 10s"
+    world.insist(partial(host.run, f"canary start shop {flags}"))
     world.insist(partial(_deploy, host, version))
     host.services.enable("load", Service(_keep_calling))
     eventually(Invariant.CANARY, lambda: require(_status(host)["Canary"]["Calls"] > MIN_CALLS / 6, "too few calls"))
@@ -54,7 +57,8 @@ def _roll_out(world: World, host: Host, version: str) -> None:
     if (leader := world.leader()) not in (None, host):
         world.inject(faults.power_loss, leader, None if len(world.servers) > 2 else 3)
     started_at = time.monotonic()
-    reason = eventually(Invariant.CANARY, partial(_require_rollback, host), WITHDRAWAL_S)
+    limit_s = WITHDRAWAL_S + (WARM_UP_ROUNDS_S if version == "slow" else 0)
+    reason = eventually(Invariant.CANARY, partial(_require_rollback, host), limit_s)
     world.narrate(f"{version} is withdrawn after {time.monotonic() - started_at:.0f} s: {reason}")
     host.services.disable("load")
     eventually(Invariant.CANARY, partial(_require_only_good, host), 2)

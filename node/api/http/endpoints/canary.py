@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
 from aiohttp import web
+from msgspec.structs import replace
 
 from node.api.http.reads.reading import query_response, read, rows_response
 from node.api.http.requests.context import FILTER, Context, Routes, requires_read, requires_write
@@ -66,24 +68,34 @@ async def start(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Start a rollout. With ``?dry-run=true``, only return its entries."""
     body = await body_as(ctx, request, NewCanary)
     dry_run = query_bool(request, "dry-run")
-    return await _run(ctx, StartCanary(request.match_info["service"], body, dry_run, new_id(request, "canary")))
+    rpc = StartCanary(request.match_info["service"], body, dry_run, new_id(request, "canary"))
+    if body.has_thresholds:
+        await _require_thresholds(ctx, rpc)
+    return json_response(await _call(ctx, rpc))
+
+
+async def _require_thresholds(ctx: Context, rpc: StartCanary) -> None:
+    """Raise BadRequest if the leader would ignore the thresholds, as release 0.7.0 does."""
+    planned = msgspec.convert(await _call(ctx, replace(rpc, dry_run=True)), StartedCanary)
+    if not planned.status.warm_up:
+        raise BadRequest("a canary's warm-up and margins need release 0.8.0 on all servers: finish the upgrade first")
 
 
 @routes.add("POST", "/v1/canary/{service}", body=CanaryChange, response=CanaryStatus)
 async def change(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Pause, resume, promote or abort a rollout."""
     body = await body_as(ctx, request, CanaryChange)
-    return await _run(ctx, ChangeCanary(request.match_info["service"], body.action))
+    return json_response(await _call(ctx, ChangeCanary(request.match_info["service"], body.action)))
 
 
 @routes.add("DELETE", "/v1/canary/{service}", response=bool)
 async def reset(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Delete an ended rollout, and restore the resolver."""
-    return await _run(ctx, ResetCanary(request.match_info["service"]))
+    return json_response(await _call(ctx, ResetCanary(request.match_info["service"])))
 
 
-async def _run(ctx: Context, rpc: OperatorRpc[Any]) -> web.StreamResponse:
+async def _call(ctx: Context, rpc: OperatorRpc[Any]) -> Any:
     try:
-        return json_response(await call_operator(ctx.unfiltered, rpc))
+        return await call_operator(ctx.unfiltered, rpc)
     except Unsupported:
         raise BadRequest(_OLDER_SERVERS) from None

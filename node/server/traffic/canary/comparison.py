@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from math import exp, lgamma, sqrt
 from typing import NamedTuple
 
-from raftstate.model.rows.canary import Sample
+from raftstate.model.rows.canary import Canary, Margin, Sample, Thresholds
 
 FALSE_ROLLBACK_RATE = 0.005
 """The highest probability that an equally good version is ever found worse, if calls are independent."""
@@ -18,25 +18,10 @@ LATENCY_CUTS = 200
 """Slow calls are counted above a cut that depends on the data, so its test pays for every bucket of the histogram."""
 FAILING_RATE = 0.1
 """From this share of errors, a version counts as failing."""
-
-
-class Margin(NamedTuple):
-    """How much worse a measure must be to matter: by both the factor and the difference."""
-
-    factor: float
-    difference: float
-
-    def is_exceeded(self, value: float, baseline: float) -> bool:
-        """Whether a value is that much above a baseline."""
-        return value >= max(baseline * self.factor, baseline + self.difference)
-
-
-ERRORS = Margin(1.5, 0.01)
-CLIENT_ERRORS = Margin(1.5, 0.25)
-MEDIAN_MS = Margin(1.5, 5.0)
-TAIL_MS = Margin(3.0, 50.0)
 TAIL_CALLS_MIN = 500
 """With fewer calls, a cold start or one pause can be the whole tail."""
+SUSPICION_LEVEL = 0.1
+"""A regression with a lower p-value holds the step until more calls settle it."""
 
 
 class Regression(NamedTuple):
@@ -44,8 +29,10 @@ class Regression(NamedTuple):
 
     p_value: float
     text: str
-    is_tentative: bool = False
-    """Whether it may only hold a step."""
+    calls: int
+    """The canary's calls that show it."""
+    calls_min: int = 0
+    """With fewer calls, it may only hold a step."""
 
 
 def significance_level(look: int) -> float:
@@ -57,28 +44,55 @@ def significance_level(look: int) -> float:
     return FALSE_ROLLBACK_RATE * share / TESTS_PER_LOOK
 
 
-def regressions(step: Sample, recent: Sample) -> Iterator[Regression]:
-    """Yield where the canary looks worse. The whole step reveals a small regression, the recent calls a new one."""
+def proven(canary: Canary, regressions: Iterable[Regression]) -> Regression | None:
+    """Return the first regression that chance does not explain, once the step has had enough calls."""
+    progress = canary.progress
+    # Callers eject a failing canary, so the calls that it should have had count too.
+    calls = max(progress.total.canary.calls, progress.total.calls * canary.weight / 100)
+    if calls < canary.schedule.min_calls or not progress.stable_instances:
+        return None
+    level = significance_level(progress.looks)
+    return next((item for item in regressions if item.p_value < level and item.calls >= item.calls_min), None)
+
+
+def suspected(regressions: Iterable[Regression]) -> Regression | None:
+    """Return the first regression that is unlikely to be chance."""
+    return next((item for item in regressions if item.p_value < SUSPICION_LEVEL), None)
+
+
+def error_regressions(thresholds: Thresholds, step: Sample, recent: Sample) -> Iterator[Regression]:
+    """Yield where the canary has more errors. The whole step reveals a small regression, recent calls a new one."""
     for sample in (step, recent):
-        yield from _more_errors(sample)
-        yield from _slower(sample, 50, MEDIAN_MS)
-    yield from _slower(step, 95, TAIL_MS, TAIL_CALLS_MIN)
+        yield from _more_errors(sample, thresholds)
 
 
-def _more_errors(sample: Sample) -> Iterator[Regression]:
+def latency_regressions(thresholds: Thresholds, step: Sample, recent: Sample) -> Iterator[Regression]:
+    """Like `error_regressions`, for where it is slower."""
+    for sample in (step, recent):
+        yield from _slower(sample, 50, thresholds.p50_ms)
+    yield from _slower(step, 95, thresholds.p95_ms, TAIL_CALLS_MIN)
+
+
+def _more_errors(sample: Sample, thresholds: Thresholds) -> Iterator[Regression]:
     canary = sample.canary
     stable = sample.stable
     if not (canary.calls and stable.calls):
         return
     for outcome, margin, new, old in (
-        ("failed", ERRORS, canary.errors, stable.errors),
-        ("got a 4xx", CLIENT_ERRORS, canary.client_errors, stable.client_errors),
+        ("failed", thresholds.error_rate, canary.errors, stable.errors),
+        (
+            "got a 4xx or its gRPC equivalent",
+            thresholds.client_error_rate,
+            canary.client_errors,
+            stable.client_errors,
+        ),
     ):
         if margin.is_exceeded(new / canary.calls, old / stable.calls):
             yield Regression(
                 p_value(new, canary.calls, old, stable.calls),
                 f"{new} of {canary.calls} calls to the canary {outcome} ({new / canary.calls:.1%}), "
                 f"against {old / stable.calls:.1%} for the stable version",
+                canary.calls,
             )
 
 
@@ -96,7 +110,8 @@ def _slower(sample: Sample, percentile: int, margin: Margin, calls_min: int = 0)
             chance * LATENCY_CUTS,
             f"the canary's p{percentile} latency is {new_ms:.0f} ms over {canary.total} calls, "
             f"against {old_ms:.0f} ms for the stable version",
-            is_tentative=canary.total < calls_min,
+            canary.total,
+            calls_min,
         )
 
 

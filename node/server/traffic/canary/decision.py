@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
-from functools import reduce
 from math import ceil
 
 import msgspec
 from msgspec.structs import replace
 
-from node.server.traffic.canary.comparison import FAILING_RATE, Margin, regressions, significance_level
+from node.server.traffic.canary import warm_up
+from node.server.traffic.canary.comparison import (
+    FAILING_RATE,
+    error_regressions,
+    latency_regressions,
+    proven,
+    suspected,
+)
 from raftstate.model.rows.canary import (
     BY_EDIT,
     BY_OPERATOR,
@@ -18,6 +24,7 @@ from raftstate.model.rows.canary import (
     ROLLED_BACK,
     RUNNING,
     Canary,
+    Margin,
     PauseCause,
     Progress,
     Sample,
@@ -30,8 +37,6 @@ IDLE_SAMPLES = 4
 """Until then, the first reports of a step may still be on their way."""
 DOWN_GRACE_S = 10.0
 """A shared failure reaches the health checks of both versions at different times. Calls fail over meanwhile."""
-SUSPICION_LEVEL = 0.1
-"""A regression with a lower p-value holds the step until more calls settle it."""
 OUTAGE_CALLS_MIN = 5
 BASELINE_CALLS = 50
 OUTAGE_LATENCY_MS = Margin(3.0, 50.0)
@@ -62,11 +67,12 @@ def decide(canary: Canary, seen: Observation) -> Canary:
     canary = replace(canary, progress=_recorded(canary, seen))
     if failure := _failure(canary):
         return with_state(canary, ROLLED_BACK, failure)
+    canary = replace(canary, progress=warm_up.after_look(canary))
     if canary.paused_by == BY_OPERATOR:
         return canary
     outage = _outage(canary.progress)
     if canary.paused_by == BY_OUTAGE:
-        has_recovered = not outage and _recent(canary.progress).calls
+        has_recovered = not outage and canary.progress.recent_total.calls
         return at_step(canary, canary.step, "the stable version has recovered") if has_recovered else canary
     if outage and canary.step:
         return with_state(canary, PAUSED, outage, BY_OUTAGE)
@@ -88,7 +94,9 @@ def paused_by_edit(canary: Canary, kind: str) -> Canary:
 
 def at_step(canary: Canary, step: int, reason: str) -> Canary:
     """Return a rollout at the start of a step."""
-    progress = replace(canary.progress, elapsed_s=0.0, total=Sample(), recent=(), bypassed=None)
+    progress = replace(
+        canary.progress, elapsed_s=0.0, total=Sample(), recent=(), bypassed=None, warm_up=msgspec.UNSET
+    )
     return with_state(replace(canary, step=step, progress=progress), RUNNING, reason)
 
 
@@ -108,7 +116,7 @@ def _recorded(canary: Canary, seen: Observation) -> Progress:
         return old
     total = old.total.plus(seen.sample)
     recent = (*old.recent, seen.sample)[-RECENT_SAMPLES:]
-    median_ms = total.stable.latency.quantile_ms(0.5) if total.stable.calls >= BASELINE_CALLS else 0.0
+    median_ms = total.stable.latency.quantile_ms(0.5) if total.stable.latency.total >= BASELINE_CALLS else 0.0
     is_down = seen.stable_instances and not seen.canary_instances
     return replace(
         old,
@@ -120,6 +128,7 @@ def _recorded(canary: Canary, seen: Observation) -> Progress:
         down_s=old.down_s + seen.elapsed_s if is_down else 0.0,
         bypassed=_bypassed(old.bypassed, seen.sample),
         is_stale=not seen.is_complete or (old.is_stale and not seen.sample.canary.calls),
+        warm_up=warm_up.timed(old, seen.elapsed_s if seen.sample.canary.calls else 0.0),
     )
 
 
@@ -129,29 +138,21 @@ def _bypassed(before: int | None, sample: Sample) -> int | None:
     return None if before is None else before + sample.stable.calls
 
 
-def _recent(progress: Progress) -> Sample:
-    return reduce(Sample.plus, progress.recent, Sample())
-
-
 def _failure(canary: Canary) -> str:
     """Return why the canary must be withdrawn, if it must."""
     progress = canary.progress
     if progress.down_s >= DOWN_GRACE_S:
         return "the canary has lost all healthy instances"
-    # Callers eject a failing canary, so the calls that it should have had count too.
-    calls = max(progress.total.canary.calls, progress.total.calls * canary.weight / 100)
-    if calls < canary.schedule.min_calls or not progress.stable_instances:
-        return ""
-    level = significance_level(progress.looks)
-    found = regressions(progress.total, _recent(progress))
-    return next((item.text for item in found if item.p_value < level and not item.is_tentative), "")
+    errors = error_regressions(canary.thresholds, progress.total, progress.recent_total)
+    regression = proven(canary, errors) or warm_up.lasting_slowness(canary)
+    return regression.text if regression else ""
 
 
 def _outage(progress: Progress) -> str:
     """Return why the stable version is no baseline at the moment. A canary that cures its failures may proceed."""
     if not progress.stable_instances:
         return "the stable version has no healthy instance"
-    recent = _recent(progress)
+    recent = progress.recent_total
     stable = recent.stable
     canary = recent.canary
     is_failing = stable.errors >= max(OUTAGE_CALLS_MIN, FAILING_RATE * stable.calls)
@@ -191,7 +192,8 @@ def _missing_evidence(canary: Canary) -> str:
     for name, calls in (("canary", total.canary.calls), ("stable version", total.stable.calls)):
         if calls < needed:
             return f"calls: the {name} has had {calls} of {needed}"
-    for regression in regressions(total, _recent(progress)):
-        if regression.p_value < SUSPICION_LEVEL:
-            return f"more calls, to rule out chance: {regression.text}"
-    return ""
+    if missing := warm_up.waits_for(canary):
+        return missing
+    figures = canary.thresholds, total, progress.recent_total
+    regression = suspected(error_regressions(*figures)) or suspected(latency_regressions(*figures))
+    return f"more calls, to rule out chance: {regression.text}" if regression else ""

@@ -253,6 +253,12 @@ def test_a_dry_run_gives_no_all_clear_for_proxies_behind_upgraded_agents(capsys:
     assert main(["upgrade", "-dry-run", "-from", "99.0"]) == 2
 
 
+def test_a_dry_run_names_the_canaries_that_are_active(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+    rows = [{"Service": "shop", "State": "paused"}, {"Service": "cart", "State": "promoted"}]
+    out = preview_of({"/v1/canaries": rows}, capsys, cluster, "-from", "0.7.0")
+    assert ("- service shop: " in out, "cart" in out, "wait-for-app" in out) == (True, False, True)
+
+
 def test_a_dry_run_tells_monitors_of_strict_status(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     assert "lictor status -strict" in preview_of({}, capsys, cluster, "-from", "0.5.0")
     assert "lictor status -strict" in preview_of({}, capsys, cluster, "-json")

@@ -22,7 +22,7 @@ from raftstate.model.proxy.traffic import CallerCounts, EjectedInstance, Refusal
 from raftstate.model.values.latency import Histogram
 from raftstate.model.values.outcomes import Outcomes
 from raftstate.model.wire import to_json
-from tests.support.released import RELEASES, V0_2, V0_3, V0_4, V0_5, V0_6, Release, command, released
+from tests.support.released import RELEASES, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, Release, command, released
 
 
 class Counted:
@@ -196,6 +196,9 @@ def test_route_counts_are_sent_once_and_in_reports_of_bounded_size() -> None:
     assert sent == list(routes[:0:-1])
 
 
+WATCH_OPTIONS_OF_0_7 = ("details", "reason_codes", "failing_targets", "call_outcomes", "figures")
+
+
 def filled(kind):
     """Return a struct in which no text or number has its default value."""
     values = {str: "x", int: 1, float: 1.0}
@@ -211,6 +214,7 @@ def filled(kind):
         (V0_4, "node.input.consul_json", Watch(10.0, details=True, reason_codes=True)),
         (V0_5, "node.input.consul_json", Watch(10.0, details=True, reason_codes=True)),
         (V0_6, "node.input.consul_json", Watch(10.0, details=True, reason_codes=True, failing_targets=True)),
+        (V0_7, "node.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
     ],
     ids=[release.commit for release in RELEASES],
 )

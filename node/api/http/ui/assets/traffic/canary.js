@@ -13,7 +13,7 @@ const BADGES = {
   promoted: ["Promoted", "good"],
   "rolled-back": ["Rolled back", "bad"],
 };
-const COLUMNS = ["Version", "Healthy", "Calls", "Errors", "p50", "p95"];
+const COLUMNS = ["Version", "Healthy", "Calls", "Errors", "p50", "p95", "4xx"];
 
 /** Return the card, which is hidden while the service has no rollout, and the function that keeps it current. */
 export function canaryCard(page, service) {
@@ -68,8 +68,8 @@ function steps({ Steps, Step, State }) {
 
 function figures(status) {
   const row = (name) => {
-    const { HealthyInstances, Calls, Errors, P50Ms, P95Ms } = status[name];
-    const measured = Calls ? [share(Errors / Calls), ms(P50Ms), ms(P95Ms)] : ["–", "–", "–"];
+    const { HealthyInstances, Calls, Errors, ClientErrors, P50Ms, P95Ms } = status[name];
+    const measured = Calls ? [share(Errors / Calls), ms(P50Ms), ms(P95Ms), share(ClientErrors / Calls)] : ["–", "–", "–", "–"];
     const cells = [count(HealthyInstances), count(Calls), ...measured];
     return h("tr", {}, h("th", { scope: "row" }, name), cells.map((text) => h("td", {}, text)));
   };

@@ -2,28 +2,27 @@
 
 from __future__ import annotations
 
-import random
-from collections import Counter
-from functools import cache
 from math import comb
 from typing import Any
 
 import pytest
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from node.observability.traffic.breakdown import NodeCounts, SubsetReports
 from node.server.traffic.canary import comparison
 from node.server.traffic.canary.decision import Observation, decide, with_state
 from node.server.traffic.canary.sampling import Sampler
-from raftstate.model.rows.canary import Canary, Sample, Schedule
-from raftstate.model.values.latency import Histogram
+from raftstate.model.levels import level_required_by_value
+from raftstate.model.rows.canary import DEFAULT_THRESHOLDS, Canary, Margin, Sample, Schedule
 from raftstate.model.values.outcomes import Outcomes
 from tests.support.canary import outcomes
 
-NEW = Canary("shop", "id", "version=v2", "", Schedule((5.0, 25.0, 50.0, 100.0), 20.0, 100))
+NEW = Canary("shop", "id", "version=v2", "", Schedule((5.0, 25.0, 50.0, 100.0), 20.0, 100, {}, DEFAULT_THRESHOLDS))
 RUNNING = replace(NEW, state="running", step=1)
 LONG = replace(RUNNING, schedule=replace(NEW.schedule, every_s=3600.0))
 GOOD = Sample(outcomes(380), outcomes(20))
+SLOW = Sample(GOOD.stable, outcomes(20, latency_ms=900))
 IDLE = Sample()
 
 
@@ -59,13 +58,79 @@ def test_missing_reports_never_promote() -> None:
 
 @pytest.mark.parametrize("good_s", [0, 600])
 @pytest.mark.parametrize(
-    ("bad", "reason"),
-    [(outcomes(20, 4), "failed"), (outcomes(20, latency_ms=60), "latency"), (outcomes(20, client_errors=20), "4xx")],
+    ("bad", "reason", "within_s"),
+    [
+        (outcomes(20, 4), "failed", 12),
+        (outcomes(20, client_errors=20), "4xx", 12),
+        (outcomes(20, client_errors=4), "4xx", 16),
+        (outcomes(20, latency_ms=60), "latency", 72),
+    ],
 )
-def test_a_regression_rolls_back_however_late_it_begins(bad: Outcomes, reason: str, good_s: int) -> None:
-    canary = after(after(LONG, good_s, GOOD), 12, Sample(GOOD.stable, bad))
+def test_a_regression_rolls_back_however_late_it_begins(
+    bad: Outcomes, reason: str, within_s: int, good_s: int
+) -> None:
+    canary = after(after(LONG, good_s, GOOD), within_s, Sample(GOOD.stable, bad))
     assert (canary.state, canary.weight) == ("rolled-back", 0)
     assert reason in canary.reason
+
+
+def test_client_errors_that_both_versions_have_pass() -> None:
+    sample = Sample(outcomes(380, client_errors=190), outcomes(20, client_errors=10))
+    assert after(RUNNING, 60, sample).state == "promoted"
+
+
+def with_thresholds(canary: Canary, **fields: Any) -> Canary:
+    thresholds = replace(DEFAULT_THRESHOLDS, **fields)
+    return replace(canary, schedule=replace(canary.schedule, thresholds=thresholds))
+
+
+@pytest.mark.parametrize(
+    ("bad", "field", "margin"),
+    [
+        (outcomes(20, 1), "error_rate", Margin(1.5, 0.1)),
+        (outcomes(20, client_errors=4), "client_error_rate", Margin(1.2, 0.3)),
+        (outcomes(20, latency_ms=60), "p50_ms", Margin(4, 10)),
+        (outcomes(17).plus(outcomes(3, latency_ms=900)), "p95_ms", Margin(3, 1000)),
+    ],
+)
+def test_each_margin_can_be_raised(bad: Outcomes, field: str, margin: Margin) -> None:
+    sample = Sample(GOOD.stable, bad)
+    assert after(RUNNING, 200, sample).state == "rolled-back"
+    assert after(with_thresholds(RUNNING, **{field: margin}), 200, sample).state == "promoted"
+
+
+@pytest.mark.parametrize("good_s", [0, 10, 30])
+@pytest.mark.parametrize("slow_s", [2, 10, 20, 44])
+def test_one_slow_period_within_the_warm_up_only_holds_the_step(good_s: int, slow_s: int) -> None:
+    canary = after(after(RUNNING, good_s, GOOD), slow_s, SLOW)
+    assert canary.state == "running"
+    assert after(canary, 200, GOOD).state == "promoted"
+
+
+def test_a_slow_canary_stays_at_its_step_and_says_why() -> None:
+    canary = after(RUNNING, 44, SLOW)
+    assert canary.weight == 5
+    assert "(40 of 100 calls, 11s of its warm-up left)" in canary.progress.waits_for
+    idle = after(canary, 60, IDLE)
+    assert after(idle, 600, IDLE) == idle
+
+
+def test_slow_periods_add_up_within_a_step() -> None:
+    canary = LONG
+    for _ in range(4):
+        canary = after(after(canary, 30, SLOW), 40, GOOD)
+    assert canary.state == "rolled-back"
+
+
+def test_the_warm_up_excuses_no_errors() -> None:
+    assert "failed" in after(after(RUNNING, 14, SLOW), 6, Sample(GOOD.stable, outcomes(20, 10, 900))).reason
+
+
+def test_a_rollout_from_before_level_6_has_no_warm_up_and_stores_none() -> None:
+    older = replace(RUNNING, schedule=replace(RUNNING.schedule, thresholds=UNSET))
+    states = [after(older, seconds, SLOW) for seconds in range(0, 14, 2)]
+    assert (states[0].state, states[-1].state) == ("running", "rolled-back")
+    assert {level_required_by_value(state).level for state in states} == {0}
 
 
 def test_a_certain_but_small_difference_passes() -> None:
@@ -79,10 +144,10 @@ def test_an_uncertain_regression_holds_the_step() -> None:
 
 
 def test_a_slow_tail_rolls_back_but_a_cold_start_does_not() -> None:
-    cold = after(RUNNING, 2, Sample(GOOD.stable, outcomes(20, latency_ms=900)))
+    cold = after(RUNNING, 2, SLOW)
     assert after(cold, 100, GOOD).state == "promoted"
     slow_tail = Sample(GOOD.stable, outcomes(17).plus(outcomes(3, latency_ms=900)))
-    assert "p95 latency" in after(RUNNING, 100, slow_tail).reason
+    assert "p95 latency" in after(RUNNING, 150, slow_tail).reason
 
 
 def test_an_ejected_canary_never_passes() -> None:
@@ -122,51 +187,6 @@ def test_a_pause_keeps_the_guard_unless_the_entries_were_edited() -> None:
     assert paused.weight == 5
     assert after(paused, 10, bad).state == "rolled-back"
     assert after(after(RUNNING, 2, GOOD, edited="service-splitter"), 100, bad).paused_by == "edit"
-
-
-@cache
-def noisy_periods(calls: int, error_rate: float, median_s: float) -> list[Outcomes]:
-    """Return periods to draw from, with independent errors and log-normal latencies."""
-    rng = random.Random(f"{calls} {error_rate} {median_s}")
-    return [
-        Outcomes(
-            calls,
-            sum(rng.random() < error_rate for _ in range(calls)),
-            latency=Histogram.of(median_s * rng.lognormvariate(0, 0.7) for _ in range(calls)),
-        )
-        for _ in range(300)
-    ]
-
-
-def roll_out(seed: int, more_errors: float = 0, slowdown: float = 1) -> tuple[Canary, int]:
-    """Return a rollout's end, and for how many seconds its last step had enough calls."""
-    rng = random.Random(seed)
-    calls = rng.choice((100, 400))
-    error_rate = rng.choice((0.001, 0.01, 0.05))
-    canary = RUNNING
-    late_s = 0
-    while canary.is_active:
-        late_s = late_s + 2 if canary.progress.total.canary.calls >= canary.schedule.min_calls else 0
-        share = round(calls * canary.weight / 100)
-        old = rng.choice(noisy_periods(calls - share, error_rate, 0.02))
-        new = rng.choice(noisy_periods(share, error_rate + more_errors, 0.02 * slowdown))
-        canary = decide(canary, Observation(2.0, Sample(old, new), 1, 1))
-    return canary, late_s
-
-
-@pytest.mark.slow
-def test_under_one_percent_of_equal_versions_roll_back() -> None:
-    endings = Counter(roll_out(seed)[0].state for seed in range(1000))
-    print(endings)
-    assert endings["promoted"] > 990
-
-
-@pytest.mark.parametrize("fault", [{"more_errors": 0.2}, {"slowdown": 3}])
-def test_a_bad_version_is_withdrawn_within_30_s_of_enough_calls(fault: dict[str, float]) -> None:
-    for seed in range(50):
-        canary, late_s = roll_out(seed, **fault)
-        assert (canary.state, canary.step) == ("rolled-back", 1)
-        assert late_s <= 30
 
 
 def test_the_p_value_bounds_fishers_exact_test() -> None:

@@ -17,6 +17,7 @@ from raftstate.model.rows.catalog import ServiceInstance, ServiceProxy
 from raftstate.model.rows.kubernetes import KubernetesPod, KubernetesService, PortMapping
 from raftstate.state import commands as c
 from raftstate.state.config_entries import chain
+from raftstate.state.levels import KEY as LEVEL_KEY
 from raftstate.state.levels import required_level
 from raftstate.state.machine import StateMachine
 from tests.support.canary import HTTP, deploy, instance
@@ -189,10 +190,41 @@ async def test_a_retried_start_succeeds_and_a_second_one_does_not(node: Node) ->
     assert "already rolling out" in await node.put(PATH, {"To": "version=v3"}, status=409)
 
 
-async def test_a_rollout_needs_level_5_and_survives_a_snapshot(node: Node) -> None:
+THRESHOLDS = ("WarmUp", "ErrorMargin", "ClientErrorMargin", "P50Margin", "P95Margin")
+
+
+async def test_thresholds_keep_the_defaults_that_a_request_omits(node: Node) -> None:
+    defaults = (await start(node, "v2", "?dry-run=true"))["Status"]
+    assert [defaults[name] for name in THRESHOLDS] == ["45s", "1.5x,1%", "1.2x,10%", "1.5x,10ms", "3x,100ms"]
+    body = {"WarmUp": "2m", "ErrorMargin": ".5 %", "ClientErrorMargin": "2X", "P95Margin": "1s, 2.5x"}
+    await node.put(PATH, {"To": "version=v2", **body})
+    status = await node.get(PATH)
+    assert [status[name] for name in THRESHOLDS] == ["2m0s", "1.5x,0.5%", "2x,10%", "1.5x,10ms", "2.5x,1s"]
+
+
+async def test_invalid_thresholds_are_rejected(node: Node) -> None:
+    for field, texts in {
+        "WarmUp": ("-1s", "25h", "30"),
+        "ErrorMargin": ("5", "5ms", "101%", "nan%", "0.5x", "2x,3x", "1%,2%", "2x,"),
+        "P50Margin": ("50", "5%", "-1ms", "infx", "2x,"),
+    }.items():
+        for text in texts:
+            assert "must be" in await node.put(PATH, {"To": "version=v2", field: text}, status=400), text
+    assert shop(node).canary is None
+
+
+async def test_before_the_upgrade_is_finalized_a_rollout_starts_without_a_warm_up(node: Node) -> None:
+    (await node.backend.apply(c.KVSet(LEVEL_KEY, b"5"))).unwrap()
+    started = await start(node, "v2")
+    assert started["Status"]["WarmUp"] == "0s"
+    assert "lictor upgrade -finalize" in started["Warnings"][0]
+    assert required_level(shop(node).command_for(shop(node).canary)).level == 5
+
+
+async def test_a_rollout_needs_level_6_and_survives_a_snapshot(node: Node) -> None:
     await start(node, "v2")
     canary = shop(node).canary
-    assert required_level(shop(node).command_for(canary)).level == 5
+    assert required_level(shop(node).command_for(canary)).level == 6
     restored = StateMachine()
     with node.backend.machine.snapshot() as snapshot:
         restored.restore(snapshot)

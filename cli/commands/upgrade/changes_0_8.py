@@ -1,0 +1,23 @@
+"""What behaves differently from release 0.8.0 on."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from cli.commands.upgrade.inventory import Inventory
+from cli.commands.upgrade.rules import Affected, Rule
+
+
+def _active_canaries(inventory: Inventory) -> Iterator[Affected]:
+    change = "its rollout tolerates 10 points more 4xx instead of 25, counts all gRPC errors, and has no warm-up"
+    for row in inventory.read(inventory.api.canaries.all()) or ():
+        if row["State"] not in ("promoted", "rolled-back"):
+            yield Affected("service", row["Service"], change, "let it end before you upgrade the servers")
+
+
+RULES: tuple[Rule, ...] = (_active_canaries,)
+
+NOTES = (
+    "The gRPC status UNIMPLEMENTED now counts as an error, and RESOURCE_EXHAUSTED no longer ejects an instance. "
+    "Check alerts on the errors of gRPC services.",
+)
