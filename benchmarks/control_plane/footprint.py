@@ -36,8 +36,8 @@ from benchmarks.support.http_load import Result, run_load
 from cli.api.client import Api
 from cli.errors import UserFacingError
 from cli.local.cluster.ports import free_ports
-from cli.local.cluster.processes import LICTOR
 from cli.terminal.output import echo
+from node.host.installation import LICTOR
 
 SHARED, SEPARATE, CONSUL = "Lictor, -all", "Lictor, separate", "Consul"
 SINGLE = "Lictor"

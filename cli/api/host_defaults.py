@@ -8,10 +8,9 @@ import socket
 from contextlib import suppress
 from pathlib import Path
 
-from node.host.directory import HostDirectory
+from node.host.directory import DATA_DIR, HostDirectory
 from node.host.host_socket import socket_address
 
-DATA_DIR = Path("/var/lib/lictor")
 DATA_DIR_VARIABLE = "LICTOR_DATA_DIR"
 TOKEN_VARIABLE = "LICTOR_DEFAULT_TOKEN_FILE"  # noqa: S105 - a name
 _LISTENING = "0A"

@@ -6,6 +6,9 @@ import os
 from enum import StrEnum
 from pathlib import Path
 
+DATA_DIR = Path("/var/lib/lictor")
+"""The one that the package's units use."""
+
 
 class Author(StrEnum):
     """What has written a ``cluster.toml``. The value is the file's first line, by which all releases recognize it."""

@@ -14,8 +14,9 @@ from typing import Any
 from cli.local.chaos.history import CAS, FOREVER, READ, WRITE, Operation
 from cli.local.chaos.linearizability import check
 from cli.local.cluster.layout import Layout, Plan, write_plan
-from cli.local.cluster.processes import DEAD, LICTOR
+from cli.local.cluster.processes import DEAD
 from cli.local.cluster.supervisor import Supervisor
+from node.host.installation import LICTOR
 from tests.support.ports import cluster_offset
 
 SETTLE_S = 60.0

@@ -13,7 +13,7 @@ from cli.commands.local.datacenters import create
 from cli.local.chaos.runner import Options, run
 from cli.local.chaos.topology import Topology
 from cli.local.cluster.layout import Layout, Plan
-from cli.local.cluster.processes import LICTOR
+from node.host.installation import LICTOR
 from tests.chaos import planted_server
 
 pytestmark = pytest.mark.slow

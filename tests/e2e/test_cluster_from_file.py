@@ -19,7 +19,7 @@ from cli.api.client import Api
 from cli.commands.demo.stage import wait_until
 from cli.local.cluster.layout import Plan
 from cli.local.cluster.ports import free_ports
-from cli.local.cluster.processes import LICTOR
+from node.host.installation import LICTOR
 from tests.e2e.support_e2e import ROOT, running
 from tests.support.isolation import is_isolated
 from tests.support.ports import cluster_offset

@@ -16,8 +16,8 @@ import pytest
 
 from cli.api.client import Api
 from cli.commands.demo.stage import wait_until
-from cli.commands.setup.units import AGENT_UNIT, Background, Unit
-from cli.local.cluster.processes import LICTOR
+from node.host.installation import LICTOR
+from node.host.units import AGENT_UNIT, Background, Unit
 from tests.e2e.support_setup import Echo, is_allowed
 from tests.support.apps import serving
 from tests.support.ports import free_ports

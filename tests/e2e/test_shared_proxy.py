@@ -16,9 +16,9 @@ from pathlib import Path
 import pytest
 
 from cli.commands.demo.stage import wait_until
-from cli.commands.setup.units import AGENT_UNIT, Background, Unit
 from cli.errors import Rejected
-from cli.local.cluster.processes import LICTOR
+from node.host.installation import LICTOR
+from node.host.units import AGENT_UNIT, Background, Unit
 from tests.e2e.support_dev import running
 from tests.support.apps import serving
 from tests.support.managed import Calls, Managed, runs

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from cli.api.client import Api
-from cli.commands.setup.units import Background, Unit
-from cli.local.cluster.processes import LICTOR
+from node.host.installation import LICTOR
+from node.host.units import Background, Unit
 from tests.support.ports import free_ports
 
 

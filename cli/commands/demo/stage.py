@@ -21,8 +21,8 @@ from typing import ClassVar, TypeVar
 
 from cli.errors import CliError
 from cli.local.cluster.layout import HOST, Plan
-from cli.local.cluster.processes import LICTOR
 from cli.terminal.output import Styled, echo, note
+from node.host.installation import LICTOR
 from node.processes.sidecar.ready_line import ready_lines
 
 COMMAND_TIMEOUT_S = 60.0

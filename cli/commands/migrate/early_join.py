@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import os
-import pwd
 import shlex
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
 from cli.errors import CliError, UsageError
-from cli.local.cluster.processes import LICTOR
 from cli.terminal.output import note
+from node.host.installation import LICTOR
+from node.host.users import User
 
 
 def parse_flags(text: str) -> list[str]:
@@ -29,7 +28,8 @@ def join_early(agent_flags: Sequence[str], owned: Path, timeout_s: float) -> Non
     command = (*LICTOR, "agent", "-join-only", *agent_flags)
     environment = {name: value for name, value in os.environ.items() if "_HTTP_TOKEN" not in name}
     try:
-        subprocess.run(command, timeout=timeout_s, check=True, env=environment, **_as_owner_of(owned))
+        owner = User.of_directory(owned).with_groups()
+        subprocess.run(command, timeout=timeout_s, check=True, env=environment, **owner.process_options())
     except subprocess.CalledProcessError:
         problem = "see its error above"
     except subprocess.TimeoutExpired:
@@ -39,14 +39,3 @@ def join_early(agent_flags: Sequence[str], owned: Path, timeout_s: float) -> Non
     else:
         return
     raise CliError(f"Lictor's agent cannot join, so Consul's was not stopped: {problem}")
-
-
-def _as_owner_of(path: Path) -> dict[str, Any]:
-    owner = path.stat()
-    if os.geteuid() != 0 or owner.st_uid == 0:
-        return {}
-    try:
-        groups = os.getgrouplist(pwd.getpwuid(owner.st_uid).pw_name, owner.st_gid)
-    except KeyError:
-        groups = []
-    return {"user": owner.st_uid, "group": owner.st_gid, "extra_groups": groups}

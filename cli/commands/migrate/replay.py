@@ -11,12 +11,12 @@ import msgspec
 from msgspec.structs import replace
 
 from cli.api.client import Api
-from cli.commands.migrate.users import User
 from node.agent.checks.ttl_states import TtlState
 from node.agent.store import AgentStore, SavedCheck, SavedService
 from node.config.definitions.services_and_checks import CheckDefinition, ServiceDefinition
 from node.host.directory import HostDirectory
 from node.host.files import read_json_file
+from node.host.users import User
 from node.migration.adoption import MARKER, TTL_FILE
 from node.migration.consul_files import DURATIONS, SavedRegistrations, read_consul_registrations, set_fields
 from node.processes.startup.configured import Registered, read_registered

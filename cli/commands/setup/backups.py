@@ -10,16 +10,16 @@ from pathlib import Path
 from cli.api.client import Api
 from cli.api.host_defaults import agent_address
 from cli.commands.keys.recovery import ensure_recovery_file, extract_keys, read_recovery_file, recovery_key_of
-from cli.commands.setup.directory import as_owner
 from cli.commands.setup.tokens import delete_tokens_of_other_servers
-from cli.commands.setup.units import BACKUP_UNIT, Supervisor, Systemd, Unit
 from cli.errors import CliError
-from cli.local.cluster.processes import LICTOR
 from cli.terminal.output import echo, note
 from node.host.directory import HostDirectory
 from node.host.files import write_private
 from node.host.host_tokens import MANAGEMENT, token_path
+from node.host.installation import LICTOR
 from node.host.pipes import inheritance
+from node.host.units import BACKUP_UNIT, Supervisor, Systemd, Unit
+from node.host.users import as_owner
 from node.security.tls.contexts import TlsFiles
 
 RECOVERY_FILE = "lictor-recovery.key"

@@ -12,25 +12,13 @@ from typing import Any
 
 from cli.api.changes import JSON_FLAG, reporting_changes
 from cli.api.client import Api
-from cli.api.host_defaults import DATA_DIR, DATA_DIR_VARIABLE, agent_address, trusted_address
+from cli.api.host_defaults import DATA_DIR_VARIABLE, agent_address, trusted_address
 from cli.commands.setup import backups, https, install, lockout
 from cli.commands.setup.backups import RECOVERY_FILE
-from cli.commands.setup.directory import DATA_DIR_FLAG, as_owner, directory_of
+from cli.commands.setup.directory import DATA_DIR_FLAG, directory_of
 from cli.commands.setup.dns import command as dns
 from cli.commands.setup.services import sidecar_units
 from cli.commands.setup.tokens import create_host_token, replace_management_token, valid_host_token
-from cli.commands.setup.units import (
-    AGENT_UNIT,
-    BACKUP_UNIT,
-    LockedOut,
-    Supervisor,
-    Systemd,
-    Unit,
-    await_ready,
-    configure_agent_unit,
-    is_started,
-    supervisor_of,
-)
 from cli.errors import CliError, Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag, port
 from cli.terminal.input.files import read_text
@@ -47,10 +35,23 @@ from node.config.state_ownership import load_config_of, states_in
 from node.config.toml_text import toml_of
 from node.errors import ClonedHost, PkiError
 from node.host.addresses import split_address
-from node.host.directory import Author, HostDirectory
+from node.host.directory import DATA_DIR, Author, HostDirectory
 from node.host.files import update_private, write_public
 from node.host.host_tokens import DNS, MANAGEMENT, read_token, save_tokens, token_path
 from node.host.join_addresses import save_join_addresses
+from node.host.units import (
+    AGENT_UNIT,
+    BACKUP_UNIT,
+    LockedOut,
+    Supervisor,
+    Systemd,
+    Unit,
+    await_ready,
+    configure_agent_unit,
+    is_started,
+    supervisor_of,
+)
+from node.host.users import as_owner
 from node.processes.startup.token_join import join_cluster
 from node.security.tls.certificates import ensure_local_pki, require_node
 from node.security.tls.join_tokens import parse_token

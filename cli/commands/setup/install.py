@@ -7,11 +7,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-from cli.api.host_defaults import DATA_DIR
 from cli.errors import CliError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note
 from node.host.bundle import bundle_directory
+from node.host.directory import DATA_DIR
 from node.version import LICTOR_VERSION
 
 HOME = Path("/opt/lictor")

@@ -7,9 +7,7 @@ import tempfile
 from contextlib import closing
 from pathlib import Path
 
-from cli.commands.setup.directory import as_owner
 from cli.commands.setup.services import SHARED_DIRECTORY, sidecar_units
-from cli.commands.setup.units import AGENT_UNIT, BACKUP_UNIT, LockedOut, Supervisor, Unit
 from cli.terminal.output import note
 from node.agent.servers.clone_guard import reject_known_copy
 from node.agent.servers.known_servers import KnownServers
@@ -20,6 +18,8 @@ from node.config.state_ownership import states_in
 from node.errors import NodeError, TimedOut, UnknownMethod, UntrustedServer
 from node.host.directory import HostDirectory, StateDirectory
 from node.host.join_addresses import read_join_addresses
+from node.host.units import AGENT_UNIT, BACKUP_UNIT, LockedOut, Supervisor, Unit
+from node.host.users import as_owner
 from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context
 from node.server.membership.remembered_members import last_known_servers
 

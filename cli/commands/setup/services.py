@@ -14,7 +14,7 @@ from cli.api.client import API_FLAGS, Api
 from cli.api.host_defaults import DATA_DIR_VARIABLE, TOKEN_VARIABLE, agent_address, proxy_token_file
 from cli.commands.catalog import services
 from cli.commands.setup import permissions
-from cli.commands.setup.directory import DATA_DIR_FLAG, as_owner, directory_of
+from cli.commands.setup.directory import DATA_DIR_FLAG, directory_of
 from cli.commands.setup.tokens import (
     create_host_token,
     fetch_service_token,
@@ -22,13 +22,14 @@ from cli.commands.setup.tokens import (
     service_grant,
     valid_host_token,
 )
-from cli.commands.setup.units import StartFailed, Systemd, Unit, await_ready, is_started, supervisor_of
 from cli.errors import CliError, Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag, duration, port
 from cli.terminal.output import echo, note
 from node.host.directory import HostDirectory
 from node.host.files import update_private
 from node.host.host_tokens import MANAGEMENT, file_name_problem, instance_token, read_token, service_token, token_path
+from node.host.units import StartFailed, Systemd, Unit, await_ready, is_started, sidecar_unit_name, supervisor_of
+from node.host.users import as_owner
 from raftstate.model.reason_codes import ACLS_DISABLED, PERMISSION_DENIED
 
 if TYPE_CHECKING:
@@ -341,11 +342,6 @@ def _unit(directory: Path, instance: str) -> Unit:
     environment = {TOKEN_VARIABLE: str(token_path(directory, instance_token(instance)))}
     arguments = ("connect", "-sidecar-for", instance, "-http-addr", agent_address(directory))
     return Unit(sidecar_unit_name(instance), arguments, environment)
-
-
-def sidecar_unit_name(instance: str) -> str:
-    """Return the name of an instance's unit, as ``systemctl`` takes it."""
-    return f"lictor-sidecar@{instance}.service" if "." in instance else f"lictor-sidecar@{instance}"
 
 
 def _service_token(api: Api, directory: Path, service: str) -> str:

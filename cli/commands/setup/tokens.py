@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 
 from cli.api.client import Api
 from cli.commands.members.host_tokens import token_owners
-from cli.commands.setup.directory import as_owner
 from cli.errors import Rejected
 from node.host.directory import HostDirectory
 from node.host.host_tokens import DNS, MANAGEMENT, read_token, save_tokens, service_token, token_path
+from node.host.users import as_owner
 from raftstate.model.rows.acl import MANAGEMENT_ID
 from raftstate.model.rows.hosts import accessor_id_for, host_id_in, token_description
 

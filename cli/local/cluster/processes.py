@@ -10,7 +10,6 @@ import json
 import os
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -18,6 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cli.api.local_nodes import process_stat
+from node.host.installation import LICTOR
 
 RUNNING = "running"
 PAUSED = "paused"
@@ -89,10 +89,6 @@ class Process:
                 return False
             time.sleep(_POLL_S)
         return True
-
-
-# -P: a directory called "cli" in the current directory must not be imported. -E keeps out the apps' PYTHONPATH.
-LICTOR = (sys.executable, "-EP" if sys.flags.ignore_environment else "-P", "-m", "cli")
 
 
 def spawn(

@@ -19,9 +19,10 @@ from cli.local.cluster.layout import Layout, tables_of
 from cli.local.cluster.ownership import claim, node_paths
 from cli.local.cluster.placement import node_tables
 from cli.local.cluster.ports import require_free_ports
-from cli.local.cluster.processes import DEAD, LICTOR, PAUSED, RUNNING, Process, descendants, kill_all, spawn, stop_all
+from cli.local.cluster.processes import DEAD, PAUSED, RUNNING, Process, descendants, kill_all, spawn, stop_all
 from node.config.toml_text import toml_of
 from node.host.files import update_private
+from node.host.installation import LICTOR
 
 if TYPE_CHECKING:
     from node.config.settings import ClusterConfig

@@ -93,7 +93,7 @@ class ServiceManager:
         if process.exit_code and self.enabled.get(name) is service and service.process is process:
             self._launch(name, service)
 
-    # The interface of `cli.commands.setup.units.Supervisor`
+    # The interface of `node.host.units.Supervisor`
 
     def start(self, unit: Any, *, restart: bool = False) -> None:
         if restart:

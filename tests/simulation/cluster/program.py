@@ -38,7 +38,7 @@ def load() -> None:
         if vars(module).get("datetime") is datetime.datetime:
             module.datetime = _Datetime
     sys.modules["raftstate.storage.journal_sync"].DiskAio = _no_asynchronous_io
-    sys.modules["cli.commands.setup.units"].Background = lambda directory: KERNEL.machine.services
+    sys.modules["node.host.units"].Background = lambda directory: KERNEL.machine.services
     key_pair = sys.modules["node.security.tls.pem_files"].KeyPair
     key_pair.problem = cache(key_pair.problem)  # it depends only on the pair, which OpenSSL is slow to parse
 

@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 from cli.api.client import Api
-from cli.api.host_defaults import DATA_DIR
 from cli.commands.agent.consul import config_messages
 from cli.commands.migrate.early_join import join_early
 from cli.commands.migrate.programs import Side, leave
@@ -18,16 +17,17 @@ from cli.commands.migrate.units.lictor_host import AGENT_FLAGS, AGENT_SERVICE, C
 from cli.commands.migrate.units.record import ETC, Record, read_record, save_record
 from cli.commands.migrate.units.rpc_status import RpcStatus
 from cli.commands.migrate.units.settings import PORT_OFFSET
-from cli.commands.setup.directory import as_owner
 from cli.commands.setup.services import sidecar_units
 from cli.commands.setup.tokens import issue_token, valid_host_token
-from cli.commands.setup.units import AGENT_UNIT, Systemd, Unit
 from cli.errors import CliError, Rejected, UserFacingError
 from cli.terminal.agent_flags import SUFFIXES
 from cli.terminal.input.files import files_in, read_bytes
 from cli.terminal.output import note, one_line
+from node.host.directory import DATA_DIR
 from node.host.files import remove
 from node.host.host_tokens import DNS, save_tokens
+from node.host.units import AGENT_UNIT, Systemd, Unit
+from node.host.users import as_owner
 from node.migration.clusters import wait_for
 from node.security.tls.certificates import host_id_of_file
 from node.security.tls.contexts import TlsFiles

@@ -9,7 +9,6 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from cli.api.host_defaults import DATA_DIR
 from cli.commands.agent.command import commands as agent_commands
 from cli.commands.agent.consul import config_files, configuration
 from cli.commands.agent.watches import parse_watches
@@ -17,8 +16,6 @@ from cli.commands.migrate.units import scripts, settings
 from cli.commands.migrate.units.discovery import MANUAL_ADVICE, Sidecar, agent_among, consul_programs, sidecars_among
 from cli.commands.migrate.units.record import Endpoint, Record
 from cli.commands.migrate.units.settings import Config
-from cli.commands.migrate.users import User
-from cli.commands.setup.units import Systemd, supervisor_of
 from cli.errors import CliError
 from cli.terminal.agent_flags import list_settings, override_settings
 from cli.terminal.flags import parse
@@ -31,6 +28,9 @@ from node.config.consul.parsed_config import ParsedConfig, classify_keys
 from node.config.consul.this_host import this_host
 from node.config.consul.translate import translate
 from node.config.settings import ANY_ADDRESS
+from node.host.directory import DATA_DIR
+from node.host.units import Systemd, supervisor_of
+from node.host.users import User
 from node.migration.consul_files import read_consul_registrations
 from raftstate.model.values.address import host_port
 from raftstate.model.values.input_warnings import lenient

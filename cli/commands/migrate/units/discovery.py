@@ -12,11 +12,11 @@ from typing import NamedTuple
 
 import psutil
 
-from cli.commands.migrate.users import User
-from cli.commands.setup.systemctl import running_services
 from cli.errors import CliError
 from cli.terminal.input.files import read_text
 from node.host.host_tokens import file_name_problem
+from node.host.systemctl import running_services
+from node.host.users import User
 
 MANUAL_ADVICE = "Use your own commands instead: see docs/tasks/migrate-without-systemd.md"
 _SHELLS = ("sh", "bash", "dash")

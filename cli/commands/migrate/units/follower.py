@@ -10,7 +10,6 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from cli.api.host_defaults import DATA_DIR
 from cli.commands.migrate import connection_hold
 from cli.commands.migrate.units import lictor_host, shared_token, stand_ins
 from cli.commands.migrate.units.consul_host import find_consul
@@ -18,13 +17,14 @@ from cli.commands.migrate.units.duties import Duty, duty_of
 from cli.commands.migrate.units.lictor_host import AGENT_FLAGS, AGENT_SERVICE
 from cli.commands.migrate.units.record import Record, read_record, save_record
 from cli.commands.migrate.units.server import BESIDE_FILE, FOLLOWER_UNIT, own_api, shared_secret
-from cli.commands.setup.systemctl import systemctl
 from cli.commands.setup.tokens import create_management_token
-from cli.commands.setup.units import AGENT_UNIT, BACKUP_UNIT, Systemd, Unit
 from cli.errors import CliError, PermanentError, UserFacingError
 from cli.terminal.output import note, one_line
 from node.errors import NodeError
+from node.host.directory import DATA_DIR
 from node.host.files import remove
+from node.host.systemctl import systemctl
+from node.host.units import AGENT_UNIT, BACKUP_UNIT, Systemd, Unit
 from node.migration.clusters import Lictor, wait_for
 from node.migration.handover import DRAIN_S
 from raftstate.model.rows.migration import Stage, copy_name

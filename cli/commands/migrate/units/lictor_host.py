@@ -11,15 +11,10 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
-from cli.api.host_defaults import DATA_DIR
 from cli.commands.agent.consul import configuration
 from cli.commands.migrate.units import settings, stand_ins
 from cli.commands.migrate.units.consul_host import ConsulHost
 from cli.commands.migrate.units.record import ETC, Record, read_record
-from cli.commands.setup.directory import as_owner
-from cli.commands.setup.services import sidecar_unit_name
-from cli.commands.setup.systemctl import systemctl
-from cli.commands.setup.units import AGENT_UNIT, DEFAULTS_FILE
 from cli.errors import CliError
 from cli.terminal.flags import Args
 from cli.terminal.input.files import files_in, read_bytes
@@ -29,9 +24,12 @@ from node.config.consul.this_host import this_host
 from node.config.consul.translate import translate
 from node.config.trusted_network import VARIABLE as TRUST_VARIABLE
 from node.config.trusted_network import trusts_network
-from node.host.directory import HostDirectory, StateDirectory
+from node.host.directory import DATA_DIR, HostDirectory, StateDirectory
 from node.host.files import remove, update_private, write_private, write_public
 from node.host.host_tokens import instance_token, save_tokens
+from node.host.systemctl import systemctl
+from node.host.units import AGENT_UNIT, DEFAULTS_FILE, sidecar_unit_name
+from node.host.users import as_owner
 from node.migration.adoption import MARKER, save_adopted
 from node.migration.consul_files import read_consul_registrations
 from raftstate.model.values.input_warnings import lenient

@@ -5,7 +5,6 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
-from cli.api.host_defaults import DATA_DIR
 from cli.commands.migrate import finish as finishing
 from cli.commands.migrate.link import link
 from cli.commands.migrate.mirror import delegate
@@ -22,11 +21,12 @@ from cli.commands.migrate.units.server import (
     start_beside,
 )
 from cli.commands.setup.backups import ensure_recovery
-from cli.commands.setup.directory import as_owner
-from cli.commands.setup.units import AGENT_UNIT
 from cli.errors import CliError, Rejected, UserFacingError
 from cli.terminal.output import echo, note
 from node.backend.protocol.migration_rpcs import Part
+from node.host.directory import DATA_DIR
+from node.host.units import AGENT_UNIT
+from node.host.users import as_owner
 from node.migration.clusters import Consul, Lictor, wait_for
 from node.migration.conclusion import EXIT_WAIT_S
 from raftstate.model.rows.catalog import PASSING, SERF_HEALTH

@@ -11,9 +11,9 @@ from typing import Any
 import msgspec
 
 from cli.api.client import Api
-from cli.commands.migrate.users import User
 from node.api.client.tls_settings import TlsSettings
 from node.host.files import read_json_file, write_private
+from node.host.users import User
 
 ETC = Path("/etc/lictor")
 FILE = ETC / "migration.json"

@@ -7,11 +7,11 @@ import pwd
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from cli.api.host_defaults import DATA_DIR
-from cli.commands.migrate.users import User
 from cli.errors import CliError
 from node.config.consul.agent import ConsulAgent
 from node.config.definitions.services_and_checks import CheckDefinition
+from node.host.directory import DATA_DIR
+from node.host.users import User
 
 _HIDDEN = ("/home", "/root", "/tmp", "/var/tmp")  # noqa: S108 - the unit has its own
 """What the agent's sandbox hides."""

@@ -8,7 +8,6 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from cli.api.client import Api
-from cli.api.host_defaults import DATA_DIR
 from cli.commands.agent.consul import config_messages
 from cli.commands.migrate import connection_hold
 from cli.commands.migrate.check import has_mesh
@@ -16,17 +15,18 @@ from cli.commands.migrate.units import lictor_host, settings, shared_token
 from cli.commands.migrate.units.consul_host import ConsulHost
 from cli.commands.migrate.units.record import ETC, Endpoint, Record, save_record
 from cli.commands.migrate.units.settings import PORT_OFFSET
-from cli.commands.setup.directory import as_owner
-from cli.commands.setup.systemctl import systemctl
-from cli.commands.setup.units import AGENT_UNIT
 from cli.errors import CliError, UserFacingError
 from cli.terminal.output import note, one_line
 from node.api.client.tls_settings import TlsSettings
 from node.config.consul.parsed_config import classify_keys
 from node.config.settings import is_loopback
 from node.host.addresses import connection_error
+from node.host.directory import DATA_DIR
 from node.host.files import read_json_file
 from node.host.host_tokens import MANAGEMENT, read_token, save_tokens
+from node.host.systemctl import systemctl
+from node.host.units import AGENT_UNIT
+from node.host.users import as_owner
 from raftstate.model.rows.acl import MANAGEMENT_ID
 from raftstate.model.values.address import host_port, split_host_port
 

@@ -11,9 +11,9 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from cli.commands.setup.systemctl import systemctl
 from cli.errors import UserFacingError
 from node.host.files import remove, write_public
+from node.host.systemctl import systemctl
 from node.migration.clusters import wait_for
 from node.migration.conclusion import EXIT_WAIT_S
 

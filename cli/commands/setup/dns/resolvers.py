@@ -13,6 +13,7 @@ from cli.commands.setup.dns.configuration import RESOLVER_OF_FILE, Files, Forwar
 from cli.errors import CliError
 from node.host.dns_forwarding import DNSMASQ_FILE, HEADER, LINK_UNIT_FILE, NETWORK_MANAGER_FILE
 from node.host.files import write_public
+from node.host.systemctl import run_systemctl, systemctl_output
 
 RESOLVED_ADDRESSES = ("127.0.0.53", "127.0.0.54")
 RESOLVED_VERSION_MIN = 246
@@ -55,7 +56,7 @@ def _is_own(address: str) -> bool:
 def _is_running(resolver: Resolver) -> bool:
     if resolver is Resolver.NETWORK_MANAGER and not NETWORK_MANAGER_DNSMASQ.exists():
         return False
-    return _output("systemctl", "is-active", resolver.value) == "active"
+    return systemctl_output("is-active", resolver.value) == "active"
 
 
 def files_for(resolver: Resolver, forwarding: Forwarding) -> Files:
@@ -64,7 +65,7 @@ def files_for(resolver: Resolver, forwarding: Forwarding) -> Files:
         return configuration.for_dnsmasq(forwarding, DNSMASQ_FILE)
     if resolver is Resolver.NETWORK_MANAGER:
         return configuration.for_dnsmasq(forwarding, NETWORK_MANAGER_FILE)
-    version = re.search(r"\d+", _output("systemctl", "--version"))
+    version = re.search(r"\d+", systemctl_output("--version"))
     if version is None or int(version[0]) < RESOLVED_VERSION_MIN:
         raise CliError(f"systemd-resolved before {RESOLVED_VERSION_MIN} cannot forward to a port. {USE_DNSMASQ}")
     if _uses_fallback_servers():
@@ -92,7 +93,7 @@ def apply(files: Files) -> None:
     """Replace the current files with these, and restart the resolvers that read either. Raises UserFacingError."""
     current = current_files()
     if LINK_UNIT_FILE in current:
-        _output("systemctl", "stop", LINK_UNIT_FILE.name)
+        systemctl_output("stop", LINK_UNIT_FILE.name)
     os.umask(0o022)  # resolvers run as other users
     try:
         for path in current.keys() - files.keys():
@@ -102,7 +103,7 @@ def apply(files: Files) -> None:
             write_public(path, text.encode())
     except OSError as error:
         raise CliError(f"cannot configure the resolver: {error}") from None
-    _output("systemctl", "daemon-reload")
+    systemctl_output("daemon-reload")
     for resolver in {RESOLVER_OF_FILE[path] for path in (*current, *files)}:
         _restart(resolver)
     if LINK_UNIT_FILE in files:
@@ -111,15 +112,15 @@ def apply(files: Files) -> None:
 
 def _restart(resolver: Resolver) -> None:
     """Restart a resolver, also after a failure, but not one that was stopped."""
-    if _output("systemctl", "is-active", resolver.value) in ("", "inactive"):
+    if systemctl_output("is-active", resolver.value) in ("", "inactive"):
         return
     # A restart of NetworkManager could interrupt the network. A reload restarts its dnsmasq.
     _control("reload" if resolver is Resolver.NETWORK_MANAGER else "restart", resolver.value)
 
 
 def _control(verb: str, unit: str) -> None:
-    _output("systemctl", "reset-failed", unit)  # also resets the limit on starts
-    if subprocess.run(["systemctl", verb, unit], capture_output=True, check=False).returncode:
+    systemctl_output("reset-failed", unit)  # also resets the limit on starts
+    if run_systemctl(verb, unit).returncode:
         raise CliError(f"systemctl {verb} {unit} failed: see journalctl -u {unit}")
 
 

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from cli.commands.connect.service_tokens import ServiceTokens
-from cli.local.cluster.processes import LICTOR
 from cli.main import main
 from cli.terminal.flags import Args
 from node.host.host_tokens import save_tokens
+from node.host.installation import LICTOR
 from tests.support import fake_agent
 
 

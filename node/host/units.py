@@ -14,10 +14,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
 
-from cli.api.host_defaults import DATA_DIR
-from cli.commands.setup.directory import as_owner
-from cli.commands.setup.systemctl import run_systemctl
-from cli.errors import CliError, UserFacingError
+from node.host.directory import DATA_DIR
+from node.host.errors import HostError
+from node.host.installation import LICTOR
+from node.host.systemctl import run_systemctl
+from node.host.users import User, as_owner
+from raftstate.user_errors import UserFacingError
 
 DEFAULTS_FILE = Path("/etc/default/lictor")
 AGENT_UNIT = "lictor-agent"
@@ -29,11 +31,11 @@ POLL_S = 0.1
 LOG_LINES = 5
 
 
-class StartFailed(CliError):
+class StartFailed(HostError):
     """An attempt to start has failed, and will be retried."""
 
 
-class LockedOut(CliError):
+class LockedOut(HostError):
     """The cluster no longer accepts this host, so waiting does not help."""
 
     def __init__(self, cause: str) -> None:
@@ -84,7 +86,9 @@ class Systemd:
     def _systemctl(self, unit: Unit, *words: str) -> None:
         done = run_systemctl(*words, unit.name)
         if done.returncode:
-            raise CliError(f"systemctl {words[0]} {unit.name} failed: {done.stderr.strip()}. See {self.log_of(unit)}")
+            raise HostError(
+                f"systemctl {words[0]} {unit.name} failed: {done.stderr.strip()}. See {self.log_of(unit)}"
+            )
 
 
 class Background:
@@ -105,12 +109,6 @@ class Background:
         with self._open(unit, "pid") as pid_file, self._open(unit, "log") as log:
             if not _try_lock(pid_file):
                 return
-            from cli.local.cluster.processes import (
-                LICTOR,  # imported late: every `lictor services` command loads this file
-            )
-
-            owner = self._directory.stat()
-            is_root = os.geteuid() == 0
             inherited = {key: value for key, value in os.environ.items() if "_HTTP_TOKEN" not in key}
             process = subprocess.Popen(
                 [*LICTOR, *unit.arguments],
@@ -121,9 +119,7 @@ class Background:
                 env={**inherited, **unit.environment},
                 pass_fds=(pid_file.fileno(),),
                 start_new_session=True,
-                user=owner.st_uid if is_root else None,
-                group=owner.st_gid if is_root else None,
-                extra_groups=[] if is_root and owner.st_uid else None,
+                **User.of_directory(self._directory).process_options(),
             )
             process.returncode = 0  # it outlives this process, and is never waited for
             pid_file.truncate(0)
@@ -141,13 +137,13 @@ class Background:
             pid_file.seek(0)
             pid = pid_file.read().strip()
             if not pid.isdigit() or int(pid) < 2:
-                raise CliError(f"{pid_file.name} has no process ID")
+                raise HostError(f"{pid_file.name} has no process ID")
             with as_owner(self._directory):
                 os.kill(int(pid), signal.SIGTERM)
             deadline = time.monotonic() + STOP_S
             while not _try_lock(pid_file):
                 if time.monotonic() > deadline:
-                    raise CliError(f"{unit.name} (process {pid}) does not stop. See {self.log_of(unit)}")
+                    raise HostError(f"{unit.name} (process {pid}) does not stop. See {self.log_of(unit)}")
                 time.sleep(POLL_S)
 
     def failure(self, unit: Unit) -> str:
@@ -169,6 +165,11 @@ class Background:
 
 
 Supervisor = Systemd | Background
+
+
+def sidecar_unit_name(instance: str) -> str:
+    """Return the name of an instance's unit, as ``systemctl`` takes it."""
+    return f"lictor-sidecar@{instance}.service" if "." in instance else f"lictor-sidecar@{instance}"
 
 
 def is_started(supervisor: Supervisor, unit: Unit) -> bool:
@@ -205,7 +206,7 @@ def await_ready(supervisor: Supervisor, unit: Unit, problem: Callable[[], str]) 
             text = str(error)
             has_failed = isinstance(error, StartFailed)
         if failure:
-            raise CliError(f"{unit.name} has exited: {failure}")
+            raise HostError(f"{unit.name} has exited: {failure}")
         if not text:
             return
         if not has_failed:
@@ -213,7 +214,7 @@ def await_ready(supervisor: Supervisor, unit: Unit, problem: Callable[[], str]) 
         elif not retried_at:
             retried_at = time.monotonic() + RETRY_S
         if time.monotonic() > (retried_at or deadline):
-            raise CliError(f"{unit.name} is not ready: {text}. See {supervisor.log_of(unit)}")
+            raise HostError(f"{unit.name} is not ready: {text}. See {supervisor.log_of(unit)}")
         time.sleep(POLL_S)
 
 
@@ -227,13 +228,13 @@ def configure_agent_unit(arguments: tuple[str, ...], default: tuple[str, ...]) -
         before = DEFAULTS_FILE.read_text().splitlines() if DEFAULTS_FILE.exists() else []
         lines = [line for line in before if not line.strip().startswith(replaceable)]
         if any(line.strip().startswith("AGENT_OPTIONS=") for line in lines):
-            raise CliError(f"{DEFAULTS_FILE} already configures the agent: remove AGENT_OPTIONS from it")
+            raise HostError(f"{DEFAULTS_FILE} already configures the agent: remove AGENT_OPTIONS from it")
         if arguments != default:
             lines.append(f'AGENT_OPTIONS="{shlex.join(arguments)}"')
         if lines != before:
             DEFAULTS_FILE.write_text("\n".join((*lines, "")))
     except OSError as error:
-        raise CliError(f"cannot update {DEFAULTS_FILE}: {error.strerror}") from None
+        raise HostError(f"cannot update {DEFAULTS_FILE}: {error.strerror}") from None
 
 
 def _try_lock(file: IO[str]) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import subprocess
 
-from cli.errors import CliError
+from node.host.errors import HostError
 
 
 def run_systemctl(*words: str) -> subprocess.CompletedProcess[str]:
@@ -13,15 +13,23 @@ def run_systemctl(*words: str) -> subprocess.CompletedProcess[str]:
 
 
 def systemctl(*words: str) -> str:
-    """Return its output. Raises CliError."""
+    """Return its output. Raises HostError."""
     done = run_systemctl(*words)
     if done.returncode:
-        raise CliError(f"systemctl {' '.join(words)} failed: {done.stderr.strip()}")
+        raise HostError(f"systemctl {' '.join(words)} failed: {done.stderr.strip()}")
     return done.stdout
 
 
+def systemctl_output(*words: str) -> str:
+    """Return its output, also if it fails; empty if it is not installed."""
+    try:
+        return run_systemctl(*words).stdout.strip()
+    except FileNotFoundError:
+        return ""
+
+
 def running_services(*properties: str) -> list[dict[str, str]]:
-    """Return these properties of each running service. Raises CliError."""
+    """Return these properties of each running service. Raises HostError."""
     rows = systemctl("list-units", "--type=service", "--state=running,start", "--plain", "--no-legend", "--full")
     units = [row.split()[0] for row in rows.splitlines()]
     blocks = systemctl("show", f"--property={','.join(properties)}", "--", *units).split("\n\n")

@@ -1,0 +1,9 @@
+"""The error of this package's work for commands."""
+
+from __future__ import annotations
+
+from raftstate.user_errors import UserFacingError
+
+
+class HostError(UserFacingError):
+    """A unit or a data directory of this host cannot be managed."""
