@@ -11,3 +11,7 @@ class MigrationError(UserFacingError):
 
 class NotJoined(MigrationError):
     """This host has no node certificate, so it cannot ask Lictor's servers yet."""
+
+
+class TakeOverFailed(MigrationError):
+    """Lictor's agent does not start with Consul's configuration. Only an operator can correct that."""

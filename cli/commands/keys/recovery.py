@@ -13,6 +13,7 @@ from cli.api.client import Api
 from cli.errors import CliError, Rejected, UsageError
 from cli.terminal.input.snapshot_files import read_snapshot
 from cli.terminal.output import note
+from node.api.client.client import ApiClient
 from node.host.pipes import rereadable
 
 if TYPE_CHECKING:
@@ -38,7 +39,7 @@ def read_recovery_file(path: Path) -> RecoveryKey:
         raise UsageError(f"cannot use {path}: {error.strerror if isinstance(error, OSError) else error}") from None
 
 
-def ensure_recovery_file(api: Api, path: Path, *, replace: bool = False) -> bool:
+def ensure_recovery_file(api: ApiClient, path: Path, *, replace: bool = False) -> bool:
     """Make ``path`` the cluster's recovery file, and create it if it does not exist. Return whether it was created.
 
     The file is on disk before the cluster uses its key. Raises UserFacingError, also if the cluster has another
@@ -59,7 +60,7 @@ def ensure_recovery_file(api: Api, path: Path, *, replace: bool = False) -> bool
     return is_new
 
 
-def recovery_key_of(api: Api) -> bytes:
+def recovery_key_of(api: ApiClient) -> bytes:
     """Return the cluster's public recovery key; empty if it has none."""
     return base64.b64decode(api.snapshots.status().fetch()["RecoveryKey"])
 

@@ -18,17 +18,19 @@ from cli.commands.migrate.host import HostMove
 from cli.commands.migrate.link import link, print_findings
 from cli.commands.migrate.mirror import KEY_NOTICE, mirror_until_end
 from cli.commands.migrate.programs import Programs, ShellCommands, Side
+from cli.commands.migrate.units import lictor_host
 from cli.commands.migrate.units import procedures as on_server
-from cli.commands.migrate.units import shared_token
 from cli.commands.migrate.units.client import ClientUnits
-from cli.commands.migrate.units.follower import Follower
 from cli.commands.setup.backups import RECOVERY_FILE
-from cli.errors import EXIT_FAILED, CliError, UsageError
+from cli.errors import EXIT_FAILED, CliError, PermanentError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, duration
 from cli.terminal.output import echo
 from node.errors import NodeError
 from node.migration import handover
 from node.migration.clusters import Consul, Lictor, StatusSource
+from node.migration.errors import TakeOverFailed
+from node.migration.units import shared_token
+from node.migration.units.follower import Follower
 from raftstate.state.commands import RetireConsulRoot
 
 DRAIN_S = 5.0
@@ -85,6 +87,8 @@ def _outlive_terminal() -> None:
 def _node_errors() -> Iterator[None]:
     try:
         yield
+    except TakeOverFailed as error:
+        raise PermanentError(str(error)) from None
     except NodeError as error:
         raise CliError(str(error)) from None
 
@@ -104,7 +108,7 @@ def start(args: Args) -> None:
 def follow(args: Args) -> None:
     """Do this server's part of the handover. The unit lictor-migrate runs this, from `migrate start` on."""
     with _node_errors():
-        Follower(on_server.server_record()).run()
+        Follower(on_server.server_record(), lictor_host).run()
 
 
 @commands.add("migrate check", *_CLUSTER_FLAGS, example=_FROM)

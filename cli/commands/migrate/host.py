@@ -11,7 +11,6 @@ import msgspec
 from msgspec.structs import replace
 
 from cli.api.client import Api
-from cli.commands.migrate import connection_hold
 from cli.commands.migrate.host_state import (
     DRAIN_REASON,
     MAINTENANCE,
@@ -33,6 +32,7 @@ from node.host.files import read_json_file, remove, write_private
 from node.migration.clusters import StatusSource, wait_for
 from node.migration.consul_files import read_consul_registrations
 from node.migration.errors import NotJoined
+from node.migration.units import connection_hold
 from raftstate.model.rows.catalog import PASSING, SERF_HEALTH
 from raftstate.model.rows.migration import Phase
 

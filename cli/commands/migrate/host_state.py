@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from cli.api.client import Api
-from cli.commands.migrate.connection_hold import listening_ports
 from cli.errors import CliError
+from node.migration.units.connection_hold import listening_ports
 from raftstate.model.rows.catalog import CRITICAL, KIND_CONNECT_PROXY
 
 if TYPE_CHECKING:

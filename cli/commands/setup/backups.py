@@ -13,6 +13,7 @@ from cli.commands.keys.recovery import ensure_recovery_file, extract_keys, read_
 from cli.commands.setup.tokens import delete_tokens_of_other_servers
 from cli.errors import CliError
 from cli.terminal.output import echo, note
+from node.api.client.client import ApiClient
 from node.host.directory import HostDirectory
 from node.host.files import write_private
 from node.host.host_tokens import MANAGEMENT, token_path
@@ -67,7 +68,7 @@ def restore(api: Api, directory: Path, backup: Path, recovery_file: Path) -> Non
         _pending_file(directory).unlink()
 
 
-def ensure_recovery(api: Api, file: Path) -> None:
+def ensure_recovery(api: ApiClient, file: Path) -> None:
     """Give the cluster a recovery file, unless it has one."""
     if not recovery_key_of(api) and ensure_recovery_file(api, file):
         echo(f"Wrote the recovery file {file}. Move it off this host: with a backup, it restores everything")

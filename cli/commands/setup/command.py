@@ -18,11 +18,12 @@ from cli.commands.setup.backups import RECOVERY_FILE
 from cli.commands.setup.directory import DATA_DIR_FLAG, directory_of
 from cli.commands.setup.dns import command as dns
 from cli.commands.setup.services import sidecar_units
-from cli.commands.setup.tokens import create_host_token, replace_management_token, valid_host_token
+from cli.commands.setup.tokens import replace_management_token, valid_host_token
 from cli.errors import CliError, Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag, port
 from cli.terminal.input.files import read_text
 from cli.terminal.output import echo, note, print_json
+from node.api.client.issued_tokens import create_host_token
 from node.backend.rpc.join import server_addresses
 from node.config.auto_join.lookup import look_up
 from node.config.auto_join.sources import describe, is_source, parse_source

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from cli.api.client import API_FLAGS, Api
 from cli.commands.members.host_tokens import token_owners
-from cli.commands.setup.tokens import issue_token, service_grant
+from cli.commands.setup.tokens import service_grant
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, print_json
+from node.api.client.issued_tokens import issue_token
 from node.host.host_tokens import file_name_problem, service_token
 from raftstate.model.rows.hosts import host_id_in, is_described_as
 

@@ -15,16 +15,11 @@ from cli.api.host_defaults import DATA_DIR_VARIABLE, TOKEN_VARIABLE, agent_addre
 from cli.commands.catalog import services
 from cli.commands.setup import permissions
 from cli.commands.setup.directory import DATA_DIR_FLAG, directory_of
-from cli.commands.setup.tokens import (
-    create_host_token,
-    fetch_service_token,
-    node_name,
-    service_grant,
-    valid_host_token,
-)
+from cli.commands.setup.tokens import fetch_service_token, node_name, service_grant, valid_host_token
 from cli.errors import CliError, Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag, duration, port
 from cli.terminal.output import echo, note
+from node.api.client.issued_tokens import create_host_token
 from node.host.directory import HostDirectory
 from node.host.files import update_private
 from node.host.host_tokens import MANAGEMENT, file_name_problem, instance_token, read_token, service_token, token_path

@@ -2,24 +2,20 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from cli.api.client import Api
 from cli.commands.members.host_tokens import token_owners
 from cli.errors import Rejected
-from node.host.directory import HostDirectory
-from node.host.host_tokens import DNS, MANAGEMENT, read_token, save_tokens, service_token, token_path
+from node.api.client.issued_tokens import create_management_token, host_identity
+from node.host.host_tokens import DNS, read_token, save_tokens, service_token, token_path
 from node.host.users import as_owner
 from raftstate.model.rows.acl import MANAGEMENT_ID
-from raftstate.model.rows.hosts import accessor_id_for, host_id_in, token_description
+from raftstate.model.rows.hosts import host_id_in
 
 if TYPE_CHECKING:
     from node.api.client.results import TokenRow
-
-
-_MANAGEMENT_GRANT = {"Policies": [{"ID": MANAGEMENT_ID}]}
 
 
 def valid_host_token(api: Api, directory: Path, name: str) -> str:
@@ -32,34 +28,7 @@ def valid_host_token(api: Api, directory: Path, name: str) -> str:
 
 def node_name(directory: Path) -> str:
     """Return this host's node name."""
-    return _identity(directory)[1]
-
-
-def _identity(directory: Path) -> tuple[str, str]:
-    """Return this host's ID and name."""
-    from node.config.state_ownership import certified_name, states_in
-    from node.security.tls.certificates import host_id_of_file  # cryptography is slow to import
-    from node.security.tls.contexts import TlsFiles
-
-    with as_owner(directory):
-        state = states_in(HostDirectory(directory).states)[0]
-        return host_id_of_file(
-            TlsFiles(HostDirectory(directory).tls).cert(certified_name(state) or state.name)
-        ), state.name
-
-
-def create_host_token(api: Api, directory: Path, name: str, grant: dict[str, Any]) -> str:
-    """Create and save a token that is deleted if this host is expelled; return its secret. Raises UserFacingError."""
-    secret = issue_token(api, *_identity(directory), name, grant)
-    with as_owner(directory):
-        save_tokens(directory, {name: secret})
-    return secret
-
-
-def issue_token(api: Api, host_id: str, node: str, name: str, grant: dict[str, Any]) -> str:
-    """Create a token for any host, and return its secret. Raises UserFacingError."""
-    token = {"AccessorID": accessor_id_for(host_id, os.urandom(8)), "Description": token_description(node, name)}
-    return str(api.acl.tokens.create({**token, "Local": True, **grant})["SecretID"])
+    return host_identity(directory)[1]
 
 
 def service_grant(service: str) -> dict[str, Any]:
@@ -83,14 +52,9 @@ def fetch_service_token(api: Api, directory: Path, service: str) -> str:
     return secret
 
 
-def create_management_token(api: Api, directory: Path) -> str:
-    """Like `create_host_token`, for a server's management token."""
-    return create_host_token(api, directory, MANAGEMENT, _MANAGEMENT_GRANT)
-
-
 def replace_management_token(api: Api, directory: Path) -> None:
     """Give this host a new management token, and delete the one in use and all others that it was issued."""
-    host_id = _identity(directory)[0]
+    host_id = host_identity(directory)[0]
     rows = api.acl.tokens.all().fetch()
     own = [row for row in rows if _is_server_token(row) and host_id_in(row["AccessorID"]) == host_id]
     old = own + [row for row in rows if row.get("SecretID") == api.token and row not in own]
@@ -101,7 +65,7 @@ def delete_tokens_of_other_servers(api: Api, directory: Path) -> None:
     """Delete all tokens that were issued to servers other than this one."""
     owners = token_owners(api)
     rows = [row for row in api.acl.tokens.all().fetch() if row["AccessorID"] in owners]
-    ids = {host_id_in(row["AccessorID"]) for row in rows if _is_server_token(row)} - {_identity(directory)[0]}
+    ids = {host_id_in(row["AccessorID"]) for row in rows if _is_server_token(row)} - {host_identity(directory)[0]}
     _delete(api, sorted((row for row in rows if host_id_in(row["AccessorID"]) in ids), key=_is_server_token))
 
 

@@ -9,13 +9,13 @@ import pytest
 from cli.commands.migrate.units import settings
 from cli.commands.migrate.units.consul_host import ConsulHost
 from cli.commands.migrate.units.discovery import Program, Sidecar, sidecars_among
-from cli.commands.migrate.units.duties import Duty, duty_of
 from cli.errors import UserFacingError
 from node.backend.protocol.migration_rpcs import MigrationStatus
 from node.config.consul.host import Host
 from node.config.consul.merge import merge
 from node.config.consul.translate import translate
 from node.host.users import User
+from node.migration.units.duties import Duty, duty_of
 from raftstate.model.rows.migration import ConsulServers, Handover, Migration, Phase, Stage
 
 TOKEN = "9f0c1a52-7d3e-4b68-a1f4-5c2e8d7b6a90"

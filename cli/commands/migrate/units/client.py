@@ -11,24 +11,26 @@ from cli.api.client import Api
 from cli.commands.agent.consul import config_messages
 from cli.commands.migrate.early_join import join_early
 from cli.commands.migrate.programs import Side, leave
-from cli.commands.migrate.units import lictor_host, stand_ins
-from cli.commands.migrate.units.consul_host import ConsulHost, find_consul, require_consul, require_package
-from cli.commands.migrate.units.lictor_host import AGENT_FLAGS, AGENT_SERVICE, CONFIG_DIR, FILES
-from cli.commands.migrate.units.record import ETC, Record, read_record, save_record
+from cli.commands.migrate.units import lictor_host
+from cli.commands.migrate.units.consul_host import ConsulHost, api_of, find_consul, require_consul, require_package
 from cli.commands.migrate.units.rpc_status import RpcStatus
 from cli.commands.migrate.units.settings import PORT_OFFSET
 from cli.commands.setup.services import sidecar_units
-from cli.commands.setup.tokens import issue_token, valid_host_token
+from cli.commands.setup.tokens import valid_host_token
 from cli.errors import CliError, Rejected, UserFacingError
 from cli.terminal.agent_flags import SUFFIXES
 from cli.terminal.input.files import files_in, read_bytes
 from cli.terminal.output import note, one_line
+from node.api.client.issued_tokens import issue_token
 from node.host.directory import DATA_DIR
 from node.host.files import remove
 from node.host.host_tokens import DNS, save_tokens
 from node.host.units import AGENT_UNIT, Systemd, Unit
 from node.host.users import as_owner
 from node.migration.clusters import wait_for
+from node.migration.units import lictor_units, stand_ins
+from node.migration.units.lictor_units import AGENT_FLAGS, AGENT_SERVICE, CONFIG_DIR, FILES
+from node.migration.units.record import ETC, Record, read_record, save_record
 from node.security.tls.certificates import host_id_of_file
 from node.security.tls.contexts import TlsFiles
 from raftstate.model.rows.catalog import KIND_CONNECT_PROXY
@@ -48,7 +50,7 @@ class ClientUnits:
     def __init__(self, token: str, timeout_s: float) -> None:
         require_package()
         lictor_host.require_unused()
-        lictor_host.inherit_trust()
+        lictor_units.inherit_trust()
         self._timeout_s = timeout_s
         saved = read_record()
         self._host = require_consul() if saved is None else self._unless_moving(saved)
@@ -60,7 +62,7 @@ class ClientUnits:
             )
         self._record = record
         self.consul_dir = Path(record.data_dir)
-        self.agent = record.local_api.api(token)
+        self.agent = api_of(record.local_api, token)
         self.cluster = RpcStatus(FILES, record.node, token)
 
     @staticmethod
@@ -72,7 +74,7 @@ class ClientUnits:
         if self._host is None:
             return
         yield f"{AGENT_UNIT} replaces {self._record.unit}, and reads copies of its files: edit those, in {CONFIG_DIR}"
-        for unit, replacement in lictor_host.sidecar_replacements(self._record).items():
+        for unit, replacement in lictor_units.sidecar_replacements(self._record).items():
             yield f"{replacement} replaces {unit}"
         yield from map(one_line, config_messages({}, list(self._as_reported(self._host).warnings())))
 
@@ -94,7 +96,7 @@ class ClientUnits:
         host = self._as_reported(self._host or require_consul())
         save_record(self._record)
         lictor_host.install(host)
-        lictor_host.set_agent_flags(AGENT_FLAGS)
+        lictor_units.set_agent_flags(AGENT_FLAGS)
         flags = [*AGENT_FLAGS, *self._join_flags()]
         try:
             join_early(flags, DATA_DIR, self._timeout_s)
@@ -157,7 +159,7 @@ class ClientUnits:
             leave(self.agent)
             Systemd().stop(Unit(AGENT_UNIT))
             return
-        stand_ins.install(lictor_host.sidecar_replacements(self._record) | {self._record.unit: AGENT_SERVICE})
+        stand_ins.install(lictor_units.sidecar_replacements(self._record) | {self._record.unit: AGENT_SERVICE})
         stand_ins.kill(*self._record.sidecar_units.values())
         leave(self.agent)
         stand_ins.kill(self._record.unit)
@@ -166,7 +168,7 @@ class ClientUnits:
         if side is Side.LICTOR:
             lictor_host.adopt_registrations(self._record)
             lictor_host.mark_as_set_up(self._record)
-            lictor_host.start_units(self._record)
+            lictor_units.start_units(self._record)
             return
         with as_owner(DATA_DIR):
             remove(FILES.api_address)

@@ -9,12 +9,12 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from cli.api.client import Api
 from cli.commands.agent.command import commands as agent_commands
 from cli.commands.agent.consul import config_files, configuration
 from cli.commands.agent.watches import parse_watches
 from cli.commands.migrate.units import scripts, settings
 from cli.commands.migrate.units.discovery import MANUAL_ADVICE, Sidecar, agent_among, consul_programs, sidecars_among
-from cli.commands.migrate.units.record import Endpoint, Record
 from cli.commands.migrate.units.settings import Config
 from cli.errors import CliError
 from cli.terminal.agent_flags import list_settings, override_settings
@@ -32,6 +32,7 @@ from node.host.directory import DATA_DIR
 from node.host.units import Systemd, supervisor_of
 from node.host.users import User
 from node.migration.consul_files import read_consul_registrations
+from node.migration.units.record import Endpoint, Record
 from raftstate.model.values.address import host_port
 from raftstate.model.values.input_warnings import lenient
 
@@ -140,6 +141,11 @@ class ConsulHost:
             tuple(filter(None, ports)),
             sidecar_units,
         )
+
+
+def api_of(endpoint: Endpoint, token: str) -> Api:
+    """Return a client of an agent's API."""
+    return Api(endpoint.address, token=token, tls=endpoint.tls, unreachable_advice="Check that the agent is running")
 
 
 def require_package() -> None:

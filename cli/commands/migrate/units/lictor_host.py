@@ -1,4 +1,4 @@
-"""Installs the files of the Lictor agent that replaces this host's Consul agent, and swaps the units.
+"""Installs the files of the Lictor agent that replaces this host's Consul agent.
 
 Every function can be repeated, and raises UserFacingError or NodeError.
 """
@@ -6,15 +6,14 @@ Every function can be repeated, and raises UserFacingError or NodeError.
 from __future__ import annotations
 
 import json
-import os
 import shutil
-from collections.abc import Sequence
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from cli.commands.agent.consul import configuration
-from cli.commands.migrate.units import settings, stand_ins
-from cli.commands.migrate.units.consul_host import ConsulHost
-from cli.commands.migrate.units.record import ETC, Record, read_record
+from cli.commands.migrate.units import settings
+from cli.commands.migrate.units.consul_host import ConsulHost, find_consul
 from cli.errors import CliError
 from cli.terminal.flags import Args
 from cli.terminal.input.files import files_in, read_bytes
@@ -22,24 +21,19 @@ from cli.terminal.output import note
 from node.config.consul.merge import merge
 from node.config.consul.this_host import this_host
 from node.config.consul.translate import translate
-from node.config.trusted_network import VARIABLE as TRUST_VARIABLE
-from node.config.trusted_network import trusts_network
-from node.host.directory import DATA_DIR, HostDirectory, StateDirectory
-from node.host.files import remove, update_private, write_private, write_public
+from node.host.directory import DATA_DIR, StateDirectory
+from node.host.files import remove, update_private, write_private
 from node.host.host_tokens import instance_token, save_tokens
 from node.host.systemctl import systemctl
-from node.host.units import AGENT_UNIT, DEFAULTS_FILE, sidecar_unit_name
+from node.host.units import AGENT_UNIT
 from node.host.users import as_owner
 from node.migration.adoption import MARKER, save_adopted
 from node.migration.consul_files import read_consul_registrations
+from node.migration.units.lictor_units import CONFIG_DIR, FILES, OVERRIDES_FILE
+from node.migration.units.record import ETC, Record, read_record, save_record
 from raftstate.model.values.input_warnings import lenient
 
-CONFIG_DIR = ETC / "agent.d"
-OVERRIDES_FILE = ETC / "overrides.json"
 LINKS = ETC / "credentials"
-AGENT_FLAGS = ("-config-dir", str(CONFIG_DIR), "-config-file", str(OVERRIDES_FILE))
-AGENT_SERVICE = f"{AGENT_UNIT}.service"
-FILES = HostDirectory(DATA_DIR)
 _PERSISTED_TOKENS = "acl-tokens.json"
 
 
@@ -75,6 +69,23 @@ def install(host: ConsulHost) -> None:
         save_tokens(DATA_DIR, {instance_token(sidecar.instance): sidecar.token for sidecar in host.sidecars})
 
 
+def copy_again(saved: Record) -> Record:
+    """Copy the configuration of Consul's server, if it runs. Return the record that then applies."""
+    host = find_consul()
+    if host is None:
+        return saved
+    host = host.with_overrides(saved.server_overrides)
+    record = replace(
+        host.record(),
+        consul_servers=saved.consul_servers,
+        server_overrides=saved.server_overrides,
+        beside_flags=saved.beside_flags,
+    )
+    install(host)
+    save_record(record)
+    return record
+
+
 def _read_credential(path: Path) -> bytes:
     files = files_in(path, ()) if path.is_dir() else [path]
     return b"\n".join(read_bytes(str(file)) for file in files)
@@ -101,23 +112,6 @@ def write_for_agent(path: Path, content: bytes) -> None:
     path.chmod(0o640)
 
 
-def set_agent_flags(flags: Sequence[str]) -> None:
-    """Give the agent's unit these arguments, and the trust in the network that this command has."""
-    values = {"AGENT_OPTIONS": " ".join(flags)} | ({TRUST_VARIABLE: "1"} if trusts_network() else {})
-    before = DEFAULTS_FILE.read_text().splitlines() if DEFAULTS_FILE.exists() else []
-    lines = [line for line in before if line.strip().partition("=")[0] not in values]
-    lines += [f'{name}="{value}"' for name, value in values.items()]
-    write_public(DEFAULTS_FILE, "\n".join((*lines, "")).encode())
-
-
-def inherit_trust() -> None:
-    """Trust the network in this process if the agent's unit does."""
-    lines = DEFAULTS_FILE.read_text().splitlines() if DEFAULTS_FILE.exists() else []
-    for name, _, value in (line.strip().partition("=") for line in lines):
-        if name == TRUST_VARIABLE:
-            os.environ.setdefault(name, value.strip("\"'"))
-
-
 def mark_as_set_up(record: Record) -> None:
     """Make the agent serve the host socket, and this host's commands use it, as after ``lictor setup``."""
     is_plain = record.local_api.address.startswith("http://")
@@ -141,19 +135,3 @@ def adopt_registrations(record: Record) -> None:
     with as_owner(DATA_DIR):
         remove(StateDirectory(state_dir).configured)  # without it, the agent also adopts Consul's persisted tokens
         save_adopted(saved, DATA_DIR, state_dir, agent)
-
-
-def sidecar_replacements(record: Record) -> dict[str, str]:
-    """Return the unit that replaces each of Consul's sidecar units."""
-    names = {unit: sidecar_unit_name(instance) for instance, unit in record.sidecar_units.items()}
-    return {unit: f"{name.removesuffix('.service')}.service" for unit, name in names.items()}
-
-
-def start_units(record: Record) -> None:
-    """Start Lictor's agent and sidecars, now and at each boot."""
-    sidecars = sidecar_replacements(record).values()
-    systemctl("start", AGENT_UNIT)
-    systemctl("enable", "--", AGENT_UNIT, *sidecars)
-    for unit in sidecars:
-        systemctl("start", "--no-block", "--", unit)
-    stand_ins.activate(*record.units)

@@ -8,18 +8,8 @@ from pathlib import Path
 from cli.commands.migrate import finish as finishing
 from cli.commands.migrate.link import link
 from cli.commands.migrate.mirror import delegate
-from cli.commands.migrate.units import lictor_host, shared_token
-from cli.commands.migrate.units.consul_host import require_consul, require_package
-from cli.commands.migrate.units.record import Record, read_record
-from cli.commands.migrate.units.server import (
-    BESIDE_FILE,
-    FOLLOWER_UNIT,
-    Peer,
-    missing_peers,
-    own_api,
-    shared_secret,
-    start_beside,
-)
+from cli.commands.migrate.units.consul_host import api_of, require_consul, require_package
+from cli.commands.migrate.units.server import Peer, missing_peers, start_beside
 from cli.commands.setup.backups import ensure_recovery
 from cli.errors import CliError, Rejected, UserFacingError
 from cli.terminal.output import echo, note
@@ -29,6 +19,9 @@ from node.host.units import AGENT_UNIT
 from node.host.users import as_owner
 from node.migration.clusters import Consul, Lictor, wait_for
 from node.migration.conclusion import EXIT_WAIT_S
+from node.migration.units import lictor_units, shared_token
+from node.migration.units.lictor_units import BESIDE_FILE, FOLLOWER_UNIT, own_api, shared_secret
+from node.migration.units.record import Record, read_record
 from raftstate.model.rows.catalog import PASSING, SERF_HEALTH
 from raftstate.model.rows.migration import Phase, copy_name
 
@@ -49,13 +42,13 @@ def server_record() -> Record:
 def clusters_of(record: Record) -> tuple[Consul, Lictor]:
     """Return both sides, with the token that is valid on both."""
     api = own_api()
-    return Consul([endpoint.api(api.token) for endpoint in record.consul_servers]), Lictor(api)
+    return Consul([api_of(endpoint, api.token) for endpoint in record.consul_servers]), Lictor(api)
 
 
 def start(token: str) -> None:
     """Start this host's server, and the migration once all servers run."""
     require_package()
-    lictor_host.inherit_trust()
+    lictor_units.inherit_trust()
     if (saved := read_record()) is not None and saved.is_handed_over:
         if BESIDE_FILE.exists():
             raise CliError(f"this host has yet to take over from Consul: see journalctl -u {FOLLOWER_UNIT}")

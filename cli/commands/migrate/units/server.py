@@ -9,29 +9,26 @@ from msgspec.structs import replace
 
 from cli.api.client import Api
 from cli.commands.agent.consul import config_messages
-from cli.commands.migrate import connection_hold
 from cli.commands.migrate.check import has_mesh
-from cli.commands.migrate.units import lictor_host, settings, shared_token
-from cli.commands.migrate.units.consul_host import ConsulHost
-from cli.commands.migrate.units.record import ETC, Endpoint, Record, save_record
+from cli.commands.migrate.units import lictor_host, settings
+from cli.commands.migrate.units.consul_host import ConsulHost, api_of
 from cli.commands.migrate.units.settings import PORT_OFFSET
 from cli.errors import CliError, UserFacingError
 from cli.terminal.output import note, one_line
 from node.api.client.tls_settings import TlsSettings
-from node.config.consul.parsed_config import classify_keys
 from node.config.settings import is_loopback
 from node.host.addresses import connection_error
 from node.host.directory import DATA_DIR
-from node.host.files import read_json_file
-from node.host.host_tokens import MANAGEMENT, read_token, save_tokens
+from node.host.host_tokens import MANAGEMENT, save_tokens
 from node.host.systemctl import systemctl
 from node.host.units import AGENT_UNIT
 from node.host.users import as_owner
+from node.migration.units import connection_hold, lictor_units, shared_token
+from node.migration.units.lictor_units import BESIDE_FILE, FOLLOWER_UNIT
+from node.migration.units.record import Endpoint, Record, save_record
 from raftstate.model.rows.acl import MANAGEMENT_ID
 from raftstate.model.values.address import host_port, split_host_port
 
-FOLLOWER_UNIT = "lictor-migrate"
-BESIDE_FILE = ETC / "beside-consul.json"
 PROBE_S = 2.0
 PROBE_ROUNDS = 3
 
@@ -43,18 +40,6 @@ class Peer(NamedTuple):
     address: str
     rpc_port: int
     join_port: int
-
-
-def own_api() -> Api:
-    """Return this host's server, with the host's management token."""
-    with as_owner(DATA_DIR):
-        return Api(f"unix://{lictor_host.FILES.socket}", token=read_token(DATA_DIR, MANAGEMENT))
-
-
-def shared_secret() -> str:
-    """Return the secret of the `shared_token`, until this host has taken over; empty without ACLs."""
-    config = read_json_file(BESIDE_FILE, settings.Config) or {}
-    return classify_keys(config).text("acl.tokens.initial_management")
 
 
 def _server_overrides(host: ConsulHost, consul: Api, node: str) -> settings.Config:
@@ -72,7 +57,7 @@ def start_beside(host: ConsulHost, token: str) -> tuple[Record, list[Peer]]:
             "this host runs a client agent: run lictor migrate start on the servers, then migrate host here"
         )
     lictor_host.require_unused()
-    consul = host.local_api().api(token or host.parsed.text("acl.tokens.initial_management"))
+    consul = api_of(host.local_api(), token or host.parsed.text("acl.tokens.initial_management"))
     has_acls = host.parsed.boolean("acl.enabled")
     if has_acls:
         _require_management(consul)
@@ -111,7 +96,7 @@ def _start_units(host: ConsulHost, record: Record, peers: list[Peer], secret: st
     before = BESIDE_FILE.read_bytes() if BESIDE_FILE.exists() else b""
     config = settings.beside_consul(host.lictor_config, peers[0].join_port, addresses, secret)
     lictor_host.write_config(BESIDE_FILE, config)
-    lictor_host.set_agent_flags(record.beside_flags)
+    lictor_units.set_agent_flags(record.beside_flags)
     if BESIDE_FILE.read_bytes() != before:
         systemctl("try-restart", AGENT_UNIT)
     systemctl("enable", "--now", AGENT_UNIT, FOLLOWER_UNIT)
@@ -141,7 +126,7 @@ def _endpoints(host: ConsulHost, consul: Api, peers: list[Peer]) -> tuple[Endpoi
         endpoints = tuple(Endpoint(f"{scheme}://{host_port(peer.address, port)}", tls) for peer in peers)
         try:
             for endpoint in endpoints:
-                endpoint.api(consul.token).raft.leader().send()
+                api_of(endpoint, consul.token).raft.leader().send()
         except UserFacingError as error:
             problem = problem or one_line(error)
         else:

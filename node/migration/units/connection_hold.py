@@ -7,7 +7,7 @@ from collections.abc import Collection
 
 import psutil
 
-from cli.errors import CliError
+from node.migration.errors import MigrationError
 from proxy.redirect import nft
 
 _TABLE = "inet lictor_migrate"
@@ -23,7 +23,7 @@ def listening_ports() -> set[int]:
 
 
 def require_permission(ports: Collection[int], advice: str = _NO_HOLD) -> None:
-    """Raise CliError if this process cannot hold these ports. The hold of an interrupted move stays."""
+    """Raise MigrationError if this process cannot hold these ports. The hold of an interrupted move stays."""
     if ports:
         _load(f"add table {_TABLE}", advice=advice)
 
@@ -61,6 +61,6 @@ def _load(*statements: str, advice: str = _NO_HOLD) -> None:
     try:
         nft.load("; ".join(statements))
     except nft.NotInstalled:
-        raise CliError(f"holding connections needs nft: install nftables. {advice}") from None
+        raise MigrationError(f"holding connections needs nft: install nftables. {advice}") from None
     except nft.RedirectError as error:
-        raise CliError(f"cannot hold connections: {error}. {advice}") from None
+        raise MigrationError(f"cannot hold connections: {error}. {advice}") from None

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from cli.api.client import Api
+from node.api.client.client import ApiClient
 from node.api.client.tls_settings import TlsSettings
 from node.host.files import read_json_file, write_private
 from node.host.users import User
@@ -25,9 +25,11 @@ class Endpoint(msgspec.Struct, frozen=True):
     address: str
     tls: TlsSettings = TlsSettings()
 
-    def api(self, token: str) -> Api:
+    def api(self, token: str) -> ApiClient:
         """Return a client."""
-        return Api(self.address, token=token, tls=self.tls, unreachable_advice="Check that the agent is running")
+        return ApiClient(
+            self.address, token=token, tls=self.tls, unreachable_advice="Check that the agent is running"
+        )
 
 
 class Record(msgspec.Struct, frozen=True):

@@ -11,11 +11,11 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from cli.errors import UserFacingError
 from node.host.files import remove, write_public
 from node.host.systemctl import systemctl
 from node.migration.clusters import wait_for
 from node.migration.conclusion import EXIT_WAIT_S
+from raftstate.user_errors import UserFacingError
 
 UNITS = Path("/etc/systemd/system")
 _ALONE = "--job-mode=ignore-dependencies"

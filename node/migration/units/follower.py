@@ -7,28 +7,34 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
+from typing import Protocol
 
 from msgspec.structs import replace
 
-from cli.commands.migrate import connection_hold
-from cli.commands.migrate.units import lictor_host, shared_token, stand_ins
-from cli.commands.migrate.units.consul_host import find_consul
-from cli.commands.migrate.units.duties import Duty, duty_of
-from cli.commands.migrate.units.lictor_host import AGENT_FLAGS, AGENT_SERVICE
-from cli.commands.migrate.units.record import Record, read_record, save_record
-from cli.commands.migrate.units.server import BESIDE_FILE, FOLLOWER_UNIT, own_api, shared_secret
-from cli.commands.setup.tokens import create_management_token
-from cli.errors import CliError, PermanentError, UserFacingError
-from cli.terminal.output import note, one_line
+from node.api.client.issued_tokens import create_management_token
 from node.errors import NodeError
 from node.host.directory import DATA_DIR
 from node.host.files import remove
 from node.host.systemctl import systemctl
 from node.host.units import AGENT_UNIT, BACKUP_UNIT, Systemd, Unit
 from node.migration.clusters import Lictor, wait_for
+from node.migration.errors import MigrationError, TakeOverFailed
 from node.migration.handover import DRAIN_S
+from node.migration.units import connection_hold, lictor_units, shared_token, stand_ins
+from node.migration.units.duties import Duty, duty_of
+from node.migration.units.lictor_units import (
+    AGENT_FLAGS,
+    AGENT_SERVICE,
+    BESIDE_FILE,
+    FOLLOWER_UNIT,
+    own_api,
+    shared_secret,
+)
+from node.migration.units.record import Record, read_record, save_record
+from proxy.logs.console import note, one_line
 from raftstate.model.rows.migration import Stage, copy_name
 from raftstate.state.commands import AdvanceHandover
+from raftstate.user_errors import UserFacingError
 
 IDLE_POLL_S = DRAIN_S / 2
 HANDOVER_POLL_S = 0.05
@@ -36,21 +42,32 @@ HOLD_S_MAX = 300.0
 SYNC_WAIT_S = 60.0
 
 
+class ConsulFiles(Protocol):
+    """The steps that read Consul's flags and files as ``lictor agent`` does."""
+
+    def copy_again(self, saved: Record) -> Record:
+        """Copy the configuration of Consul's agent, if it runs. Return the record that then applies."""
+
+    def adopt_registrations(self, record: Record) -> None:
+        """Give Lictor's agent what was registered through the API of Consul's."""
+
+
 class Follower:
     """Every step can be repeated, so a restart of this process or of its host loses nothing."""
 
-    def __init__(self, record: Record) -> None:
+    def __init__(self, record: Record, files: ConsulFiles) -> None:
         self._record = record
+        self._files = files
         self._done: Duty | None = None
         self._is_prepared = False
         self._last_error = ""
 
     def run(self) -> None:
-        """Return once this host has taken over from Consul. Raises PermanentError if its agent rejects that."""
+        """Return once this host has taken over from Consul. Raises TakeOverFailed if its agent rejects that."""
         while self._done is not Duty.TAKE_OVER:
             try:
                 self._step()
-            except PermanentError:
+            except TakeOverFailed:
                 raise
             except (UserFacingError, NodeError) as error:
                 if str(error) != self._last_error:
@@ -103,23 +120,15 @@ class Follower:
         if self._is_prepared:
             return
         saved = read_record() or self._record  # `migrate start` may have been repeated
-        if not stand_ins.is_replaced(saved.unit) and (host := find_consul()) is not None:
-            host = host.with_overrides(saved.server_overrides)
-            saved = replace(
-                host.record(),
-                consul_servers=saved.consul_servers,
-                server_overrides=saved.server_overrides,
-                beside_flags=saved.beside_flags,
-            )
-            lictor_host.install(host)
-            save_record(saved)
+        if not stand_ins.is_replaced(saved.unit):
+            saved = self._files.copy_again(saved)
         self._record = saved
         self._is_prepared = True
 
     def _require_hold(self, previous: Duty | None) -> None:
         """After a reboot, Consul may have acknowledged writes that nobody saw. The leader then cancels."""
         if previous is not Duty.HOLD_CLIENTS and not stand_ins.is_replaced(self._record.unit):
-            raise CliError("Consul is not stopped, because this host was not ready during the pause")
+            raise MigrationError("Consul is not stopped, because this host was not ready during the pause")
 
     def _stop_consul(self) -> None:
         # If it left the cluster instead, its sessions would end, and a cancellation could not bring it back.
@@ -139,9 +148,9 @@ class Follower:
         if not self._has_consuls_ports():
             self._restart_with_consuls_ports()
         connection_hold.release(self._record.api_ports)
-        stand_ins.install(lictor_host.sidecar_replacements(self._record))
+        stand_ins.install(lictor_units.sidecar_replacements(self._record))
         stand_ins.kill(*self._record.sidecar_units.values())
-        lictor_host.start_units(self._record)
+        lictor_units.start_units(self._record)
         self._replace_shared_token()
         Systemd().start(Unit(BACKUP_UNIT))
         self._remove_copy()
@@ -157,15 +166,15 @@ class Follower:
             systemctl("kill", "--signal=SIGKILL", AGENT_UNIT)
         systemctl("stop", AGENT_UNIT)
         try:
-            lictor_host.adopt_registrations(self._record)
-            lictor_host.set_agent_flags(AGENT_FLAGS)
+            self._files.adopt_registrations(self._record)
+            lictor_units.set_agent_flags(AGENT_FLAGS)
             systemctl("start", AGENT_UNIT)
         except (UserFacingError, NodeError) as error:
-            lictor_host.set_agent_flags(self._record.beside_flags)  # the cluster needs this server's vote
+            lictor_units.set_agent_flags(self._record.beside_flags)  # the cluster needs this server's vote
             systemctl("restart", "--no-block", AGENT_UNIT)
             connection_hold.release(self._record.api_ports)
-            raise PermanentError(
-                f"the agent does not start with {lictor_host.CONFIG_DIR}, so it runs without Consul's ports: "
+            raise TakeOverFailed(
+                f"the agent does not start with {lictor_units.CONFIG_DIR}, so it runs without Consul's ports: "
                 f"{error}. See journalctl -u {AGENT_UNIT}, correct that, and run: systemctl start {FOLLOWER_UNIT}"
             ) from None
 

@@ -1,0 +1,76 @@
+"""The package's units on a host that migrates: their files, their arguments and their start.
+
+Every function can be repeated, and raises UserFacingError or NodeError.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from typing import Any
+
+from node.api.client.client import ApiClient
+from node.config.consul.parsed_config import classify_keys
+from node.config.trusted_network import VARIABLE as TRUST_VARIABLE
+from node.config.trusted_network import trusts_network
+from node.host.directory import DATA_DIR, HostDirectory
+from node.host.files import read_json_file, write_public
+from node.host.host_tokens import MANAGEMENT, read_token
+from node.host.systemctl import systemctl
+from node.host.units import AGENT_UNIT, DEFAULTS_FILE, sidecar_unit_name
+from node.host.users import as_owner
+from node.migration.units import stand_ins
+from node.migration.units.record import ETC, Record
+
+CONFIG_DIR = ETC / "agent.d"
+OVERRIDES_FILE = ETC / "overrides.json"
+AGENT_FLAGS = ("-config-dir", str(CONFIG_DIR), "-config-file", str(OVERRIDES_FILE))
+AGENT_SERVICE = f"{AGENT_UNIT}.service"
+FILES = HostDirectory(DATA_DIR)
+FOLLOWER_UNIT = "lictor-migrate"
+BESIDE_FILE = ETC / "beside-consul.json"
+
+
+def set_agent_flags(flags: Sequence[str]) -> None:
+    """Give the agent's unit these arguments, and the trust in the network that this command has."""
+    values = {"AGENT_OPTIONS": " ".join(flags)} | ({TRUST_VARIABLE: "1"} if trusts_network() else {})
+    before = DEFAULTS_FILE.read_text().splitlines() if DEFAULTS_FILE.exists() else []
+    lines = [line for line in before if line.strip().partition("=")[0] not in values]
+    lines += [f'{name}="{value}"' for name, value in values.items()]
+    write_public(DEFAULTS_FILE, "\n".join((*lines, "")).encode())
+
+
+def inherit_trust() -> None:
+    """Trust the network in this process if the agent's unit does."""
+    lines = DEFAULTS_FILE.read_text().splitlines() if DEFAULTS_FILE.exists() else []
+    for name, _, value in (line.strip().partition("=") for line in lines):
+        if name == TRUST_VARIABLE:
+            os.environ.setdefault(name, value.strip("\"'"))
+
+
+def sidecar_replacements(record: Record) -> dict[str, str]:
+    """Return the unit that replaces each of Consul's sidecar units."""
+    names = {unit: sidecar_unit_name(instance) for instance, unit in record.sidecar_units.items()}
+    return {unit: f"{name.removesuffix('.service')}.service" for unit, name in names.items()}
+
+
+def start_units(record: Record) -> None:
+    """Start Lictor's agent and sidecars, now and at each boot."""
+    sidecars = sidecar_replacements(record).values()
+    systemctl("start", AGENT_UNIT)
+    systemctl("enable", "--", AGENT_UNIT, *sidecars)
+    for unit in sidecars:
+        systemctl("start", "--no-block", "--", unit)
+    stand_ins.activate(*record.units)
+
+
+def own_api() -> ApiClient:
+    """Return this host's server, with the host's management token."""
+    with as_owner(DATA_DIR):
+        return ApiClient(f"unix://{FILES.socket}", token=read_token(DATA_DIR, MANAGEMENT))
+
+
+def shared_secret() -> str:
+    """Return the secret of the `shared_token`, until this host has taken over; empty without ACLs."""
+    config = read_json_file(BESIDE_FILE, dict[str, Any]) or {}
+    return classify_keys(config).text("acl.tokens.initial_management")
