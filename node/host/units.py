@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import math
 import os
 import shlex
 import shutil
@@ -19,6 +20,7 @@ from node.host.errors import HostError
 from node.host.installation import LICTOR
 from node.host.systemctl import run_systemctl
 from node.host.users import User, as_owner
+from node.waiting import polls, wait_until
 from raftstate.user_errors import UserFacingError
 
 DEFAULTS_FILE = Path("/etc/default/lictor")
@@ -27,7 +29,6 @@ BACKUP_UNIT = "lictor-backup"
 RETRY_S = 10.0
 READY_S = 60.0
 STOP_S = 40.0
-POLL_S = 0.1
 LOG_LINES = 5
 
 
@@ -140,11 +141,8 @@ class Background:
                 raise HostError(f"{pid_file.name} has no process ID")
             with as_owner(self._directory):
                 os.kill(int(pid), signal.SIGTERM)
-            deadline = time.monotonic() + STOP_S
-            while not _try_lock(pid_file):
-                if time.monotonic() > deadline:
-                    raise HostError(f"{unit.name} (process {pid}) does not stop. See {self.log_of(unit)}")
-                time.sleep(POLL_S)
+            if not wait_until(lambda: _try_lock(pid_file), STOP_S, what=f"{unit.name} to stop"):
+                raise HostError(f"{unit.name} (process {pid}) does not stop. See {self.log_of(unit)}")
 
     def failure(self, unit: Unit) -> str:
         """Return the end of a process's log if it has exited; empty while it runs."""
@@ -195,7 +193,7 @@ def await_ready(supervisor: Supervisor, unit: Unit, problem: Callable[[], str]) 
     """
     deadline = time.monotonic() + READY_S
     retried_at = 0.0
-    while True:
+    for _ in polls(math.inf, what=unit.name):
         has_failed = False
         failure = supervisor.failure(unit)  # first, because `problem` may know the cause
         try:
@@ -215,7 +213,6 @@ def await_ready(supervisor: Supervisor, unit: Unit, problem: Callable[[], str]) 
             retried_at = time.monotonic() + RETRY_S
         if time.monotonic() > (retried_at or deadline):
             raise HostError(f"{unit.name} is not ready: {text}. See {supervisor.log_of(unit)}")
-        time.sleep(POLL_S)
 
 
 def configure_agent_unit(arguments: tuple[str, ...], default: tuple[str, ...]) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 import uuid
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
@@ -23,6 +22,7 @@ from node.backend.protocol.migration_rpcs import (
 )
 from node.host.addresses import connection_error
 from node.migration.errors import MigrationError
+from node.waiting import polls
 from raftstate.model.rows.migration import MIRROR_HEADER, ConsulServers, Migration, WholeNode
 from raftstate.model.values import pem
 from raftstate.model.wire import to_msgpack
@@ -32,24 +32,20 @@ from raftstate.user_errors import UserFacingError
 ROUTES.load_subjects()
 
 
-POLL_S = 0.1
 MIRROR_WAIT_S = 60.0
 _CLOSED_ADVICE = f"if this host has many watches of keys, {CONNECTION_LIMIT_ADVICE}"
 
 
 def wait_for(obstacle: Callable[[], str], timeout_s: float) -> None:
     """Poll until a function returns no obstacle. Raises MigrationError with the last one."""
-    deadline = time.monotonic() + timeout_s
-    while True:
+    for _ in polls(timeout_s, what="the migration's next step"):
         try:
             text = obstacle()
         except UserFacingError as error:
             text = str(error)
         if not text:
             return
-        if time.monotonic() > deadline:
-            raise MigrationError(f"timed out after {timeout_s:g} s: {text}")
-        time.sleep(POLL_S)
+    raise MigrationError(f"timed out after {timeout_s:g} s: {text}")
 
 
 class Consul:

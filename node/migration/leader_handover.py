@@ -6,12 +6,13 @@ import time
 from contextlib import closing, suppress
 
 from node.backend.protocol.migration_rpcs import MigrationStatus
-from node.migration.clusters import POLL_S, Consul, Lictor
+from node.migration.clusters import Consul, Lictor
 from node.migration.conclusion import Decision, decide
 from node.migration.errors import MigrationError
 from node.migration.handover import loaded, require_only_servers
 from node.migration.late_writes import LateWrites
 from node.migration.mirror.settings import all_settings_paths
+from node.waiting import POLL_S
 from proxy.logs.console import note, one_line
 from raftstate.model.rows.migration import Handover, Stage
 from raftstate.state.commands import AdvanceHandover, EndMigration

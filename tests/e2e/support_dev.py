@@ -9,7 +9,8 @@ import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from cli.commands.demo.stage import is_listening, wait_until
+from cli.commands.demo.stage import is_listening
+from node.waiting import wait_until
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 from tests.support.teardown import ask_to_stop

@@ -18,12 +18,13 @@ from typing import Any
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import DemoRunner, wait_until
+from cli.commands.demo.stage import DemoRunner
 from cli.errors import Rejected, UserFacingError
 from cli.local.cluster.layout import Layout
 from cli.local.cluster.ports import free_ports
 from cli.local.cluster.processes import PAUSED
 from cli.local.cluster.supervisor import NodeStatus, Supervisor
+from node.waiting import wait_until
 from tests.support.ports import cluster_offset
 from tests.support.promises import PATIENCE_S
 from tests.support.teardown import ask_to_stop

@@ -11,7 +11,7 @@ import ssl
 import threading
 import time
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh
 from tests.e2e.support_envoy import (
     GREETING,

@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
 from node.processes.sidecar.ready_line import READY
+from node.waiting import wait_until
 from tests.e2e.support_dev import LICTOR as COMMAND
 from tests.e2e.support_dev import dev_agent, running
 from tests.e2e.support_envoy import ENVOY, LICTOR, TIMEOUT_S, echo

@@ -22,9 +22,9 @@ import pytest
 from consul.exceptions import ACLPermissionDenied
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
 from node.config.file import parse_config
 from node.security.tls import certificates as pki
+from node.waiting import wait_until
 from tests.e2e.support_e2e import ROOT, need, running
 from tests.e2e.support_foreign import npm_home
 from tests.support.ports import free_ports

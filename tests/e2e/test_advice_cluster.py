@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh, running
 from tests.e2e.support_envoy import ENVOY, register_sidecar, stand
 from tests.support.advice import Advice, command_name, commands_in

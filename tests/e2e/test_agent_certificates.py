@@ -18,7 +18,6 @@ from typing import Any
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
 from cli.main import main
 from node.backend.rpc.join import join
 from node.config.trusted_network import VARIABLE
@@ -29,6 +28,7 @@ from node.security.tls.certificates import certificate_pem
 from node.security.tls.join_tokens import create_token, parse_token
 from node.security.tls.node_ca import NeedsJoinKey, NodeCa
 from node.security.tls.shared_ca import derive_shared_ca
+from node.waiting import wait_until
 from raftstate.model.rows.cluster_keys import NODE_CA_KEY
 from tests.e2e.test_agent_encrypt import KEYS, accepts_writes, agent, has_members
 from tests.support.ports import free_ports

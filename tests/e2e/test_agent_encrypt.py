@@ -18,9 +18,9 @@ from pathlib import Path
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
 from cli.errors import UserFacingError
 from cli.main import main
+from node.waiting import wait_until
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 

@@ -7,7 +7,8 @@ import sys
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import app, is_listening, wait_until
+from cli.commands.demo.stage import app, is_listening
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh, a_free_port, running
 from tests.support.promises import PATIENCE_S
 

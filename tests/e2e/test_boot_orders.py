@@ -19,7 +19,6 @@ import msgspec
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
 from node.agent.proxy_config.cache.saved_view import ViewFile
 from node.agent.proxy_config.cache.sidecars import SidecarFile
 from node.agent.proxy_config.cache.tokens import TokenFile
@@ -27,6 +26,7 @@ from node.backend.state_reads.views import canonical
 from node.config.file import parse_config
 from node.processes.sidecar.startup import RetryingApi
 from node.security.tls import certificates as pki
+from node.waiting import wait_until
 from tests.e2e.support_e2e import ROOT, running
 from tests.e2e.support_envoy import need_envoy
 from tests.support.apps import QuietHandler, serving_http

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from tests.e2e.support_envoy import ENVOY, GREETING, LICTOR, TIMEOUT_S, Line, call, need_envoy
 from tests.e2e.support_scenarios import (
     PROXIES,

@@ -11,8 +11,8 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
 from cli.local.cluster.ports import free_ports
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh, running
 from tests.e2e.support_envoy import ENVOY, LICTOR, allow, stand, upstream
 from tests.support.apps import serving_http

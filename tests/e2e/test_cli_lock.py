@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh
 from tests.e2e.support_foreign import Lines, leader_killed
 from tests.support.promises import PATIENCE_S

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
 from cli.errors import UserFacingError
+from node.waiting import wait_until
 from tests.e2e.test_agent_encrypt import agent, has_members
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S

@@ -22,10 +22,10 @@ from typing import Any
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
 from cli.main import main
 from node.security.tls.contexts import ALPN_JOIN
 from node.version import CONSUL_VERSION
+from node.waiting import wait_until
 from tests.e2e.support_dev import LICTOR, running
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S

@@ -16,10 +16,10 @@ import psutil
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
 from cli.local.cluster.layout import Plan
 from cli.local.cluster.ports import free_ports
 from node.host.installation import LICTOR
+from node.waiting import wait_until
 from tests.e2e.support_e2e import ROOT, running
 from tests.support.isolation import is_isolated
 from tests.support.ports import cluster_offset

@@ -9,8 +9,8 @@ import uuid
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
 from cli.errors import Rejected, UserFacingError
+from node.waiting import wait_until
 from tests.e2e.support_dev import LICTOR, running
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh, running
 from tests.e2e.support_envoy import ENVOY, LICTOR, TIMEOUT_S, Web, allow, http_call, stand, tls_of, upstream
 from tests.support.apps import serving_http

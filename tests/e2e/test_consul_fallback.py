@@ -14,12 +14,12 @@ from pathlib import Path
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
 from cli.commands.from_consul.scope import scope_notes, without_fallback
 from cli.errors import EXIT_UNKNOWN, UserFacingError
 from cli.main import main
 from node.api.client.exchange import ResponseStream
 from node.migration.importing.importer import Importer
+from node.waiting import wait_until
 from tests.e2e.support_dev import LICTOR, answers, running, typed
 from tests.support.discovery_across_datacenters import (
     Agent,

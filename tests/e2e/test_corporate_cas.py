@@ -19,9 +19,9 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from cryptography import x509
 
-from cli.commands.demo.stage import wait_until
 from node.agent.proxy_config.leaf_keys import signed_by
 from node.config import vault_settings
+from node.waiting import wait_until
 from tests.e2e.support_envoy import need_envoy
 from tests.e2e.test_envoy_across_clusters import EnvoyWorkload
 from tests.e2e.test_external_ca import (

@@ -13,12 +13,12 @@ from functools import partial
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
 from cli.errors import UserFacingError
 from node.config.toml_text import toml_of
 from node.config.trusted_network import VARIABLE
 from node.host.installation import LICTOR
 from node.security.tls import certificates
+from node.waiting import wait_until
 from tests.e2e.test_agent_encrypt import KEYS
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S

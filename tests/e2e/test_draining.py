@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from proxy.config.configuration import GRACE_PERIOD_S
 from tests.e2e.support_e2e import Mesh
 from tests.e2e.support_envoy import (

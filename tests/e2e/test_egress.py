@@ -15,8 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from cli.commands.demo.stage import is_listening, wait_until
+from cli.commands.demo.stage import is_listening
 from cli.local.cluster.ports import free_ports
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh, need, running
 from tests.e2e.test_programs import postgres_as
 from tests.support.apps import serving

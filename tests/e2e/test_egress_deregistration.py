@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from proxy.config.configuration import GRACE_PERIOD_S
 from tests.e2e.support_e2e import Mesh, running
 from tests.support.apps import serving

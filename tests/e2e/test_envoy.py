@@ -12,7 +12,7 @@ from typing import Any
 import psutil
 import pytest
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from raftstate.model.rows.hosts import serial_pattern
 from tests.e2e.support_e2e import Mesh
 from tests.e2e.support_envoy import (

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh
 from tests.e2e.support_envoy import (
     ENVOY,

@@ -17,7 +17,7 @@ import h2.events
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from tests.e2e.support_dev import LICTOR, dev_agent, running
 from tests.e2e.support_envoy import need_envoy
 from tests.e2e.test_envoy_permissions import ALL, ISSUED, SIGNER, Caller, Headers, Sidecars, rules

@@ -9,7 +9,7 @@ from collections import Counter
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh
 from tests.e2e.support_envoy import ENVOY, LICTOR, TIMEOUT_S, Web, allow, http_call, stand, upstream
 from tests.e2e.test_envoy_withdrawal import Stranger

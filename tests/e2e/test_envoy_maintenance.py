@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from raftstate.model.rows.catalog import ENVOY_DRAIN_REASON
 from tests.e2e.support_dev import LICTOR, dev_agent, running
 from tests.e2e.support_envoy import need_envoy

@@ -21,7 +21,7 @@ import pytest
 
 from cli.api.client import Api
 from cli.commands.connect.envoy import find_binary
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from raftstate.model.values.caller_name import caller_name
 from tests.e2e.support_dev import LICTOR, dev_agent, running, typed
 from tests.e2e.support_envoy import need_envoy

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from tests.e2e.support_dev import LICTOR, dev_agent, running, typed
 from tests.e2e.support_envoy import need_envoy
 from tests.support.ports import free_ports

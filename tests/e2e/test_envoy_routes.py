@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 import pytest
 
 from cli.commands.connect.envoy import find_binary
-from cli.commands.demo.stage import wait_until
 from node.api.envoy.plan import http_match
 from node.api.envoy.types import address, typed
+from node.waiting import wait_until
 from proxy.matching.conditions import Conditions, DecodedRequest
 from proxy.message.head import RequestView
 from proxy.message.headers import headers_of

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from tests.e2e.support_dev import LICTOR, dev_agent, running, typed
 from tests.e2e.support_envoy import need_envoy
 from tests.support.apps import QuietHandler, serving_http

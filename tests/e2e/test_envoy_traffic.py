@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from proxy.telemetry.upstream import POOLED_S
 from tests.e2e.support_e2e import Mesh, running
 from tests.e2e.support_envoy import ENVOY, LICTOR, TIMEOUT_S, allow, http_call, stand, upstream

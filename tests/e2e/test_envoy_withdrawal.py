@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from raftstate.model.values.caller_name import caller_name
 from tests.e2e.support_e2e import Mesh
 from tests.e2e.support_envoy import (

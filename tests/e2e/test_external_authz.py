@@ -19,8 +19,8 @@ import grpc
 import pytest
 from envoy.service.auth.v3 import external_auth_pb2 as auth
 
-from cli.commands.demo.stage import wait_until
 from cli.terminal.input.hcl_entry import hcl_to_dict
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh, cleaned
 from tests.e2e.support_envoy import ENVOY, LICTOR, TIMEOUT_S, allow, http_call, need_envoy, stand, upstream
 from tests.support.apps import QuietHandler, serving_http

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from raftstate.model.rows.intention import AUDIT, MODE_KEY
 from tests.e2e.support_envoy import Web, http_call
 from tests.support.apps import serving_http

@@ -12,7 +12,7 @@ import pytest
 import requests
 from dnslib import DNSRecord
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh, running
 from tests.support.apps import QuietHandler, serving
 from tests.support.promises import PATIENCE_S, Since

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.commands.demo.stage import Client, app, is_listening, parse_calls, wait_until
+from cli.commands.demo.stage import Client, app, is_listening, parse_calls
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh, Writer, a_free_port, running
 from tests.support.promises import PATIENCE_S
 

@@ -16,8 +16,8 @@ from typing import Any
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
 from cli.local.cluster.ports import free_ports
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh, need, running
 from tests.e2e.support_foreign import Lines, is_root, leader_killed, npm_home
 from tests.e2e.test_dns_haproxy import CONFIG, until_served_by

@@ -19,8 +19,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
 from cli.local.cluster.ports import free_ports
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh, need, running
 from tests.e2e.support_foreign import is_root, leader_killed
 from tests.support.promises import PATIENCE_S

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
 from cli.local.chaos.system_faults import clock_skew_prefix
+from node.waiting import wait_until
 from tests.e2e.support_e2e import mesh, need
 from tests.support.advice import commands_in
 from tests.support.apps import QuietHandler, serving_http

@@ -13,8 +13,9 @@ from contextlib import closing
 
 import pytest
 
-from cli.commands.demo.stage import app, wait_until
+from cli.commands.demo.stage import app
 from cli.local.cluster.ports import free_ports
+from node.waiting import wait_until
 from tests.e2e.support_e2e import ROOT, Mesh, need, running
 from tests.support.gateways import certificate_for
 from tests.support.promises import PATIENCE_S

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
 from cli.local.cluster.ports import free_ports
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh, running
 from tests.e2e.test_gateway import get
 from tests.support.gateways import certificate_for, stored

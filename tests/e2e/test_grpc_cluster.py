@@ -13,9 +13,9 @@ import grpc
 import pytest
 
 from cli.commands.connect.envoy import find_binary
-from cli.commands.demo.stage import wait_until
 from cli.errors import UserFacingError
 from cli.terminal.input.hcl_entry import hcl_to_dict
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh
 from tests.e2e.support_envoy import ENVOY, LICTOR, envoy_admin, stand, tls_of, upstream
 from tests.support.grpc_echo import BOTH, UNARY, grpc_echo_in_thread

@@ -10,12 +10,12 @@ import uuid
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
 from cli.commands.from_consul.services_back import copy_services_back
 from cli.errors import UserFacingError
 from node.migration.importing.archive import read_snapshot
 from node.migration.importing.importer import Importer
 from node.migration.importing.read import read_content
+from node.waiting import wait_until
 from tests.e2e.support_dev import LICTOR, dev_agent, running, typed
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S

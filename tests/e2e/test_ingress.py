@@ -10,9 +10,10 @@ import urllib.request
 import pytest
 from cryptography import x509
 
-from cli.commands.demo.stage import app, wait_until
+from cli.commands.demo.stage import app
 from cli.errors import UserFacingError
 from cli.local.cluster.ports import free_ports
+from node.waiting import wait_until
 from proxy.identity.ingress_tls import names_of
 from tests.e2e.support_e2e import Mesh, running
 from tests.support.promises import PATIENCE_S

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 from tests.support.released import ROOT, command

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh
 from tests.support.apps import QuietHandler, serving, serving_http
 from tests.support.promises import PATIENCE_S

@@ -18,8 +18,8 @@ import grpc
 import pytest
 
 from cli.api.member_versions import display_version
-from cli.commands.demo.stage import wait_until
 from cli.local.cluster.ports import free_ports
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh, cleaned, running
 from tests.support.apps import QuietHandler, serving, serving_http
 from tests.support.grpc_echo import UNARY, grpc_echo_in_thread

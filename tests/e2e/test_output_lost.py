@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from tests.e2e.support_dev import LICTOR, answers
 from tests.e2e.support_envoy import call, echo
 from tests.support.ports import free_ports

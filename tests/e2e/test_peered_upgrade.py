@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
 from cli.compiled import ROOT
 from node.version import LICTOR_VERSION
+from node.waiting import wait_until
 from tests.e2e.support_e2e import CLIENTS, Mesh
 from tests.e2e.test_mixed_agents import HttpEcho, TcpEcho, echoes
 from tests.support.apps import serving, serving_http

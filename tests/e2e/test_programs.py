@@ -15,7 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.commands.demo.stage import is_listening, wait_until
+from cli.commands.demo.stage import is_listening
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh, a_free_port, need, running
 from tests.support.promises import PATIENCE_S
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
 from cli.local.cluster.processes import DEAD, Process
+from node.waiting import wait_until
 from tests.support.promises import PATIENCE_S
 
 ROOT = Path(__file__).parents[2]

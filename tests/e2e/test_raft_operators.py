@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
 from cli.errors import UserFacingError
 from cli.local.cluster.layout import Layout, Plan, write_plan
 from cli.local.cluster.processes import DEAD
 from cli.local.cluster.supervisor import Supervisor
+from node.waiting import wait_until
 from tests.support.ports import cluster_offset
 from tests.support.promises import PATIENCE_S
 

@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
 from node.api.client.client import ApiClient
+from node.waiting import wait_until
 from tests.e2e import blocking_matrix
 from tests.e2e.support_dev import LICTOR, answers, dev_agent, running, typed
 from tests.support.ports import free_ports

@@ -8,8 +8,9 @@ from pathlib import Path
 import psutil
 import pytest
 
-from cli.commands.demo.stage import app, is_listening, wait_until
+from cli.commands.demo.stage import app, is_listening
 from cli.local.cluster.ports import free_ports
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh, running
 from tests.support.promises import PATIENCE_S
 

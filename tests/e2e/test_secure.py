@@ -20,7 +20,6 @@ from typing import Any
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
 from cli.errors import UserFacingError
 from cli.main import main
 from cli.terminal.input.snapshot_files import read_snapshot
@@ -35,6 +34,7 @@ from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context
 from node.security.tls.join_tokens import create_token
 from node.security.tls.shared_ca import install_shared_ca
 from node.server.keys.resealing import count_by_key
+from node.waiting import wait_until
 from raftstate.model.rows.cluster_keys import DONE, SECURE_STEPS
 from raftstate.state.machine import StateMachine
 from tests.e2e.support_e2e import Writer, running

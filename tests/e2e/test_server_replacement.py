@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
 from node.host.installation import LICTOR
 from node.host.units import AGENT_UNIT, Background, Unit
+from node.waiting import wait_until
 from tests.e2e.support_setup import Echo, is_allowed
 from tests.support.apps import serving
 from tests.support.ports import free_ports

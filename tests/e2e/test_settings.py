@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
 from node.processes.sidecar.startup import RetryingApi
+from node.waiting import wait_until
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 from tests.support.released import V0_6, command, released

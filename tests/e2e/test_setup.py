@@ -15,11 +15,11 @@ import pytest
 
 from cli.api.client import Api
 from cli.commands.check.finding import OK, SKIPPED
-from cli.commands.demo.stage import wait_until
 from cli.errors import Rejected, UserFacingError
 from node.host.directory import HostDirectory
 from node.host.host_socket import socket_address
 from node.host.installation import LICTOR
+from node.waiting import wait_until
 from tests.e2e.support_dev import running
 from tests.e2e.support_setup import Echo, call, echoes, is_allowed, is_listening, resolves
 from tests.support.advice import commands_in

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from tests.e2e.support_setup import Echo, is_allowed, resolves
 from tests.support.apps import serving
 from tests.support.ports import free_ports

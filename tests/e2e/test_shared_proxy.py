@@ -15,10 +15,10 @@ from pathlib import Path
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
 from cli.errors import Rejected
 from node.host.installation import LICTOR
 from node.host.units import AGENT_UNIT, Background, Unit
+from node.waiting import wait_until
 from tests.e2e.support_dev import running
 from tests.support.apps import serving
 from tests.support.managed import Calls, Managed, runs

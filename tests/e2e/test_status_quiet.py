@@ -14,7 +14,7 @@ from itertools import count
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh, running
 from tests.e2e.test_gateway import get
 from tests.e2e.test_status_verified import SEED

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
 from cli.local.chaos.system_faults import clock_skew_prefix
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh, mesh, need
 from tests.e2e.support_envoy import need_envoy
 from tests.e2e.test_gateway import get

@@ -16,8 +16,8 @@ from typing import Any
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
 from cli.local.cluster.ports import free_ports
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh, mesh, running
 from tests.e2e.test_gateway import get
 from tests.support import picky_app

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from tests.e2e.support_dev import LICTOR, dev_agent, running, typed
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
 from cli.terminal.input.hcl_entry import hcl_to_dict
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh
 from tests.support.apps import QuietHandler, serving_http
 from tests.support.promises import PATIENCE_S, Since

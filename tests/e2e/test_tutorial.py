@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from tests.e2e.support_e2e import ROOT, need
 from tests.support.promises import PATIENCE_S
 

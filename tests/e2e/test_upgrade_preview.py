@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
 from cli.main import main
+from node.waiting import wait_until
 from tests.support.cluster import make_config
 from tests.support.large_entries import entry
 from tests.support.ports import free_ports

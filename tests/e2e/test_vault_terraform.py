@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
 from cli.terminal.flags import Args
+from node.waiting import wait_until
 from tests.e2e.support_dev import dev_agent, running
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S

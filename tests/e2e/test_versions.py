@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from cli.commands.demo.stage import wait_until
 from cli.local.cluster.ports import free_ports
+from node.waiting import wait_until
 from tests.e2e.support_e2e import Mesh, running
 from tests.support.promises import PATIENCE_S
 from tests.support.traffic import SUBSETS

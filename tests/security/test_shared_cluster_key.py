@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
 from node.backend.protocol.operator_rpcs import JoinWan
 from node.backend.rpc.join import join
 from node.errors import PkiError, Refused
 from node.security.tls.certificates import create_cluster_key, create_node_ca
 from node.security.tls.join_tokens import create_token, parse_token
+from node.waiting import wait_until
 from raftstate.state.levels import level_of
 from tests.e2e.test_agent_encrypt import KEYS, accepts_writes, agent
 from tests.support.federation import federation

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import requests
 
-from cli.commands.demo.stage import wait_until
+from node.waiting import wait_until
 from tests.e2e.support_dev import running
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S

@@ -15,6 +15,7 @@ from cli.errors import CliError, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag, duration
 from cli.terminal.output import echo, note, one_line, print_json
 from cli.terminal.progress import Progress
+from node.waiting import polls
 from raftstate.model.proxy.draining import DEFAULT_DRAIN_S, InstanceCalls, OpenCalls
 from raftstate.model.values.wording import join_names
 
@@ -147,13 +148,8 @@ def _warn_of_gaps(api: Api, target: _Target) -> None:
 
 def _poll(api: Api, target: _Target, timeout_s: float) -> Iterator[list[InstanceCalls]]:
     """Yield the current state at least once, and then until the timeout."""
-    deadline = time.monotonic() + timeout_s
-    while True:
-        is_last = time.monotonic() >= deadline
+    for _ in polls(timeout_s, POLL_S):
         yield fetch_open_calls(api, [] if target.is_host else target.ids)
-        if is_last:
-            return
-        time.sleep(POLL_S)
 
 
 def _await_quiet(api: Api, target: _Target, timeout_s: float) -> tuple[list[InstanceCalls], list[InstanceCalls]]:

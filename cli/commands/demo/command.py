@@ -13,13 +13,14 @@ from pathlib import Path
 
 from cli.api.client import Api
 from cli.commands.demo.instructions import print_instructions
-from cli.commands.demo.stage import DemoRunner, app, is_listening, parse_calls, wait_until
+from cli.commands.demo.stage import DemoRunner, app, is_listening, parse_calls
 from cli.errors import UsageError, UserFacingError
 from cli.local.cluster.layout import Layout
 from cli.local.cluster.ports import free_offset, free_ports
 from cli.local.cluster.supervisor import Supervisor
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import Styled, echo
+from node.waiting import wait_until
 
 CHANGE_TIMEOUT_S = 5.0
 """How long to wait for a change to take effect before the step fails."""

@@ -13,22 +13,21 @@ import subprocess
 import sys
 import textwrap
 import threading
-import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import ClassVar, TypeVar
+from typing import ClassVar
 
 from cli.errors import CliError
 from cli.local.cluster.layout import HOST, Plan
 from cli.terminal.output import Styled, echo, note
 from node.host.installation import LICTOR
 from node.processes.sidecar.ready_line import ready_lines
+from node.waiting import wait_until
 
 COMMAND_TIMEOUT_S = 60.0
 POLL_S = 0.02
 _WIDTH = 110
-T = TypeVar("T")
 _APPS = Path(__file__).parent / "apps"
 
 
@@ -184,11 +183,10 @@ class DemoRunner:
             )
         background = BackgroundProcess(instance, process, log)
         self.backgrounds.append(background)
-        deadline = time.monotonic() + self.ready_timeout_s
-        while not (lines := ready_lines(background.text())):
-            if process.poll() is not None or time.monotonic() > deadline:
-                raise StepFailed(f"the sidecar of {instance} did not become ready:\n{background.text()}")
-            time.sleep(POLL_S)
+        wait_until(lambda: ready_lines(background.text()) or process.poll() is not None, self.ready_timeout_s, POLL_S)
+        lines = ready_lines(background.text())
+        if not lines:
+            raise StepFailed(f"the sidecar of {instance} did not become ready:\n{background.text()}")
         for line in lines:
             echo(f"   {line}")
         return background
@@ -283,19 +281,6 @@ def parse_calls(lines: Sequence[str]) -> list[Call]:
         started, duration_ms, response = line.split(" ", 2)
         calls.append(Call(float(started), float(duration_ms), response))
     return calls
-
-
-def wait_until(condition: Callable[[], T], timeout_s: float) -> T:
-    """Return the condition's value once it is true, or its last value on timeout.
-
-    Polling uses at most half of the time, which leaves CPU for the process being waited for.
-    """
-    deadline = time.monotonic() + timeout_s
-    polled_at = time.monotonic()
-    while not (value := condition()) and time.monotonic() < deadline:
-        time.sleep(max(POLL_S, time.monotonic() - polled_at))
-        polled_at = time.monotonic()
-    return value
 
 
 def is_listening(port: int) -> bool:

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-import time
+import math
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
+from cli.api.outages import read_patiently
 from cli.commands.keys.recovery import ensure_recovery_file
-from cli.errors import CliError, NoAgent, NoLeader, Rejected, UsageError
+from cli.errors import CliError, Rejected, UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note, print_table
 from cli.terminal.progress import Progress
 from cli.terminal.rows import print_if_json
 from node.api.client.subjects.keys import CHANGE_S
+from node.waiting import polls
 from raftstate.model.reason_codes import NOT_FOUND, UNSUPPORTED
 
 if TYPE_CHECKING:
@@ -39,14 +41,7 @@ def read_status(api: Api) -> KeyRingStatus:
 
 def poll_status(api: Api) -> KeyRingStatus:
     """Return the status of the key ring. The leader does the work, so an election or a restart only delays it."""
-    deadline = time.monotonic() + OUTAGE_S
-    while True:
-        try:
-            return read_status(api)
-        except (NoAgent, NoLeader):
-            if time.monotonic() > deadline:
-                raise
-        time.sleep(POLL_S)
+    return read_patiently(lambda: read_status(api), OUTAGE_S, POLL_S)
 
 
 def _stale_secrets(status: KeyRingStatus) -> int:
@@ -77,9 +72,12 @@ def rotate(args: Args) -> None:
     api = Api.of(args)
     echo(f"Key {api.keys.rotate()} is active on all servers.")
     with Progress("Sealing the secrets again") as progress:
-        while left := _stale_secrets(status := poll_status(api)):
+        for _ in polls(math.inf, POLL_S):
+            status = poll_status(api)
+            left = _stale_secrets(status)
+            if not left:
+                break
             progress.step = f"Sealing the secrets again: {left} left"
-            time.sleep(POLL_S)
     echo(f"It seals all {status['Keys'][0]['Secrets']} secrets. To delete the old keys: lictor operator keys retire")
     note("Stateless join tokens have stopped working. Those in `lictor join-token list` work until you revoke them.")
     if not status["RecoveryKeyID"]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import time
+import math
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -12,6 +12,7 @@ from cli.commands.keys.recovery import ensure_recovery_file
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note, one_line
 from cli.terminal.progress import Progress
+from node.waiting import polls
 from raftstate.model.rows.cluster_keys import CLUSTER_KEY, DONE, MESH_CA, NODE_CA, SECURE_STEPS
 
 if TYPE_CHECKING:
@@ -92,10 +93,12 @@ def _follow(api: Api) -> None:
     """Print each step when it has finished."""
     with Progress("Starting") as progress:
         for number, (name, text) in enumerate(_STEPS.items(), 1):
-            while (status := poll_status(api))["SecureStep"] == name:
+            for _ in polls(math.inf, POLL_S):
+                status = poll_status(api)
+                if status["SecureStep"] != name:
+                    break
                 waits_for = f"; waiting for {_some(status['WaitsFor'])}" if status["WaitsFor"] else ""
                 progress.step = f"Step {number} of {len(_STEPS)}: {text}{waits_for}"
-                time.sleep(POLL_S)
             echo(f"Step {number} of {len(_STEPS)} is done: {text}")
 
 

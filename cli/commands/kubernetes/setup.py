@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import re
-import time
 from collections.abc import Container, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -13,6 +12,7 @@ from cli.commands.kubernetes.kubectl import Json, Kubectl
 from cli.commands.kubernetes.namespaces import Choices, Namespaces
 from cli.errors import CliError, UsageError
 from node.processes.kubernetes.pod_settings import AUDIENCE
+from node.waiting import polls
 from raftstate.model.values.pods import SYNC_PREFIX, auth_method_of
 
 if TYPE_CHECKING:
@@ -135,12 +135,11 @@ def _create_reviewer(kubectl: Kubectl, namespace: str) -> tuple[str, str]:
             metadata={"annotations": {"kubernetes.io/service-account.name": REVIEWER}},
         ),
     )
-    deadline = time.monotonic() + TOKEN_WAIT_S
-    while "token" not in (data := kubectl.get("secret", REVIEWER).get("data", {})):
-        if time.monotonic() > deadline:
-            raise CliError(f"Kubernetes has not put a token into the Secret {REVIEWER}: check its controller manager")
-        time.sleep(0.5)
-    return base64.b64decode(data["token"]).decode(), base64.b64decode(data.get("ca.crt", "")).decode()
+    for _ in polls(TOKEN_WAIT_S, 0.5, what=f"a token in the Secret {REVIEWER}"):
+        data = kubectl.get("secret", REVIEWER).get("data", {})
+        if "token" in data:
+            return base64.b64decode(data["token"]).decode(), base64.b64decode(data.get("ca.crt", "")).decode()
+    raise CliError(f"Kubernetes has not put a token into the Secret {REVIEWER}: check its controller manager")
 
 
 def _put_sync_policy(api: Api, cluster: str, *, is_upgraded: bool) -> None:

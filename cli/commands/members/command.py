@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import socket
-import time
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
@@ -18,6 +17,7 @@ from cli.terminal.input.files import read_text
 from cli.terminal.output import called_as_consul, echo, note, print_table
 from cli.terminal.rows import print_if_json
 from node.api.client.errors import ApiError
+from node.waiting import wait_until
 from raftstate.model.values.address import host_port
 
 if TYPE_CHECKING:
@@ -246,14 +246,11 @@ def _has_leader(api: Api) -> bool:
 
 def _wait_for_leader(api: Api) -> None:
     note("This agent has no leader, and is looking for its servers…")
-    deadline = time.monotonic() + SEARCH_WAIT_S
-    while not _has_leader(api):
-        if time.monotonic() > deadline:
-            raise CliError(
-                "this agent has not found a leader yet, and keeps looking: check the addresses, and that a majority "
-                "of its cluster's servers is running"
-            )
-        time.sleep(LEADER_POLL_S)
+    if not wait_until(lambda: _has_leader(api), SEARCH_WAIT_S, LEADER_POLL_S, what="a leader"):
+        raise CliError(
+            "this agent has not found a leader yet, and keeps looking: check the addresses, and that a majority "
+            "of its cluster's servers is running"
+        )
 
 
 def _resolve(address: str) -> set[str]:

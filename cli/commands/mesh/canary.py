@@ -9,7 +9,8 @@ import time
 from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
-from cli.errors import EXIT_FAILED, CliError, NoAgent, NoLeader, UsageError
+from cli.api.outages import read_patiently
+from cli.errors import EXIT_FAILED, CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
 from cli.terminal.output import Styled, echo, note, one_line, print_json, print_table
 
@@ -214,14 +215,8 @@ def _watch(api: Api, args: Args, status: CanaryStatus) -> int:
 
 def _poll(api: Api, service: str) -> CanaryStatus:
     """Return the next status. A rollout outlasts an election or an agent's restart, and so does this."""
-    deadline = time.monotonic() + OUTAGE_S_MAX
-    while True:
-        time.sleep(POLL_INTERVAL_S)
-        try:
-            return api.canaries.status(service).fetch()
-        except (NoAgent, NoLeader):
-            if time.monotonic() >= deadline:
-                raise
+    time.sleep(POLL_INTERVAL_S)
+    return read_patiently(lambda: api.canaries.status(service).fetch(), OUTAGE_S_MAX, POLL_INTERVAL_S)
 
 
 def _print_change(args: Args, status: CanaryStatus) -> None:

@@ -10,13 +10,15 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Protocol
 
+from cli.api.outages import read_patiently
 from cli.commands.migrate.hooks import Hook
-from cli.errors import CliError, NoAgent, NoLeader, Rejected, UserFacingError
+from cli.errors import CliError, Rejected, UserFacingError
 from cli.terminal.output import echo, note
 from node.backend.protocol.migration_rpcs import MigrationStatus
 from node.migration import handover
-from node.migration.clusters import POLL_S, Consul, Lictor, wait_for
+from node.migration.clusters import Consul, Lictor, wait_for
 from node.migration.conclusion import EXIT_WAIT_S
+from node.waiting import POLL_S, wait_until
 from raftstate.model.rows.migration import Handover, Phase, Stage
 from raftstate.state.commands import AdvanceHandover, EndMigration, RequestHandover
 
@@ -63,14 +65,7 @@ class ShellStop:
 
 def patient_status(lictor: Lictor) -> MigrationStatus:
     """Return the status, also if the server is restarting, as it does after a handover. Raises UserFacingError."""
-    deadline = time.monotonic() + END_WAIT_S
-    while True:
-        try:
-            return lictor.status()
-        except (NoAgent, NoLeader):
-            if time.monotonic() > deadline:
-                raise
-        time.sleep(POLL_S)
+    return read_patiently(lictor.status, END_WAIT_S, POLL_S)
 
 
 def _is_interrupted(servers: Consul, status: MigrationStatus) -> bool:
@@ -134,11 +129,8 @@ class _Progress:
         self.last_running_at = time.monotonic()
 
     def wait_while(self, *stages: Stage, timeout_s: float = math.inf) -> None:
-        deadline = time.monotonic() + timeout_s
-        while self._stage() in stages:
-            if time.monotonic() > deadline:
-                raise CliError("the leader has not ended the handover: run this command again")
-            time.sleep(POLL_S)
+        if not wait_until(lambda: self._stage() not in stages, timeout_s, what="the leader's next step"):
+            raise CliError("the leader has not ended the handover: run this command again")
 
     def advance(self, previous: Stage, stage: Stage) -> None:
         try:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import math
 import os
 import subprocess
 import time
 from collections.abc import Container, Sequence
+from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
@@ -21,6 +23,7 @@ from cli.errors import CliError, Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag, duration
 from cli.terminal.output import echo, note, one_line, print_json, print_table
 from node.version import LICTOR_VERSION
+from node.waiting import polls
 
 PROGRESS_FILE = "lictor-upgrade.json"
 HEALTH_TIMEOUT_S = 300.0
@@ -104,21 +107,25 @@ def health_problem(api: Api, node: str, already_failing: dict[str, str]) -> str:
 
 def wait_until_healthy(api: Api, node: str, already_failing: dict[str, str], timeout_s: float) -> None:
     """Wait until the cluster is healthy. Raises UserFacingError with the reason on timeout."""
-    deadline = time.monotonic() + timeout_s
-    healthy_polls = 0
-    reason = ""
-    while healthy_polls < HEALTHY_POLLS:
+    for _ in polls(timeout_s, POLL_S, what="a healthy cluster"):
+        reason = _problem_in_next_polls(api, node, already_failing)
+        if not reason:
+            return
+    raise CliError(reason)
+
+
+def _problem_in_next_polls(api: Api, node: str, already_failing: dict[str, str]) -> str:
+    """Return the first problem that `HEALTHY_POLLS` polls in a row find; empty if there is none."""
+    for _ in islice(polls(math.inf, POLL_S), HEALTHY_POLLS):
         try:
             reason = health_problem(api, node, already_failing)
         except Rejected:
             raise
         except UserFacingError as error:  # this host's own agent may be the one that is restarting
             reason = str(error)
-        healthy_polls = 0 if reason else healthy_polls + 1
-        if reason and time.monotonic() > deadline:
-            raise CliError(reason)
-        if healthy_polls < HEALTHY_POLLS:
-            time.sleep(POLL_S)
+        if reason:
+            return reason
+    return ""
 
 
 @commands.add(

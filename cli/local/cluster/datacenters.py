@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import os
-import time
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -15,6 +14,7 @@ from cli.local.cluster.layout import FEDERATION_KEY, RPC_PORT, Layout, Plan, wri
 from cli.local.cluster.ownership import remove
 from cli.local.cluster.processes import DEAD, RUNNING
 from cli.local.cluster.supervisor import READY_TIMEOUT_S, Supervisor
+from node.waiting import polls
 from raftstate.model.values.address import host_port
 
 if TYPE_CHECKING:
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 DATACENTERS_MAX = 5
 PORT_STEP = 1000
 """Each datacenter's ports are this far above the previous one's."""
-_POLL_S = 0.1
 
 Target = tuple[Supervisor, str]
 """A node, and the supervisor of its datacenter."""
@@ -115,16 +114,15 @@ class Datacenters:
 
     def wait_for_links(self) -> None:
         """Wait until every datacenter is linked to every other. Raises UserFacingError."""
-        deadline = time.monotonic() + READY_TIMEOUT_S
         expected = len(self.supervisors) * (len(self.supervisors) - 1)
-        while sum(link["State"] == "up" for links in self.links().values() for link in links) < expected:
-            if time.monotonic() > deadline:
-                raise CliError(
-                    f"the datacenters are not linked after {READY_TIMEOUT_S:.0f} s. See: lictor cluster status; "
-                    "lictor cluster logs server-1.dc2. A datacenter that was removed with force-leave stays removed "
-                    "until you run lictor join -wan"
-                )
-            time.sleep(_POLL_S)
+        for _ in polls(READY_TIMEOUT_S, what="the links between the datacenters"):
+            if sum(link["State"] == "up" for links in self.links().values() for link in links) >= expected:
+                return
+        raise CliError(
+            f"the datacenters are not linked after {READY_TIMEOUT_S:.0f} s. See: lictor cluster status; "
+            "lictor cluster logs server-1.dc2. A datacenter that was removed with force-leave stays removed "
+            "until you run lictor join -wan"
+        )
 
 
 def full_name(target: Target) -> str:

@@ -31,6 +31,7 @@ from node.host.host_tokens import service_token
 from node.processes.sidecar.app_checks import app_check
 from node.processes.sidecar.ready_line import READY, ready_lines
 from node.processes.sidecar.upstreams import environment
+from node.waiting import polls, wait_until
 from raftstate.model.rows.ports import ports_from_pairs
 from raftstate.model.values.address import LOOPBACK, host_port
 
@@ -140,12 +141,11 @@ class Mesh:
 
         Return those still unhealthy at the timeout.
         """
-        deadline = time.monotonic() + timeout_s
-        while True:
+        for _ in polls(timeout_s, _POLL_S, what="healthy services"):
             failing = [status for status in self.status() if status.state != RUNNING or status.health == "critical"]
-            if not failing or time.monotonic() > deadline:
-                return failing
-            time.sleep(_POLL_S)
+            if not failing:
+                break
+        return failing
 
     def _status(self, workload: Workload) -> WorkloadStatus:
         process = self._cluster.process(workload.process_name)
@@ -310,17 +310,18 @@ class Mesh:
         It is registered no earlier, so that automatic ports follow the file's order.
         """
         self._register(workload, with_sidecar=True)
-        deadline = time.monotonic() + READY_TIMEOUT_S
+        if not wait:
+            return
         log = self._layout.log(workload.proxy)
-        while wait:
+        for _ in polls(READY_TIMEOUT_S, _POLL_S, what=workload.name):
             rows = self._api(workload).agent.sidecars().fetch()
             pid = next((row["Pid"] for row in rows if row["Instance"] == workload.name), "")
             if pid and f"({workload.name}) {READY}, pid {pid}" in log.read_text(errors="replace"):
                 return
-            if self._cluster.state(workload.proxy) == DEAD or time.monotonic() > deadline:
-                tail = self._cluster.log_tail(workload.proxy)
-                raise CliError(f"{workload.proxy} does not serve {workload.name}. The end of its log:\n{tail}")
-            time.sleep(_POLL_S)
+            if self._cluster.state(workload.proxy) == DEAD:
+                break
+        tail = self._cluster.log_tail(workload.proxy)
+        raise CliError(f"{workload.proxy} does not serve {workload.name}. The end of its log:\n{tail}")
 
     def _token_file(self, workload: Workload) -> Path:
         """Return the file with a workload's ACL token.
@@ -345,7 +346,8 @@ class Mesh:
         name = workload.name
         log = self._layout.log(workload.name)
         running_since = 0.0
-        while True:
+        remaining_s = started_at + READY_TIMEOUT_S - time.monotonic()
+        for _ in polls(remaining_s, _POLL_S, what=name):
             if self._cluster.state(name) == DEAD:
                 raise CliError(f"{name} exited during startup. The end of its log:\n{self._cluster.log_tail(name)}")
             with log.open("rb") as file:
@@ -370,12 +372,10 @@ class Mesh:
             if not problem:
                 self._report(f"{name} is ready ({time.monotonic() - started_at:.1f} s)")
                 return
-            if time.monotonic() - started_at > READY_TIMEOUT_S:
-                raise CliError(
-                    f"{name} {problem} after {READY_TIMEOUT_S:.0f} s. To continue, run this "
-                    f"command again. The end of its log:\n{self._cluster.log_tail(name)}"
-                )
-            time.sleep(_POLL_S)
+        raise CliError(
+            f"{name} {problem} after {READY_TIMEOUT_S:.0f} s. To continue, run this "
+            f"command again. The end of its log:\n{self._cluster.log_tail(name)}"
+        )
 
     def _passes_ready_command(self, workload: Workload) -> bool:
         try:
@@ -394,12 +394,7 @@ class Mesh:
 
     def _becomes_healthy(self, gateway: Workload) -> bool:
         """Wait briefly for a gateway's health check, which follows its ready line."""
-        deadline = time.monotonic() + _CHECK_DELAY_S
-        while self._health(gateway, _API_WAIT_S) == "critical":
-            if time.monotonic() > deadline:
-                return False
-            time.sleep(_POLL_S)
-        return True
+        return wait_until(lambda: self._health(gateway, _API_WAIT_S) != "critical", _CHECK_DELAY_S, _POLL_S)
 
 
 def _accepts(port: int) -> bool:

@@ -18,6 +18,7 @@ from pathlib import Path
 
 from cli.api.local_nodes import process_stat
 from node.host.installation import LICTOR
+from node.waiting import wait_until
 
 RUNNING = "running"
 PAUSED = "paused"
@@ -83,12 +84,7 @@ class Process:
 
     def wait_for(self, state: str, timeout_s: float) -> bool:
         """Wait until the process is in that state; return whether it got there in time."""
-        deadline = time.monotonic() + timeout_s
-        while self.state() != state:
-            if time.monotonic() > deadline:
-                return False
-            time.sleep(_POLL_S)
-        return True
+        return wait_until(lambda: self.state() == state, timeout_s, _POLL_S)
 
 
 def spawn(

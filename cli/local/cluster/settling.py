@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
@@ -12,6 +11,7 @@ from cli.errors import CliError, UserFacingError
 from cli.local.cluster.processes import RUNNING
 from cli.local.cluster.supervisor import READY_TIMEOUT_S, Supervisor
 from cli.local.cluster.workloads import SERVICE, Workload
+from node.waiting import polls
 from raftstate.model.proxy.applied_config import AppliedConfig
 
 if TYPE_CHECKING:
@@ -27,17 +27,14 @@ def settle(cluster: Supervisor, timeout_s: float = READY_TIMEOUT_S, *, health: b
 
     With ``health``, each running app must also be healthy for its callers.
     """
-    deadline = time.monotonic() + timeout_s
-    while True:
+    for _ in polls(timeout_s, _POLL_S, what="the sidecars to apply their configuration"):
         try:
             pending = next(_pending(cluster, health), "")
         except UserFacingError as error:
             pending = str(error)
         if not pending:
             return
-        if time.monotonic() > deadline:
-            raise CliError(f"the mesh has not settled after {timeout_s:g} s: {pending}. See: lictor status")
-        time.sleep(_POLL_S)
+    raise CliError(f"the mesh has not settled after {timeout_s:g} s: {pending}. See: lictor status")
 
 
 def _pending(cluster: Supervisor, health: bool) -> Iterator[str]:

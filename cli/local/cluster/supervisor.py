@@ -23,6 +23,7 @@ from cli.local.cluster.processes import DEAD, PAUSED, RUNNING, Process, descenda
 from node.config.toml_text import toml_of
 from node.host.files import update_private
 from node.host.installation import LICTOR
+from node.waiting import polls
 
 if TYPE_CHECKING:
     from node.config.settings import ClusterConfig
@@ -33,7 +34,6 @@ NODES_TIMEOUT_S = 120.0
 STOP_TIMEOUT_S = 10.0
 PROBE_WAIT_S = 0.8
 LISTEN_TIMEOUT_S = 15.0
-_POLL_S = 0.1
 _LOG_LINES_SHOWN = 12
 
 Printer = Callable[[str], None]
@@ -187,7 +187,7 @@ class Supervisor:
         """
         started_at = time.monotonic()
         pending = list(names)
-        while True:
+        for _ in polls(timeout_s, what="the nodes"):
             for name in list(pending):
                 if self.state(name) == DEAD:
                     raise CliError(f"{name} exited during startup. The end of its log:\n{self.log_tail(name)}")
@@ -196,13 +196,11 @@ class Supervisor:
                     report(f"{name} is ready ({time.monotonic() - started_at:.1f} s)")
             if not pending:
                 return
-            if time.monotonic() - started_at > timeout_s:
-                raise CliError(
-                    f"{', '.join(pending)} not ready after {timeout_s:.0f} s. Startup continues in the background; "
-                    f"see lictor cluster status. The end of {pending[0]}'s log:\n"
-                    f"{self.log_tail(pending[0])}"
-                )
-            time.sleep(_POLL_S)
+        raise CliError(
+            f"{', '.join(pending)} not ready after {timeout_s:.0f} s. Startup continues in the background; "
+            f"see lictor cluster status. The end of {pending[0]}'s log:\n"
+            f"{self.log_tail(pending[0])}"
+        )
 
     def stop(self, names: Sequence[str], timeout_s: float = STOP_TIMEOUT_S) -> list[str]:
         """Stop nodes gracefully, and kill those that do not stop in time. Return the names of the killed ones."""
@@ -284,16 +282,17 @@ class Supervisor:
         if self.state(name) == PAUSED:
             pending.write_text(json.dumps([list(peers), one_way]))
             return
-        deadline = time.monotonic() + LISTEN_TIMEOUT_S
-        while True:
+        for _ in polls(LISTEN_TIMEOUT_S):
             try:
                 self.api(name, 3.0).operator.partition(peers, one_way=one_way)
+            except NoAgent as error:
+                if self.state(name) != RUNNING:
+                    raise
+                last_error = error
+            else:
                 pending.unlink(missing_ok=True)
                 return
-            except NoAgent:
-                if self.state(name) != RUNNING or time.monotonic() > deadline:
-                    raise
-                time.sleep(_POLL_S)
+        raise last_error
 
     # -- status -----------------------------------------------------------------------------------------------------
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Callable, Iterable
 
 from cli.api.changes import JSON_FLAG, reporting
@@ -15,6 +14,7 @@ from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note
 from node.api.dns.recursion import DNS_PORT, recursor_endpoint
 from node.host.dns_forwarding import RESOLVED_FILE, probe_name
+from node.waiting import wait_until
 
 CHECK_NAME = "example.com"
 VERIFY_S = 10.0
@@ -181,9 +181,4 @@ def _reaches_agent(zone: str) -> bool:
 
 
 def _becomes_true(condition: Callable[[], bool]) -> bool:
-    deadline = time.monotonic() + VERIFY_S
-    while not condition():
-        if time.monotonic() > deadline:
-            return False
-        time.sleep(POLL_S)
-    return True
+    return wait_until(condition, VERIFY_S, POLL_S, what="the resolver")

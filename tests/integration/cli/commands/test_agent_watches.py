@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from cli.commands.agent.watches import Watchers, parse_watches
-from cli.commands.demo.stage import wait_until
 from node.config.consul.host import Host
 from node.config.consul.merge import merge
 from node.config.consul.translate import DEV, translate
 from node.errors import ConfigErrors
+from node.waiting import wait_until
 from tests.support.fake_agent import Reply, agent
 from tests.support.promises import PATIENCE_S
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
 from node.processes.sidecar import app_checks
+from node.waiting import wait_until
 from tests.support.http_api import serving
 from tests.support.promises import PATIENCE_S
 

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from node import waiting
 from node.api.client.errors import Rejected
 from node.backend.protocol.migration_rpcs import MirrorReport, Part
 from node.backend.state_reads.store_reads import outcome
@@ -92,7 +93,7 @@ class Scene:
 @pytest.fixture
 def scene(monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
     scene = Scene()
-    for module in (handover, leader_handover, clusters):
+    for module in (handover, leader_handover, waiting):
         monkeypatch.setattr(module, "time", scene.clock)
     monkeypatch.setattr(handover, "take_snapshot", scene.snapshot)
     yield scene
