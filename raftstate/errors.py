@@ -65,8 +65,9 @@ class StateDiverged(RaftError):
     def __init__(self, index: int, commit: int) -> None:
         super().__init__(
             f"the leader's log differs at index {index}, which is committed here (up to {commit}); this server is "
-            "stopping to avoid serving a diverged state: find the server that differs with `lictor cluster status` "
-            f"or /v1/agent/self; {_RECOVER}"
+            "stopping to avoid serving a diverged state. Another server has probably lost writes, and this one may "
+            "have their only copy. Save it with `lictor snapshot save -data-dir DIR FILE`, and then choose which "
+            "state to keep: see docs/tasks/operations.md#diverged-servers"
         )
 
 
@@ -78,6 +79,14 @@ class RolledBack(RaftError):
             f"{leader} leads this cluster, but this server's disk lists no other voter, so it was rolled back to "
             "before the others joined; this server is stopping, and rejoins at its next start"
         )
+
+
+class DataDamaged(RaftError):
+    """A server's Raft data lacks something that was durable, so the server must not vote with it."""
+
+    def __init__(self, damage: str) -> None:
+        self.damage = damage
+        super().__init__(f"raft data is damaged: {damage}; nothing was changed on disk")
 
 
 class JournalDamaged(RaftError):

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from node.backend.acl.tokens import AgentTokens, TokenResolver, create_token_resolver, initial_management_token
 from node.backend.overload.limits import ConfiguredLimits
 from node.backend.protocol.access_settings import AccessDefaults, access_defaults
-from node.backend.protocol.consensus_rpcs import GetConsensus, GetUnreachable
+from node.backend.protocol.consensus_rpcs import BeginRepair, GetConsensus, GetUnreachable
 from node.backend.protocol.host_rpcs import AwaitHeartbeat, Expel
 from node.backend.protocol.operator_rpcs import (
     AddPeer,
@@ -97,8 +97,9 @@ from node.server.membership.known_nodes import KnownNodes
 from node.server.membership.own_name import record_own_name
 from node.server.membership.peer_admission import PeerAdmission
 from node.server.membership.raft_names import local_raft_id, stored_members, with_raft_ids
-from node.server.membership.rejoin import RejoinMarker
+from node.server.membership.rejoin import MarkerDamaged, RejoinMarker
 from node.server.membership.remembered_members import RememberedMembers
+from node.server.membership.repair_admission import RepairAdmission
 from node.server.membership.startup import RaftStartup, lone_restart_wait_s
 from node.server.membership.wan_port import WanPort
 from node.server.mesh_ca.authority import MeshCa
@@ -110,7 +111,7 @@ from node.server.rpc.query_failover import QueryExecutor
 from node.server.traffic.limit_shares import SharedLimits
 from node.tasks import Tasks
 from proxy.net.jobs import Job, Work
-from raftstate.errors import RaftError, RolledBack
+from raftstate.errors import DataDamaged, RaftError, RolledBack
 from raftstate.model.levels import RAFT_PROTOCOLS, negotiated_level
 from raftstate.raft.config import RaftConfig
 from raftstate.raft.membership import Member, Members, Recovery
@@ -119,6 +120,7 @@ from raftstate.replica.watch import Watches
 from raftstate.state.cluster_keys import key_state
 from raftstate.state.cluster_settings import stored_settings
 from raftstate.state.machine import StateMachine
+from raftstate.storage.directory import SNAPSHOTS, open_journal
 from raftstate.storage.disk import RealDisk
 from raftstate.storage.journal import Journal
 from raftstate.storage.snapshots import SnapshotStore
@@ -167,7 +169,7 @@ class ServerNode:
         """Whether startup has completed."""
 
     async def start(self) -> None:
-        """Start storage, listener and replica. Raises NodeError, RaftError (damaged data), OSError (port in use)."""
+        """Start storage, listener and replica. Raises NodeError, DataDamaged, RaftError, OSError (port in use)."""
         config = self.config
         node = self.node
         files = self._files
@@ -175,9 +177,12 @@ class ServerNode:
         disk = RealDisk()
         directory = node.data_dir / "raft"
         rejoin = RejoinMarker(disk, node.data_dir)
-        marker = await asyncio.to_thread(rejoin.resume)
-        journal = await asyncio.to_thread(Journal, disk, str(directory / "journal"))
-        snapshots = SnapshotStore(disk, str(directory / "snapshots"))
+        try:
+            marker = await asyncio.to_thread(rejoin.resume)
+        except MarkerDamaged as error:
+            raise DataDamaged(error.damage) from error
+        snapshots = SnapshotStore(disk, str(directory / SNAPSHOTS))
+        journal: Journal = await asyncio.to_thread(open_journal, disk, str(directory), snapshots, Journal)
         recovery = await asyncio.to_thread(read_recovery, disk, directory)
         members = await asyncio.to_thread(stored_members, journal, snapshots)
         id = await asyncio.to_thread(local_raft_id, node, members)
@@ -477,6 +482,7 @@ class ServerNode:
         peer_admission = PeerAdmission(self.replica, self.discovery, self.level, self.duties.dead_servers)
         handlers.add(AddPeer, peer_admission.add)
         handlers.add(WasRemovedAsDead, peer_admission.was_removed_as_dead)
+        handlers.add(BeginRepair, RepairAdmission(self.replica, self.backend.apply).begin)
         orders = components.make_acme_orders(core, self.duties, secrets, keys)
         handlers.add(RenewAcmeCertificate, orders.renew)
         self.certificates = components.make_certificates(

@@ -15,10 +15,11 @@ from raftstate.raft.membership import Members, decode_members
 from raftstate.raft.pysyncobj_adapter import CLUSTER_ID, MEMBERS, REGULAR, RESTORE
 from raftstate.raft.restore import LogRestore
 from raftstate.state.machine import StateMachine
+from raftstate.storage.directory import JOURNAL, SNAPSHOTS
 from raftstate.storage.disk import Disk
-from raftstate.storage.journal_recovery import recover
+from raftstate.storage.journal_recovery import Recovered, recover
 from raftstate.storage.snapshot_format import SnapshotEncoder, SnapshotHeader
-from raftstate.storage.snapshots import SnapshotStore
+from raftstate.storage.snapshots import SnapshotMeta, SnapshotStore
 
 
 class StoredState(msgspec.Struct, frozen=True):
@@ -51,26 +52,31 @@ def read_stored_state(disk: Disk, directory: str) -> StoredState:
 
     Raises StateMissing, JournalDamaged, SnapshotDamaged, OSError.
     """
-    journal_directory = os.path.join(directory, "journal")
+    journal_directory = os.path.join(directory, JOURNAL)
     try:
         journal = recover(disk, journal_directory)
     except FileNotFoundError:
         raise StateMissing(f"there is no raft data in {directory}: specify the data directory of a server") from None
     entries = journal.state.entries
-    store = SnapshotStore(disk, os.path.join(directory, "snapshots"))
-    newest = store.latest(entries[0][1] if entries else 0)
-    machine, base = StateMachine(), SnapshotBase()
-    if newest is not None:
-        machine.restore(store.open(newest))
-        base = base_of(newest)
-    elif entries and entries[0][1]:
-        first = entries[0][1]
+    store = SnapshotStore(disk, os.path.join(directory, SNAPSHOTS))
+    first = entries[0][1] if entries else 0
+    newest = store.latest(first)
+    if newest is None and first:
         raise JournalDamaged(
             journal_directory, 0, f"it begins at index {first}, but no snapshot covers the earlier entries"
         )
-    elif len(entries) <= 1:
+    if newest is None and len(entries) <= 1:
         raise StateMissing(f"the raft data in {directory} is empty: this server never had a cluster's state")
+    return replay(store, newest, journal)
 
+
+def replay(store: SnapshotStore, snapshot: SnapshotMeta | None, journal: Recovered) -> StoredState:
+    """Apply a log to the snapshot that it continues. Raises SnapshotDamaged, OSError."""
+    entries = journal.state.entries
+    machine, base = StateMachine(), SnapshotBase()
+    if snapshot is not None:
+        machine.restore(store.open(snapshot))
+        base = base_of(snapshot)
     members, cluster_id, last_term = base.members, base.cluster_id, base.term
     restore = LogRestore(machine.restorer, lambda _replaced: None)
     for command, index, term in entries:

@@ -17,6 +17,9 @@ class DiskFile(Protocol):
     def append(self, data: bytes) -> None:
         """Write all of `data` at the end. Raises OSError, in which case part of it may have been written."""
 
+    def overwrite(self, data: bytes) -> None:
+        """Replace the start of the file in place, with at most a sector of data. Raises OSError."""
+
     def sync(self) -> None:
         """Call fdatasync. Once this returns, the appended data survives a power failure. Raises OSError."""
 
@@ -107,6 +110,9 @@ class _RealFile:
             written = os.pwrite(self._fd, view, self._end)
             self._end += written
             view = view[written:]
+
+    def overwrite(self, data: bytes) -> None:
+        os.pwrite(self._fd, data, 0)
 
     def _allocate(self, size: int) -> None:
         preallocate = max(self._preallocate, size)

@@ -15,8 +15,9 @@ from typing import overload
 
 from raftstate.errors import JournalDamaged, JournalFailed
 from raftstate.storage.disk import Disk
+from raftstate.storage.high_water_mark import HighWaterMark
 from raftstate.storage.journal_format import Entry, Kind, Record, encode_vote
-from raftstate.storage.journal_recovery import recover
+from raftstate.storage.journal_recovery import Recovered, recover
 from raftstate.storage.journal_writer import Writer
 
 __all__ = ["Entry", "Journal", "JournalDamaged", "JournalFailed", "Pending"]
@@ -31,6 +32,9 @@ class Journal:
     earlier damage raises JournalDamaged. All recovered data is durable when the constructor returns. All methods
     belong to the event loop's thread; only `Pending.sync` may run in another.
 
+    A server opens it with `raftstate.storage.directory.open_journal`, which also detects lost data. That passes what
+    it has `recovered`, and the `mark` to keep current.
+
     As in pysyncobj, positions in `deleteEntriesFrom`, `deleteEntriesTo` and `[]` count from the first kept entry.
     """
 
@@ -41,15 +45,17 @@ class Journal:
         *,
         segment_bytes: int = SEGMENT_BYTES,
         entropy: Callable[[int], bytes] = os.urandom,
+        recovered: Recovered | None = None,
+        mark: HighWaterMark | None = None,
     ) -> None:
         try:
             disk.make_dir(directory)
-            recovery = recover(disk, directory)
+            recovery = recovered or recover(disk, directory)
         except OSError as error:
             raise JournalFailed(error) from error
         self._state = recovery.state
         self._commit_index = recovery.commit_index
-        self._writer = Writer(disk, directory, recovery, segment_bytes, entropy)
+        self._writer = Writer(disk, directory, recovery, segment_bytes, entropy, mark)
         self._buffer: list[Record] = []
         self._lock = threading.Lock()  # guards the three fields below, which the loop and the sync thread share
         self._outstanding: list[Pending] = []

@@ -8,7 +8,8 @@ A *sync marker* is a record outside that chain. It is written after a sync has r
 proves that everything before X was durable. It is self-contained (its own CRC and offset, and the segment's nonce),
 so it can be found after damage. This distinguishes the two causes of an unreadable record:
 
-- no sync marker follows it: the torn tail of a write that was never synced, which may be truncated;
+- no sync marker follows it: the torn tail of a write that was never synced, which may be truncated, unless the
+  high-water mark (`raftstate.storage.high_water_mark`) shows otherwise;
 - a sync marker follows it: acknowledged data is damaged, and the journal must be rejected.
 
 A *closing mark* is a sync marker with the inverted nonce, at the end of a segment. It is written once the next

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import bisect
 import os.path
+from contextlib import suppress
 
 import msgspec
 
 from raftstate.errors import JournalDamaged
 from raftstate.storage.disk import Disk
+from raftstate.storage.high_water_mark import START, Position
 from raftstate.storage.journal_format import (
     FIRST_SEGMENT,
     SYNC_MARKER_BYTES,
@@ -114,6 +116,11 @@ class Recovered(msgspec.Struct):
     torn_bytes: int = 0  # unreadable bytes after it
     leftovers: list[str] = msgspec.field(default_factory=list)  # names of obsolete files
 
+    @property
+    def end(self) -> Position:
+        """Where the intact data ends."""
+        return START if self.header is None else Position(self.header.segment, len(self.valid))
+
 
 def recover(disk: Disk, directory: str) -> Recovered:
     """Replay a journal. Raises JournalDamaged if data that was once durable has changed."""
@@ -131,6 +138,22 @@ def recover(disk: Disk, directory: str) -> Recovered:
     last_index = recovery.state.entries[-1][1] if recovery.state.entries else 0
     recovery.commit_index = min(recovery.commit_index, last_index)
     return recovery
+
+
+def readable_parts(disk: Disk, directory: str) -> list[Recovered]:
+    """Replay a damaged journal as far as possible. Return its unbroken parts, oldest first."""
+    parts: list[Recovered] = []
+    for name in disk.listdir(directory):
+        path = os.path.join(directory, name)
+        if segment_number(name) is None or (decoded := decode_header(data := disk.read(path))) is None:
+            continue
+        header, offset = decoded
+        if not parts or parts[-1].chain != header.chain:
+            parts.append(Recovered(LogState(term=header.term), chain=header.chain))
+        parts[-1].segments.begin(header.segment)
+        with suppress(JournalDamaged):
+            _replay_segment(path, data, header, offset, None, parts[-1])
+    return parts
 
 
 def _consecutive_segments(disk: Disk, directory: str, numbers: list[int], recovery: Recovered) -> list[int]:

@@ -12,6 +12,7 @@ from collections.abc import Callable
 
 from raftstate.errors import JournalFailed
 from raftstate.storage.disk import Disk, DiskFile
+from raftstate.storage.high_water_mark import HighWaterMark, Position
 from raftstate.storage.journal_format import (
     FIRST_SEGMENT,
     RECORD_OVERHEAD,
@@ -38,9 +39,15 @@ class Writer:
     """The journal's files. After opening, only the thread that is syncing may use it."""
 
     def __init__(
-        self, disk: Disk, directory: str, recovery: Recovered, segment_bytes: int, entropy: Callable[[int], bytes]
+        self,
+        disk: Disk,
+        directory: str,
+        recovery: Recovered,
+        segment_bytes: int,
+        entropy: Callable[[int], bytes],
+        mark: HighWaterMark | None,
     ) -> None:
-        self._disk, self._directory = disk, directory
+        self._disk, self._directory, self._mark = disk, directory, mark
         self._segment_bytes, self._entropy = segment_bytes, entropy
         self._preallocate_bytes = min(PREALLOCATE_BYTES, segment_bytes)
         self._segments, self._chain = recovery.segments, recovery.chain
@@ -78,6 +85,8 @@ class Writer:
                 self._rewrite(name, recovery)
             self._file = self._disk.open_append(self._path(name), self._preallocate_bytes)
         self._disk.sync_dir(self._directory)
+        if self._mark is not None:
+            self._mark.open(Position(recovery.end.segment, self._durable_bytes))
 
     def _rewrite(self, name: str, recovery: Recovered) -> None:
         """Replace the newest segment with a clean copy.
@@ -157,9 +166,11 @@ class Writer:
         self._mark_durable(on_durable)
 
     def on_idle(self, durable_commit_index: int) -> None:
-        """Write a sync marker with the commit index. Must not be called while a group is in flight."""
+        """Write the sync marker and the high-water mark. Must not be called while a group is in flight."""
         if self.failed is not None or self._file is None:
             return
+        if self._mark is not None:
+            self._mark.flush()
         try:
             self._write_sync_marker(durable_commit_index)
         except OSError as error:
@@ -168,6 +179,9 @@ class Writer:
     def _mark_durable(self, on_durable: Callable[[], None]) -> None:
         self._durable_bytes = self._bytes
         self._marker_due = True
+        if self._mark is not None:
+            assert self._header is not None
+            self._mark.advance(self._header.segment, self._bytes)
         on_durable()
 
     def _write_sync_marker(self, durable_commit_index: int) -> None:
@@ -199,6 +213,8 @@ class Writer:
                     log.warning("raft journal %s: closed without its last sync marker: %s", self._directory, error)
                 self._file.close()
                 self._file = None
+            if self._mark is not None:
+                self._mark.close()
             if self.failed is None:
                 self.failed = JournalFailed("the journal is closed")
 

@@ -12,15 +12,19 @@ from cli.api.client import Api
 from node.config.settings import ClusterConfig
 from node.errors import Refused
 from node.host.data_dir import DataDirBusy
+from node.server.membership.forced_recovery import force_members, parse_peers
 from node.server.membership.rejoin import recover
-from raftstate.errors import JournalDamaged, Stopped
+from node.server.membership.repair import Repair
+from raftstate.errors import DataDamaged, Stopped
 from raftstate.state.commands import KVSet
 from tests.e2e.support_e2e import Mesh, mesh, wait_until
-from tests.support.cluster import cluster, make_config
+from tests.support.cluster import Cluster, cluster, make_config
 from tests.support.promises import PATIENCE_S
 from tests.support.rpc import eventually
 
 pytestmark = pytest.mark.slow
+
+STALE_KEYS = {"keys": "", "stale": ""}
 
 
 def damage(raft: Path) -> None:
@@ -44,7 +48,7 @@ async def test_a_recovering_server_stays_out_until_its_peers_have_removed_it(tmp
         await eventually(lambda: running.servers[lost.name].replica.applied_index >= leader.replica.applied_index)
         await running.stop_server(lost.name)
         damage(lost.data_dir / "raft")
-        with pytest.raises(JournalDamaged, match="lictor operator raft recover"):
+        with pytest.raises(DataDamaged, match="fails its checksum"):
             await running.start_server(lost.name)
         aside = await recovered(running.config, lost.name)
         assert aside == lost.data_dir / "raft.damaged-1"
@@ -127,7 +131,7 @@ def _locked(path: Path) -> bool:
     return False
 
 
-def test_a_damaged_server_recovers_with_the_suggested_command(tmp_path: Path) -> None:
+def test_a_damaged_server_repairs_itself_once_and_then_needs_the_suggested_command(tmp_path: Path) -> None:
     with mesh(tmp_path) as lictor:
         lictor.wait_leader()
         for number in range(20):
@@ -135,25 +139,101 @@ def test_a_damaged_server_recovers_with_the_suggested_command(tmp_path: Path) ->
         lictor.wait_caught_up()
         supervisor = lictor.supervisor
         victim = next(one.name for one in supervisor.status() if one.raft == "follower")
-        supervisor.kill(victim)
-        damage(supervisor.config.node(victim).data_dir / "raft")
-        config = str(lictor.layout.config)
-        supervisor.start([victim])
-        assert wait_until(lambda: supervisor.state(victim) == "dead", PATIENCE_S)
-        assert "lictor operator raft recover" in supervisor.log_tail(victim, 40)
-        said = lictor.lictor("operator", "raft", "recover", "-config", config, "-node", victim).stdout
-        assert "raft.damaged-1" in said
-        lictor.api().put("/v1/kv/kept/20", b"written meanwhile")
-        supervisor.start([victim])
-        supervisor.wait_ready([victim], print)
+        data_dir = supervisor.config.node(victim).data_dir
         own = Api(supervisor.http_addr(victim))
+
+        def start_and_catch_up(keys: int) -> None:
+            supervisor.start([victim])
+            supervisor.wait_ready([victim], print)
+            assert wait_until(votes, PATIENCE_S), _servers(lictor)
+            assert wait_until(lambda: len(own.get("/v1/kv/kept/", STALE_KEYS).json()) == keys, PATIENCE_S)
 
         def votes() -> bool:
             return [row["Voter"] for row in _servers(lictor) if row["ID"] == victim] == [True]
 
-        assert wait_until(votes, PATIENCE_S), _servers(lictor)
-        assert len(own.get("/v1/kv/kept/", {"keys": ""}).json()) == 21
-        assert wait_until(lambda: len(own.get("/v1/kv/kept/", {"keys": "", "stale": ""}).json()) == 21, PATIENCE_S)
+        supervisor.kill(victim)
+        damage(data_dir / "raft")
+        start_and_catch_up(20)
+        assert list((data_dir / "raft.damaged" / "journal").iterdir())
+        report = lictor.lictor("status", may_fail=True).stdout
+        assert f"server {victim} found its Raft data damaged" in " ".join(report.split())
+
+        supervisor.kill(victim)
+        damage(data_dir / "raft")
+        supervisor.start([victim])
+        assert wait_until(lambda: supervisor.state(victim) == "dead", PATIENCE_S)
+        assert "within the last day" in supervisor.log_tail(victim, 40)
+        assert "lictor operator raft recover" in supervisor.log_tail(victim, 40)
+        config = str(lictor.layout.config)
+        said = lictor.lictor("operator", "raft", "recover", "-config", config, "-node", victim).stdout
+        assert "raft.damaged-1" in said
+        lictor.api().put("/v1/kv/kept/20", b"written meanwhile")
+        start_and_catch_up(21)
+
+
+async def refused(running: Cluster, name: str) -> Repair:
+    """Damage a stopped server, and return its repair."""
+    node = running.config.node(name)
+    damage(node.data_dir / "raft")
+    with pytest.raises(DataDamaged) as raised:
+        await running.start_server(name)
+    return Repair(running.config, node, raised.value)
+
+
+async def test_nothing_is_set_aside_while_the_others_have_no_leader(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with cluster(tmp_path) as running:
+        await running.leader()
+        await eventually(lambda: all(server.replica.committed_members() for server in running.servers.values()))
+        await running.stop_server("server-1")
+        await running.stop_server("server-2")
+        repair = await refused(running, "server-1")
+        monkeypatch.setattr("node.server.membership.repair.LEADER_WAIT_S", 0.0)
+        with pytest.raises(Refused, match=r"only while the other servers have a leader.*keep all data"):
+            await repair.prepare()
+        assert not (running.config.node("server-1").data_dir / "raft-rejoin").exists()
+
+
+async def test_one_server_repairs_itself_at_a_time(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    async with cluster(tmp_path, servers=5) as running:
+        await running.leader()
+        await eventually(lambda: all(server.replica.committed_members() for server in running.servers.values()))
+        await running.stop_server("server-1")
+        await running.stop_server("server-2")
+        await (await refused(running, "server-1")).prepare()
+        second = asyncio.create_task((await refused(running, "server-2")).prepare())
+        await eventually(lambda: "waits until server-1 has finished its own repair" in caplog.text)
+        await running.start_server("server-1")
+        await asyncio.wait_for(second, PATIENCE_S)
+        voters = [member.id for member in (await running.leader()).replica.members() if member.voter]
+        assert voters == ["server-1", "server-3", "server-4", "server-5"]
+
+
+async def test_a_single_server_names_its_backup_and_continues_only_when_told_to(tmp_path: Path) -> None:
+    async with cluster(tmp_path, servers=1) as running:
+        leader = await running.leader()
+        config, node = running.config, leader.node
+        for key in ("k/kept", "k/lost"):
+            (await leader.backend.apply(KVSet(key, b"value"))).unwrap()
+        await running.stop_server(node.name)
+        segment = max((node.data_dir / "raft" / "journal").iterdir())
+        remains = segment.read_bytes().partition(b"k/lost")[0]
+        segment.write_bytes(remains)
+        (backups := config.data_dir.parent / "backups").mkdir()
+        for year in (2998, 2999):
+            (backups / f"lictor-{year}0101T000000.000000Z.snap").touch()
+        with pytest.raises(DataDamaged) as raised:
+            await running.start_server(node.name)
+        with pytest.raises(Refused, match=r"latest backup is \S+lictor-2999.* -peers server-1"):
+            await Repair(config, node, raised.value).prepare()
+
+        result = await asyncio.to_thread(force_members, config, node, parse_peers(node.name, config))
+        assert result.damage == raised.value.damage
+        assert (node.data_dir / "raft.damaged-1" / "journal" / segment.name).read_bytes() == remains
+        await running.start_server(node.name)
+        leader = await running.leader()
+        assert list((await leader.backend.query("kv.keys", {"prefix": "k/"})).value) == ["k/kept"]
 
 
 def _servers(lictor: Mesh) -> list[dict[str, object]]:

@@ -35,7 +35,7 @@ def test_restart_finds_a_state_between_synced_and_written(operations: list[tuple
 
 def run_seed(seed: int, disk: SimDisk) -> int:
     rng = random.Random(seed)
-    run = JournalRun(disk, rng=rng, segment_bytes=rng.choice([200, 1000, 5000]))
+    run = JournalRun(disk, rng=rng, segment_bytes=rng.choice([200, 1000, 5000]), mark_path="/mark")
     for _ in range(rng.randint(10, 150)):
         run.step(rng.choice(OPERATIONS), rng.randrange(10_000))
     run.step("crash", 1)

@@ -30,11 +30,13 @@ class Network:
         self.mood = NetworkMood()
         self.blocked: set[tuple[str, str]] = set()
         self._last: dict[tuple[str, str], float] = {}
+        self._forgotten_at: dict[str, float] = {}
 
     def send(self, source: str, target: str, data: bytes) -> None:
         mood, rng = self.mood, self._world.rng
         if (source, target) in self.blocked or rng.random() < mood.drop:
             return
+        sent_at = self._world.now
         copies = 2 if rng.random() < mood.duplicate else 1
         for _ in range(copies):
             delay = mood.delay_s * (0.2 + rng.random())
@@ -44,11 +46,16 @@ class Network:
                 at = max(self._world.now + delay, self._last.get((source, target), 0.0))
                 self._last[source, target] = at
                 delay = at - self._world.now
-            self._world.after(delay, lambda: self._arrive(source, target, data))
+            self._world.after(delay, lambda: self._arrive(source, target, data, sent_at))
 
-    def _arrive(self, source: str, target: str, data: bytes) -> None:
-        if (source, target) not in self.blocked:
+    def _arrive(self, source: str, target: str, data: bytes, sent_at: float) -> None:
+        is_forgotten = any(sent_at < self._forgotten_at.get(end, 0.0) for end in (source, target))
+        if (source, target) not in self.blocked and not is_forgotten:
             self._deliver(source, target, data)
+
+    def forget(self, server: str) -> None:
+        """Drop what is in flight to and from a server, as the end of its connections does."""
+        self._forgotten_at[server] = self._world.now
 
     def partition(self, one: list[str], other: list[str], *, one_way: bool) -> None:
         """Cut `one` off from `other`; one way: only what `one` sends is lost."""

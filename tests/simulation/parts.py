@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from raftstate.raft.core import RaftConfig, RaftCore
 from raftstate.raft.restore import LogRestore
+from raftstate.storage.directory import open_journal
 from raftstate.storage.journal import Journal
 from tests.simulation.referee import Referee
 from tests.support.raft_machine import RegisterMachine
@@ -23,6 +25,8 @@ class Bugs:
     """None: a small machine or the real one, as the seed has it."""
     disk: type[SimDisk] = SimDisk
     restore: type[LogRestore] = LogRestore
+    open_journal: Callable[..., Any] = partial(open_journal, mark_interval_s=0.0)  # noqa: RUF009
+    """The high-water mark follows every sync, so that all damage is detectable, and any false alarm shows."""
 
 
 @dataclass

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from raftstate.errors import DataDamaged, JournalDamaged, SnapshotDamaged
 from raftstate.raft.core import RaftCore
 from raftstate.raft.election import Outbox
 from raftstate.raft.messages import AppendEntries, RequestVote
@@ -174,6 +175,17 @@ class SnapshotsAmidRestore(LogRestore):
         return False
 
 
+def trust_the_journal(disk: SimDisk, directory: str, snapshots: Any, make: Callable[..., Any]) -> Any:
+    """Takes a journal that has lost its end, or all of its files, for a shorter log."""
+    try:
+        journal = make(disk, f"{directory}/journal")
+        if snapshots.latest(journal.first_index) is None and journal.first_index:
+            raise DataDamaged("no snapshot covers the start of the log")
+    except (JournalDamaged, SnapshotDamaged) as error:
+        raise DataDamaged(str(error)) from error
+    return journal
+
+
 PLANTED: dict[str, Bugs] = {
     "skips the fsync": Bugs(disk=LyingDisk),
     "acknowledges before a quorum": Bugs(core=AckBeforeQuorum),
@@ -194,4 +206,5 @@ PLANTED: dict[str, Bugs] = {
     "keeps a membership taken back": Bugs(core=KeepsMembershipAfterTruncation),
     "two membership changes at once": Bugs(core=UncheckedMembership),
     "makes a snapshot amid a restore": Bugs(restore=SnapshotsAmidRestore),
+    "votes with a shortened journal": Bugs(open_journal=trust_the_journal),
 }

@@ -10,6 +10,7 @@ from raftstate.errors import RaftError
 from raftstate.raft.core import Member, Members, RaftConfig, RaftCore
 from raftstate.raft.restore import ABORT, BEGIN, END, PART
 from tests.simulation.clients import SimClient
+from tests.simulation.damage import Damage
 from tests.simulation.network import Network, NetworkMood
 from tests.simulation.real_machine import RealMachine
 from tests.simulation.referee import Referee
@@ -25,6 +26,9 @@ RESTORING = 5
 
 RESTARTING = 6
 """Of eight seeds, the one in which a follower often restarts while another one hears nothing of the leader."""
+
+DAMAGING = 1
+"""Of eight seeds, the one in which files are damaged. Only repairs change its members."""
 
 
 @dataclass
@@ -130,6 +134,9 @@ class Scenario:
             self.kinds += [self._restore_backup, self._restore_backup]
         if seed % 8 == RESTARTING:
             self.kinds += [self._restart_beside_cut_off] * 4
+        if seed % 8 == DAMAGING:
+            self.kinds = [kind for kind in self.kinds if kind != self._change_members]
+            self.kinds += [Damage(world, self.network, self.servers, self._leader).beside_a_lagging_server] * 6
         self._restoring: set[tuple[str, int]] = set()
         """Servers, with which of their lives, that lead a restore."""
         self.pace_s = rng.choice((0.2, 0.5, 1.0))
@@ -167,8 +174,7 @@ class Scenario:
         self.world.after(rng.choice((0.01, 0.3, 1.5)) * rng.random(), lambda: self._revive(server))
 
     def _revive(self, server: SimServer) -> None:
-        if not server.alive and server.life:
-            server.start()
+        server.revive()
 
     def _crash_all(self) -> None:
         for server in self.servers.values():

@@ -4,11 +4,21 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 from zlib import crc32
 
-from raftstate.errors import JournalFailed, MembershipRefused, NotLeader, RaftError, StateDiverged, TooBusy
+from raftstate.errors import (
+    DataDamaged,
+    JournalFailed,
+    MembershipRefused,
+    NotLeader,
+    RaftError,
+    StateDiverged,
+    TooBusy,
+)
 from raftstate.raft.core import Members, RaftCore
+from raftstate.raft.membership import CommittedMembers
 from raftstate.raft.messages import AppendReply, Message, decode_message, encode_message
 from raftstate.replica.driver import Driver
 from raftstate.replica.snapshots import SnapshotTask
@@ -43,6 +53,11 @@ class SimServer:
         self._clock_base = (0.0, world.rng.uniform(0, 1000))
         self.alive = False
         self.life = 0
+        self.may_be_damaged = False
+        """Whether its files were damaged since it last started. Otherwise, to find damage is a false alarm."""
+        self.is_refused = False
+        """Whether it has found damage, and waits for its repair."""
+        self._joined: CommittedMembers | None = None
         self._died_at: float | None = None
         """By its own clock, as a process knows it that has just got the lock on its data."""
         self.paused_until = 0.0
@@ -113,15 +128,26 @@ class SimServer:
         self._maker = None
         self._guard(self._boot)
 
+    def revive(self) -> None:
+        """Start again, if it is down."""
+        if not self.alive and self.life:
+            self.start()
+
+    def replace_disk(self, joined: CommittedMembers) -> None:
+        """Give up its data, because the membership `joined` is committed and lacks it."""
+        self._world.note(self.name, "gets an empty disk")
+        self.disk = self._bugs.disk(random.Random(self._world.rng.random()))
+        self._bootstrap, self._joined = Members(), joined
+        self.may_be_damaged = self.is_refused = False
+
     def _boot(self) -> None:
         rng = self._world.rng
         self._socket = socket = Socket(self.disk)
         try:
-            self._journal = WatchedJournal(
-                socket, "raft", segment_bytes=self._tuning.segment_bytes, entropy=rng.randbytes
-            )
+            self._store = SnapshotStore(socket, "raft/snapshots", clock=lambda: 0.0)
+            make = partial(WatchedJournal, segment_bytes=self._tuning.segment_bytes, entropy=rng.randbytes)
+            self._journal = self._bugs.open_journal(socket, "raft", self._store, make)
             self._journal.referee, self._journal.server = self._referee, self.name
-            self._store = SnapshotStore(socket, "snapshots", clock=lambda: 0.0)
             self.machine = (self._bugs.machine or self._tuning.machine)()
             meta = self._store.latest()
             if meta is not None:
@@ -138,6 +164,14 @@ class SimServer:
                 data_dir_locked_at=self._died_at,
             )
             self.core.backup = self._bugs.restore(self.machine.restorer, self._replaced)
+            self.core.seen_members = self._joined
+        except DataDamaged as error:
+            if not self.may_be_damaged:
+                raise Violation(f"{self.name} takes intact data for damaged: {error}") from error
+            self._world.note(self.name, f"refuses to start: {error}")
+            self.alive, self.is_refused = False, True
+            socket.pull()
+            return
         except JournalFailed as error:
             # The disk is still unwell: whoever runs the server starts it again later.
             self._world.note(self.name, f"does not start: {error}")
@@ -147,6 +181,7 @@ class SimServer:
             return
         except RaftError as error:
             raise Violation(f"{self.name} cannot start again: {error}") from error
+        self.may_be_damaged = False
         self._snapshot_at = meta.index if meta else 0
         self._driver = Driver(
             self.core,

@@ -20,6 +20,7 @@ FROM = {
     "keeps a membership taken back": 31,
     "two membership changes at once": 1136,
     "makes a snapshot amid a restore": 85,
+    "votes with a shortened journal": 9,
 }
 """Where to begin to look; elsewhere it takes longer."""
 

@@ -7,7 +7,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from raftstate.errors import JournalFailed
+from raftstate.storage.high_water_mark import START, HighWaterMark
 from raftstate.storage.journal import Journal, Pending
+from raftstate.storage.journal_recovery import recover
 from tests.support.simdisk import SimCrash, SimDisk
 
 DIRECTORY = "/raft"
@@ -29,6 +31,8 @@ class JournalRun:
     disk: SimDisk
     segment_bytes: int = 400
     directory: str = DIRECTORY
+    mark_path: str = ""
+    """If set, a high-water mark is kept there, and must never be ahead of the journal."""
     rng: random.Random = field(default_factory=lambda: random.Random(0))
     history: list[State] = field(default_factory=list)
     synced: int = 0
@@ -157,7 +161,10 @@ class JournalRun:
 
     def _open(self) -> Journal:
         rng = random.Random(self.rng.random())
-        return Journal(self.disk, self.directory, segment_bytes=self.segment_bytes, entropy=rng.randbytes)
+        mark = HighWaterMark(self.disk, self.mark_path, 0.0) if self.mark_path else None
+        if mark is not None and (position := mark.read() or START) != START:
+            assert recover(self.disk, self.directory).end >= position, "a crash looks like lost data"
+        return Journal(self.disk, self.directory, segment_bytes=self.segment_bytes, entropy=rng.randbytes, mark=mark)
 
 
 def built(operations: list[tuple[str, int]], **options: Any) -> JournalRun:

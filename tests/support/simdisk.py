@@ -30,6 +30,7 @@ class _Inode:
         self.data = bytearray()  # what a read sees
         self.durable = bytearray()  # what is surely on the platter
         self.dirty_from: int | None = None  # appended since the last sync, from this offset on
+        self.overwritten = False  # changed in place since the last sync
 
 
 class _SimFile:
@@ -60,6 +61,14 @@ class _SimFile:
         inode.data[self._end : end] = data
         self._end = end
 
+    def overwrite(self, data: bytes) -> None:
+        self._check()
+        if len(data) > len(self._inode.data) and self._disk.room() == 0:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        self._inode.data[: len(data)] = data
+        self._inode.overwritten = True
+        self._end = max(self._end, len(data))
+
     def sync(self) -> None:
         self._check()
         self._disk.step(lambda keep: self._flush() if keep > 0.5 else None)
@@ -79,6 +88,8 @@ class _SimFile:
 
     def _flush(self) -> None:
         inode = self._inode
+        if inode.overwritten:
+            inode.durable, inode.overwritten = bytearray(inode.data), False
         if inode.dirty_from is not None:
             inode.durable[inode.dirty_from :] = inode.data[inode.dirty_from :]
             inode.dirty_from = None
@@ -205,6 +216,22 @@ class SimDisk:
         del inode.data[size:], inode.durable[size:]
         inode.dirty_from = None if inode.dirty_from is None or inode.dirty_from >= size else inode.dirty_from
 
+    def replace(self, path: str, data: bytes | None) -> None:
+        """Replace a file's contents durably, or remove it."""
+        if data is None:
+            del self._names[path]
+            self._durable_names.pop(path, None)
+            return
+        inode = self._inode(path)
+        inode.data, inode.durable = bytearray(data), bytearray(data)
+        inode.dirty_from, inode.overwritten = None, False
+
+    def write_back(self) -> None:
+        """Make what was overwritten in place durable, as the kernel does after some time."""
+        for inode in self._names.values():
+            if inode.overwritten:
+                inode.durable, inode.overwritten = bytearray(inode.data), False
+
     def crash(self) -> None:
         """Simulate a power failure. Open files become invalid, and unsynced writes are kept, lost or torn."""
         self.life += 1
@@ -277,6 +304,10 @@ class SimDisk:
         return [item for item in items if self.rng.random() < 0.5]
 
     def _tear(self, inode: _Inode) -> None:
+        if inode.overwritten:
+            rng = random.Random(bytes(inode.data))
+            inode.durable = rng.choice([inode.durable, inode.data, bytearray(rng.randbytes(len(inode.data)))])
+            inode.overwritten = False
         start = inode.dirty_from
         if start is None:
             inode.data = bytearray(inode.durable)

@@ -21,15 +21,17 @@ if TYPE_CHECKING:
     from node.config.settings import ClusterConfig, NodeConfig
 
 RECOVER_DETAILS = """
-Run this on the server's host, as the user that runs the server, while the server is stopped and the other
-servers have a leader. The damaged data is kept under another name. After the restart, the server stays out of
-Raft until the others have removed it as a peer, because it may have voted and must not vote twice. It then
-joins as a new server and gets the state from its peers.
+A server with damaged data usually repairs itself. If it has refused to, run this on its host, as the user that
+runs it, while it is stopped and the other servers have a leader. The damaged data is kept under another name.
+After the restart, the server stays out of Raft until the others have removed it as a peer, because it may have
+voted and must not vote twice. It then joins as a new server and gets the state from its peers.
 
 If too many servers are lost for a quorum, use -peers: the server then keeps the state on its own disk. List
 the servers that still have their data, and run the same command on each of them before you start any. The
 other servers join automatically: at once if their data directory is empty, or after `raft recover` without
 -peers if it has old data. FILE can use Consul's peers.json format: [{"id": "server-1", "address": "10.0.0.11:8300"}].
+
+If the server's data is damaged, -peers keeps a copy of the files, and continues with what is still readable.
 """
 
 commands = Commands()
@@ -133,6 +135,8 @@ def _force_members(config: ClusterConfig, node: NodeConfig, peers: str) -> None:
     result = force_members(config, node, parse_peers(peers, config, last_known_servers(config, node)))
     state = result.state
     recovery = result.recovery
+    if result.damage:
+        note(f"Warning: {result.damage}. Writes may be lost. The damaged files are kept in {result.copy}")
     echo(f"{node.name} keeps its own state, up to log index {state.index} (term {state.last_term}).")
     echo(f"Members: {', '.join(recovery.members.voters)}. New cluster id: {recovery.cluster_id}")
     own_name = certified_name(node.data_dir) or node.name

@@ -14,6 +14,7 @@ from cli.commands.setup.tokens import delete_tokens_of_other_servers
 from cli.errors import CliError
 from cli.terminal.output import echo, note
 from node.api.client.client import ApiClient
+from node.host.backup_files import LOCAL_DIRECTORY, UNIT_DIRECTORY
 from node.host.directory import HostDirectory
 from node.host.files import write_private
 from node.host.host_tokens import MANAGEMENT, token_path
@@ -24,7 +25,6 @@ from node.host.users import as_owner
 from node.security.tls.contexts import TlsFiles
 
 RECOVERY_FILE = "lictor-recovery.key"
-UNIT_DIRECTORY = Path("/var/lib/lictor-backup")
 
 
 def keys_in_backup(backup: Path, recovery_file: Path) -> dict[Path, bytes]:
@@ -82,6 +82,6 @@ def schedule_backups(api: Api, supervisor: Supervisor, directory: Path) -> None:
     target = UNIT_DIRECTORY
     if not isinstance(supervisor, Systemd):
         with as_owner(directory):
-            (target := directory / "backups").mkdir(mode=0o700, exist_ok=True)
+            (target := directory / LOCAL_DIRECTORY).mkdir(mode=0o700, exist_ok=True)
     supervisor.start(Unit(BACKUP_UNIT, ("snapshot", "agent", "-encrypt", "-local-path", str(target))))
     echo(f"An encrypted backup is saved to {target} every hour. Copy the backups off this host")

@@ -1,8 +1,17 @@
-"""The RPC with which ``lictor status`` asks the leader whether Raft is making progress."""
+"""The RPCs for the health of Raft: its progress, as ``lictor status`` shows it, and the repair of a server."""
 
 from __future__ import annotations
 
-from node.backend.protocol.declarations import OPERATOR_READ, Callers, OperatorRpc, Retry, Spec
+from node.backend.protocol.declarations import (
+    OPERATOR_READ,
+    OPERATOR_WRITE,
+    SLOW_S,
+    Callers,
+    OperatorRpc,
+    Retry,
+    Spec,
+    Text,
+)
 from raftstate.model.wire import Wire
 
 
@@ -31,6 +40,14 @@ class BlockedPath(Wire, frozen=True):
     address: str
 
 
+class RepairRecord(Wire, frozen=True):
+    """A server that has found its Raft data damaged, and has begun to copy the state from the leader."""
+
+    node: str
+    damage: str
+    time: float
+
+
 class Consensus(Wire, frozen=True):
     """The leader's view of Raft's progress."""
 
@@ -42,12 +59,21 @@ class Consensus(Wire, frozen=True):
     lagging: tuple[LaggingServer, ...] = ()
     strays: tuple[StrayServer, ...] = ()
     blocked: tuple[BlockedPath, ...] = ()
+    repairs: tuple[RepairRecord, ...] = ()
 
 
 class GetConsensus(OperatorRpc[Consensus], frozen=True):
     """Return the leader's view. It needs no quorum, so it also works while nothing can be committed."""
 
     spec = Spec("raft.consensus", Callers.DATACENTERS, OPERATOR_READ, Retry.SAFE, on_leader=True)
+
+
+class BeginRepair(OperatorRpc[str], frozen=True):
+    """Remove a damaged server from Raft and return "", or return the server whose repair it must wait for."""
+
+    spec = Spec("raft.repair", Callers.SERVERS, OPERATOR_WRITE, Retry.IDEMPOTENT, on_leader=True, timeout_s=SLOW_S)
+    id: Text
+    damage: str
 
 
 class GetUnreachable(OperatorRpc[dict[str, float]], frozen=True):

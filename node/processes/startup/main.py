@@ -26,7 +26,7 @@ from node.processes.startup.process import Extension, NodeProcess
 from node.tasks import Tasks
 from proxy.net.descriptors import raise_limit
 from raftstate.clock import boot_clock
-from raftstate.errors import RaftError
+from raftstate.errors import DataDamaged, RaftError
 from raftstate.freed_memory import release_freed_memory
 from raftstate.model.values.address import host_port
 from raftstate.model.values.input_warnings import WarningsTo
@@ -57,7 +57,11 @@ def run_agent(installation: Installation, hooks: Hooks) -> int:
         hooks.on_configured()
         try:
             with WarningsTo(log.warning), asyncio.Runner(loop_factory=_loop_factory()) as runner:
-                return runner.run(_run(installation, hooks, locked_at))
+                try:
+                    return runner.run(_run(installation, hooks, locked_at))
+                except DataDamaged as error:
+                    may_start = runner.run(_prepare_repair(installation, error))
+                return runner.run(_run(installation, hooks, locked_at)) if may_start else 0
         except RaftError as error:
             raise NodeError(str(error)) from error
 
@@ -113,6 +117,24 @@ async def _run(installation: Installation, hooks: Hooks, locked_at: float) -> in
     reason = await stop_reason
     await reloads.close()
     return await _stop(process, reason)
+
+
+async def _prepare_repair(installation: Installation, damage: DataDamaged) -> bool:
+    """Let a damaged server rejoin at its next start; return False if a signal stops it first. Raises NodeError."""
+    from node.server.membership.repair import Repair
+
+    loop = asyncio.get_running_loop()
+    loop.add_signal_handler(signal.SIGHUP, lambda: None)
+    try:
+        task = loop.create_task(Repair(installation.local.cluster, installation.local.node, damage).prepare())
+        for number in (signal.SIGTERM, signal.SIGINT):
+            loop.add_signal_handler(number, task.cancel)
+        await task
+    except asyncio.CancelledError:
+        return False
+    except OSError as error:
+        raise NodeError(f"{damage}, and the repair failed: {error}{remedy(error)}") from error
+    return True
 
 
 def _report_ready(node: NodeConfig, ready_line: str) -> None:

@@ -7,6 +7,7 @@ cluster may lack only one.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable
 
 import msgspec
@@ -15,6 +16,7 @@ from node.backend.protocol.consensus_rpcs import BlockedPath, Consensus, GetCons
 from node.errors import NodeError
 from node.server.backend.peers import PeerConnections, call_server
 from node.server.membership.directory import ServerDirectory
+from node.server.membership.repair_admission import recent_repairs
 from proxy.net.jobs import rounds
 from raftstate.raft.membership import Member
 from raftstate.replica.replica import Replica
@@ -110,6 +112,10 @@ class ConsensusMonitor:
             lagging=tuple(lagging),
             strays=self._directory.strays(),
             blocked=await self._blocked_paths(status, names, now),
+            repairs=tuple(
+                msgspec.structs.replace(repair, node=names.get(repair.node, repair.node))
+                for repair in recent_repairs(self._replica.machine.store, time.time())
+            ),
         )
 
     async def _blocked_paths(self, status: RaftStatus, names: dict[str, str], now: float) -> tuple[BlockedPath, ...]:

@@ -4,6 +4,7 @@ its disk, with a membership that the operator specifies."""
 from __future__ import annotations
 
 import os
+import shutil
 import uuid
 from collections.abc import Iterable
 from pathlib import Path
@@ -15,11 +16,15 @@ from node.config.state_ownership import open_data_dir
 from node.errors import NodeError, Refused
 from node.host.data_dir import DataDir
 from node.host.pipes import is_pipe
-from raftstate.errors import RaftError
+from node.server.membership.rejoin import MarkerDamaged, RejoinMarker, unused_copy_name
+from raftstate.errors import DataDamaged, RaftError, StateMissing
 from raftstate.raft.membership import Member, Members, Recovery
+from raftstate.replica.salvage import Salvage
 from raftstate.replica.stored_state import StoredState, read_stored_state
 from raftstate.state.snapshot import trust_domain_of
+from raftstate.storage.directory import SNAPSHOTS, verify
 from raftstate.storage.disk import Disk, RealDisk, write_durably
+from raftstate.storage.snapshots import SnapshotStore
 
 RECOVERY_FILE = "recovery.json"
 """In the raft directory: the members and cluster id that an operator has forced."""
@@ -39,6 +44,10 @@ class Recovered(msgspec.Struct, frozen=True):
 
     state: StoredState
     recovery: Recovery
+    damage: str = ""
+    """If set, the state is only what was still readable."""
+    copy: Path | None = None
+    """Where the damaged files are kept."""
 
 
 def read_recovery(disk: Disk, directory: Path) -> Recovery | None:
@@ -82,7 +91,8 @@ def force_members(config: ClusterConfig, node: NodeConfig, members: Members) -> 
     """Make the stopped server use its own state and these members from its next start.
 
     The cluster gets a new ID, which is the same on all servers given the same members. Servers of the lost majority
-    that return with their old data are therefore rejected. Raises NodeError, without changing anything.
+    that return with their old data are therefore rejected. Damaged data is replaced by its readable part. Raises
+    NodeError.
     """
     if not node.is_server:
         raise Refused(f"{node.name} is a client and has no raft data")
@@ -92,19 +102,62 @@ def force_members(config: ClusterConfig, node: NodeConfig, members: Members) -> 
     disk = RealDisk()
     directory = node.data_dir / "raft"
     try:
-        state = read_stored_state(disk, str(directory))
+        damage = _find_damage(disk, directory)
+        salvage = _salvage(disk, directory, damage) if damage else None
+        state = salvage.state if salvage is not None else read_stored_state(disk, str(directory))
+        copy = _keep_copy(disk, directory) if salvage is not None else None
         members = _with_stored_ids(members, state.members)
         origin = state.cluster_id or trust_domain_of(state.machine.store)
         cluster_id = str(uuid.uuid5(_NAMESPACE, " ".join((origin, *members.voters))))
         recovery = Recovery(state.current_term, members, cluster_id)
         write_durably(disk, str(directory / RECOVERY_FILE), msgspec.json.encode(recovery) + b"\n")
+        if salvage is not None:
+            salvage.replace_damaged_files()
+        _remove_damaged_marker(disk, node.data_dir)
     except RaftError as error:
         raise NodeError(str(error)) from error
     except OSError as error:
         raise NodeError(f"{directory} cannot be used: {error}; free or replace the disk first") from error
     finally:
         data_dir.close()
-    return Recovered(state, recovery)
+    return Recovered(state, recovery, damage, copy)
+
+
+def _find_damage(disk: Disk, directory: Path) -> str:
+    try:
+        if directory.is_dir():
+            verify(disk, str(directory), SnapshotStore(disk, str(directory / SNAPSHOTS)))
+    except DataDamaged as error:
+        return error.damage
+    return ""
+
+
+def _salvage(disk: Disk, directory: Path, damage: str) -> Salvage:
+    try:
+        return Salvage(disk, str(directory))
+    except StateMissing as error:
+        raise Refused(
+            f"{error}, because {damage}; nothing was changed. Use another server's state, or restore a backup: see "
+            "docs/tasks/operations.md#damaged-data"
+        ) from None
+
+
+def _keep_copy(disk: Disk, directory: Path) -> Path:
+    """Hard links need no space, and suffice because the damaged files are removed and not changed."""
+    copy = directory.with_name(unused_copy_name(disk.listdir(str(directory.parent))))
+    shutil.copytree(directory, copy, copy_function=os.link)
+    for folder in (*filter(Path.is_dir, copy.iterdir()), copy, copy.parent):
+        disk.sync_dir(str(folder))
+    return copy
+
+
+def _remove_damaged_marker(disk: Disk, data_dir: Path) -> None:
+    """A server whose vote the operator forces no longer needs the record of its last rejoin."""
+    marker = RejoinMarker(disk, data_dir)
+    try:
+        marker.read()
+    except MarkerDamaged:
+        disk.remove(marker.path)
 
 
 def _with_stored_ids(members: Members, stored: Members) -> Members:

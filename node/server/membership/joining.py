@@ -72,10 +72,10 @@ class Joining:
             await asyncio.sleep(RETRY_INTERVAL_S * random.uniform(0.5, 1.5))
 
     async def _give_up_vote_at(self, connection: ClientConnection) -> CommittedMembers:
-        listed = (await _members(connection)).members.get(self._own.id)
+        listed = (await committed_members(connection)).members.get(self._own.id)
         if listed is None or listed.voter:  # if it is not listed, its removal may still be uncommitted
             await call_server(connection, Leave(self._own.id), REMOVE_TIMEOUT_S)
-        return await _members(connection)
+        return await committed_members(connection)
 
     async def join_if_unknown(self, leader_wait_s: float = LEADER_WAIT_S) -> None:
         """Return once this server has heard from a leader.
@@ -102,7 +102,7 @@ class Joining:
 
     async def _ask_to_be_added(self, connection: ClientConnection) -> None:
         own = self._own
-        listed = (await _members(connection)).members.get(own.id)
+        listed = (await committed_members(connection)).members.get(own.id)
         if listed is None:
             reason = "is not a member of the cluster"
         elif listed.address != own.address:
@@ -146,13 +146,14 @@ async def query_members(
     failures: list[str] = []
     for server in servers:
         try:
-            return await _members(await peers.get(server.id, server.address)), failures
+            return await committed_members(await peers.get(server.id, server.address)), failures
         except NodeError as error:
             failures.append(f"{server.id} at {server.address}: {error}")
     return None, failures
 
 
-async def _members(connection: ClientConnection) -> CommittedMembers:
+async def committed_members(connection: ClientConnection) -> CommittedMembers:
+    """Ask one server for the membership as confirmed by a quorum. Raises NodeError."""
     request = GetRaftConfiguration(consistent=True)  # a lease can briefly outlive its quorum
     configuration = await call_server(connection, request, QUERY_TIMEOUT_S)
     status = await call_server(connection, GetRaftStatus(), QUERY_TIMEOUT_S)

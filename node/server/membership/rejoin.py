@@ -34,9 +34,9 @@ SET_ASIDE = "set-aside"
 LEAVE = "leave"
 JOIN = "join"
 STAGES = (SET_ASIDE, LEAVE, JOIN)
-_RESTORE_ADVICE = (
-    "restore a backup instead: empty all servers' data directories, start them, and run `lictor snapshot restore "
-    "FILE`"
+_PEERS_ADVICE = (
+    "add -peers on the server with the newest state, which keeps what is readable there: see "
+    "docs/tasks/operations.md#damaged-data"
 )
 
 
@@ -46,6 +46,7 @@ class MarkerDamaged(NodeError):
     code = "rejoin-marker"
 
     def __init__(self, path: str, reason: str) -> None:
+        self.damage = f"{path} is unreadable ({reason})"
         super().__init__(
             f"{path} is damaged ({reason}); this server cannot start, because it may have lost its record of votes: "
             "run `lictor operator raft recover` on this server again"
@@ -62,6 +63,8 @@ class Marker(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
     moved_to: str = msgspec.field(default="", name="Aside")
     joined: CommittedMembers | None = None
     """In the stage JOIN: the cluster's membership just before this server was added."""
+    repaired_at: float = 0.0
+    """When this rejoin began, in seconds since the epoch, if it is an automatic repair."""
 
 
 class RejoinMarker:
@@ -93,11 +96,7 @@ class RejoinMarker:
     def schedule(self) -> str:
         """Schedule a rejoin for the next start; return the name that the Raft directory will get, if it exists."""
         names = self._disk.listdir(self._data_dir)
-        moved_to = ""
-        if "raft" in names:
-            number = 1
-            while (moved_to := f"raft.damaged-{number}") in names:
-                number += 1
+        moved_to = unused_copy_name(names) if "raft" in names else ""
         self.write(Marker(SET_ASIDE, moved_to))
         return moved_to
 
@@ -123,14 +122,22 @@ class RejoinMarker:
         if marker.moved_to and "raft" in names and marker.moved_to not in names:
             self._disk.rename(os.path.join(self._data_dir, "raft"), os.path.join(self._data_dir, marker.moved_to))
             self._disk.sync_dir(self._data_dir)
-        marker = Marker(LEAVE, marker.moved_to)
+        marker = msgspec.structs.replace(marker, stage=LEAVE)
         self.write(marker)
         return marker
 
     def mark_removed(self, joined: CommittedMembers | None = None) -> None:
         """Record that this server's removal is committed, so Raft may start."""
-        marker = self.read()
-        self.write(Marker(JOIN, marker.moved_to if marker else "", joined))
+        marker = self.read() or Marker(JOIN)
+        self.write(msgspec.structs.replace(marker, stage=JOIN, joined=joined))
+
+
+def unused_copy_name(names: list[str]) -> str:
+    """Return a name for a copy of the Raft directory, given the names in the data directory."""
+    number = 1
+    while (name := f"raft.damaged-{number}") in names:
+        number += 1
+    return name
 
 
 def recover(config: ClusterConfig, node: NodeConfig) -> Path | None:
@@ -158,9 +165,7 @@ async def _require_quorum_without(config: ClusterConfig, node: NodeConfig, other
     If they do not, this server's data may still be needed. ``node`` has the server's Raft ID as its name.
     """
     if not others:
-        raise Refused(
-            f"{node.name} is the cluster's only server, so no other server has the state: {_RESTORE_ADVICE}"
-        )
+        raise Refused(f"{node.name} is the cluster's only server, so no other server has the state: {_PEERS_ADVICE}")
     context = client_context(TlsFiles(config.tls_dir), node.name, ALPN_RPC)
     peers = PeerConnections(context, config.datacenter, by_address=True)
     try:
@@ -171,7 +176,7 @@ async def _require_quorum_without(config: ClusterConfig, node: NodeConfig, other
         await asyncio.sleep(0.01)  # let the loop close the sockets before it exits with this coroutine
     if current is None:
         hint = (
-            f" A cluster of two has no quorum without {node.name}: if its data is beyond repair, {_RESTORE_ADVICE}."
+            f" A cluster of two has no quorum without {node.name}: {_PEERS_ADVICE}."
             if len({server.id for server in others}) == 1
             else ""
         )
@@ -184,5 +189,5 @@ async def _require_quorum_without(config: ClusterConfig, node: NodeConfig, other
     if len(voters) < 2 and current.members.get(node.name) is not None:
         raise Refused(
             f"{node.name} can be removed and rejoin only if at least two other servers are voters; other voters: "
-            f"{', '.join(voters) or 'none'}. Nothing was changed: {_RESTORE_ADVICE}"
+            f"{', '.join(voters) or 'none'}. Nothing was changed: {_PEERS_ADVICE}"
         )

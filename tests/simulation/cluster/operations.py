@@ -289,6 +289,27 @@ def erase_disk(world: World, host: Host) -> None:
         _add_services_again(world, host)
 
 
+def damage_disk(world: World, host: Host) -> None:
+    """Damage a server's journal. It must repair itself, and report that."""
+    if not host.is_server or len(world.servers) < 3:
+        return
+    _prepare_data_loss(world, host)
+    (directory,) = (host.directory / "data").glob("*/raft")
+    if directory.with_name("raft.damaged").exists():  # a second damage within a day needs an operator
+        return
+    harm = world.random.choice((lambda data: data[: len(data) // 2], lambda data: bytes(len(data))))
+    with _agent_stopped(host):
+        for segment in (directory / "journal").iterdir():
+            segment.write_bytes(harm(segment.read_bytes()))
+    checks.check_convergence(world)
+    eventually(Invariant.ALARM, partial(_require_repair_reported, world.a_server(), host))
+
+
+def _require_repair_reported(observer: Host, host: Host) -> None:
+    texts = [trouble["Text"] for trouble in observer.get("mesh/status")["Troubles"]]
+    require(any(f"{host.name} found its Raft data damaged" in text for text in texts), f"status reports {texts}")
+
+
 def roll_back_disk(world: World, host: Host) -> None:
     """Take an image of a host's disk, and later revert the host to it."""
     if not _is_dispensable(world, host):
@@ -488,7 +509,7 @@ def allow_service(world: World, target: Host) -> None:
 OPERATIONS = (
     *(add_server, add_agent, remove, leave, replace, transfer_leadership, readdress, readdress_servers),
     *(refresh_servers, replace_too_early),
-    *(restart, downtime, absence, erase_disk, roll_back_disk),
+    *(restart, downtime, absence, erase_disk, damage_disk, roll_back_disk),
     *(back_up, restore, rotate_mesh_ca, rotate_node_ca, replace_leaked_node_ca, rotate_cluster_key),
     *(finalize_upgrade, interrupt),
     *(deploy, break_application, flip_intention, remove_from_catalog, allow_service),

@@ -116,6 +116,10 @@ def test_a_history_that_once_failed_passes(simulate: Simulate, finding: str) -> 
     simulate(f"replay {FOUND[finding]}")
 
 
+def test_a_server_with_a_damaged_journal_repairs_itself(simulate: Simulate) -> None:
+    assert "is repairing itself from the leader" in simulate("replay 1 --steps damage_disk:leader:1")
+
+
 def test_bad_canaries_are_withdrawn_although_the_leader_dies(simulate: Simulate) -> None:
     assert simulate("replay 1 --steps check_canary:agent:1").count(" is withdrawn after ") == 3
 

@@ -96,6 +96,11 @@ SERVER_BEHIND = Code(
     "check its disk and its log, and that its network carries large packets (MTU)",
     explained_by=[(ANYWHERE, [LEADER_CANNOT_COMMIT])],
 )
+SERVER_REPAIRED = Code(
+    "server-repaired", "server", WARNING,
+    "server {node} found its Raft data damaged {age} ago, and {progress} the state from the leader: {damage}",
+    "check the disk of {node}; the damaged files are in raft.damaged in its data directory",
+)
 SERVERS_DISCONNECTED = Code(
     "servers-disconnected", "server", WARNING,
     "server {node} cannot connect to {other} at {address}, so losing the leader may leave the cluster without one",

@@ -8,7 +8,7 @@ from node.backend.protocol.consensus_rpcs import Consensus
 from node.observability.diagnosis.catalog import cluster as codes
 from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import Finding
-from node.observability.diagnosis.rules import duration, rule
+from node.observability.diagnosis.rules import duration, one_line, rule
 
 UNCOMMITTED_S_MAX = 4.0
 
@@ -36,6 +36,19 @@ def lagging_servers(evidence: Evidence) -> Iterator[Finding]:
     for server in evidence.consensus.lagging:
         if server.node not in evidence.servers.non_voters:
             yield codes.SERVER_BEHIND(node=server.node, entries=server.entries, duration=duration(server.seconds))
+
+
+@rule
+def repaired_servers(evidence: Evidence) -> Iterator[Finding]:
+    """Servers that have replaced their damaged data within the last day."""
+    voters = evidence.servers.names - evidence.servers.non_voters
+    for repair in evidence.consensus.repairs:
+        yield codes.SERVER_REPAIRED(
+            node=repair.node,
+            age=duration(max(0.0, evidence.now - repair.time)),
+            progress="has copied" if repair.node in voters else "is copying",
+            damage=one_line(repair.damage),
+        )
 
 
 @rule

@@ -1,0 +1,60 @@
+"""The leader lets one damaged server repair itself at a time, and records the repairs for ``lictor status``."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable
+
+import msgspec
+
+from node.backend.interface import Applied
+from node.backend.protocol.consensus_rpcs import BeginRepair, RepairRecord
+from raftstate.model.rows.kv import INTERNAL_PREFIX
+from raftstate.raft.membership import Members
+from raftstate.replica.replica import Replica
+from raftstate.state.commands import Command, KVSet
+from raftstate.state.store import Store
+
+log = logging.getLogger("lictor.server")
+
+KEY = INTERNAL_PREFIX + "repairs"
+REPORTED_S = 24 * 3600.0
+TURN_S = 600.0
+"""The longest that an unfinished repair delays the next one."""
+
+
+def recent_repairs(store: Store, now: float) -> list[RepairRecord]:
+    """Return each server's last repair, if it began within the last day."""
+    row = store.kv.rows.get(KEY)
+    try:
+        records = msgspec.json.decode(row.value, type=list[RepairRecord]) if row is not None and row.value else []
+    except msgspec.DecodeError:
+        return []
+    return [record for record in records if abs(now - record.time) < REPORTED_S]
+
+
+class RepairAdmission:
+    """Handles `BeginRepair`."""
+
+    def __init__(self, replica: Replica, apply: Callable[[Command], Awaitable[Applied]]) -> None:
+        self._replica = replica
+        self._apply = apply
+        self._lock = asyncio.Lock()
+
+    async def begin(self, request: BeginRepair) -> str:
+        """Raises NodeError, RaftError."""
+        async with self._lock:
+            await self._replica.reads.barrier("consistent")
+            now = time.time()
+            others = [item for item in recent_repairs(self._replica.machine.store, now) if item.node != request.id]
+            voters = Members(self._replica.members()).voters
+            for other in others:
+                if other.node not in voters and abs(now - other.time) < TURN_S:
+                    return other.node
+            records = [*others, RepairRecord(request.id, request.damage, now)]
+            (await self._apply(KVSet(KEY, msgspec.json.encode(records)))).unwrap()
+            await self._replica.membership.remove(request.id)
+        log.warning("leader: %s has damaged raft data, and rejoins as a non-voter", request.id)
+        return ""
