@@ -63,10 +63,10 @@ class Catalog(Subject):
         """Register a node, with an instance or checks."""
         self._sender.put(REGISTER_PATH, body)
 
-    def deregister(self, node: str, *, service_id: str | None = None, check_id: str | None = None) -> None:
-        """Deregister a node, or one of its instances or checks."""
-        body = {"Node": node, "ServiceID": service_id, "CheckID": check_id}
-        self._sender.put(DEREGISTER_PATH, {name: value for name, value in body.items() if value is not None})
+    def deregister(self, node: str, *, check_id: str = "") -> None:
+        """Deregister a node, or one of its checks."""
+        body = {"Node": node, "CheckID": check_id} if check_id else {"Node": node}
+        self._sender.put(DEREGISTER_PATH, body)
 
     def transact(self, operations: Sequence[Body]) -> None:
         """Apply all operations on the catalog and on keys, or none. A conflict is rejected with 409."""
