@@ -21,13 +21,14 @@ _NOTHING_OBSERVED = ProxyObservations()
 _NO_DEPENDENCIES = Dependencies()
 
 
+# The types in the OpenAPI document get `NEVER` from a factory, because msgspec cannot write it as a default.
 class Ejection(Wire, frozen=True):
     """An instance that a proxy has ejected."""
 
     service: str
     instance: str
     reason: str = ""
-    until: Time = NEVER
+    until: Time = msgspec.field(default_factory=Time)
     cause: str = ""
     node: str = ""
     """Empty if ACLs hide it, or up to 0.6.0."""
@@ -40,7 +41,7 @@ class ExternalService(Wire, frozen=True):
     endpoints: tuple[str, ...] = msgspec.field(default=(), name="Places")
     tls: bool = False
     names: tuple[str, ...] = msgspec.field(default=(), name="CertificateNames")
-    certificate_expires: Time = NEVER
+    certificate_expires: Time = msgspec.field(default_factory=Time)
     error: str = msgspec.field(default="", name="Trouble")
 
 
