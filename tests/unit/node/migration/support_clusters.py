@@ -5,15 +5,14 @@ from __future__ import annotations
 import json
 import threading
 from collections.abc import Callable
-from types import SimpleNamespace
 from typing import Any
 
-from node.api.client.client import Response
+from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
+from node.api.client.response import Response
 from node.backend.protocol.migration_rpcs import MigrationStatus, MirrorReport, Part
 from node.migration.clusters import Lictor
 from node.migration.errors import MigrationError
-from node.migration.mirror.catalog import CATALOG_PATH
 from raftstate.model.rows.migration import ConsulServers, WholeNode
 from raftstate.state import commands as c
 from raftstate.state import migration
@@ -38,13 +37,13 @@ def agent_row(name: str, *services: str, status: str = "passing") -> dict[str, A
     }
 
 
-class FakeConsul:
+class FakeConsul(ApiClient):
     """One server. It stands for both its `ApiClient` and the cluster."""
 
-    address = URLS[0]
     own_datacenter = "dc1"
 
     def __init__(self) -> None:
+        super().__init__(URLS[0])
         self.nodes = {"consul-1": agent_row("consul-1", "consul")}
         self.bodies: dict[str, Any] = {"/v1/agent/self": {"Config": {"NodeName": "consul-1"}}}
         """By path. Any other is an empty list."""
@@ -66,11 +65,12 @@ class FakeConsul:
         if "index" in params:
             self.watching.release()
             self.stopped.wait()
-        body = list(self.nodes.values()) if path == CATALOG_PATH else self.bodies.get(path, [])
+        body = list(self.nodes.values()) if path == self.catalog.consul_dump().path else self.bodies.get(path, [])
         return response(body, self.indexes.get(path, 1))
 
-    def put(self, path: str, body: Any = None, params: Any = ()) -> None:
+    def put(self, path: str, body: Any = None, params: Any = ()) -> Response:
         self.writes.append((path, body))
+        return response(True)
 
     def api(self, *args: object, **changes: object) -> FakeConsul:
         return self
@@ -92,14 +92,16 @@ class FakeLictor(Lictor):
         self.store = self.log.machine.store
         self.log.do(c.StartMigration(ConsulServers(URLS)))
         self.log.do(c.DelegateMigration(b"sealed"))
-        self.api = SimpleNamespace(get=self._get, copy_with=lambda **changes: self.api)
+        self.api = ApiClient()
+        self.api.get = self._get
+        self.api.copy_with = lambda **changes: self.api
         self.hosts: tuple[str, ...] = ()
         self.reports: list[MirrorReport] = []
         self.written: list[object] = []
         """The commands, and the parts of the mirror that were awaited between them."""
         self.on_write: Callable[[c.Command], object] = lambda command: None
 
-    def _get(self, path: str) -> Response:
+    def _get(self, path: str, params: Any = (), **options: Any) -> Response:
         rows = {"/v1/acl/policies": self.store.acl_policies, "/v1/acl/roles": self.store.acl_roles}[
             path
         ].rows.values()

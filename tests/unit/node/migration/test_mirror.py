@@ -13,7 +13,7 @@ from node.backend.acl.tokens import hash_secret
 from node.backend.protocol.migration_rpcs import LEADERS_MIRROR, MIRROR_TIMEOUT_S, MirrorReport, Part, ReportMirror
 from node.migration.mirror import rounds, settings
 from node.migration.mirror.catalog import CatalogMirror, ConsulCatalog
-from node.migration.mirror.tokens import TOKENS_PATH, copy_tokens
+from node.migration.mirror.tokens import copy_tokens
 from node.server.migration.operations import MigrationHandlers
 from raftstate.model.rows.acl import Policy, Token
 from raftstate.model.rows.migration import CONSUL_HEALTH, LICTOR_HEALTH, Phase
@@ -124,7 +124,7 @@ def test_a_token_is_copied_through_changes_and_deletion() -> None:
     row = {"AccessorID": ID, "SecretID": "first", "CreateIndex": 1, "Policies": [{"ID": "consuls", "Name": "web"}]}
 
     def copy(*rows: Any) -> tuple[str, tuple[str, ...]] | None:
-        consul.bodies[TOKENS_PATH] = rows
+        consul.bodies["/v1/acl/tokens"] = rows
         for _ in range(2):
             lictor.written.clear()
             assert copy_tokens(consul, lictor) == []
@@ -140,7 +140,9 @@ def test_a_token_is_copied_through_changes_and_deletion() -> None:
 
 def test_a_token_is_not_copied_without_one_of_its_policies() -> None:
     consul, lictor = FakeConsul(), FakeLictor()
-    consul.bodies[TOKENS_PATH] = [{"AccessorID": ID, "SecretID": "s", "Policies": [{"ID": OTHER_ID, "Name": "deny"}]}]
+    consul.bodies["/v1/acl/tokens"] = [
+        {"AccessorID": ID, "SecretID": "s", "Policies": [{"ID": OTHER_ID, "Name": "deny"}]}
+    ]
     assert len(copy_tokens(consul, lictor)) == 1
     assert ID not in lictor.store.tokens.rows
 
@@ -170,7 +172,7 @@ def test_settings_are_copied_after_each_change_and_until_that_succeeds(monkeypat
     for name in ("policies", "roles", "auth-methods", "binding-rules"):
         assert copies_after(f"/v1/acl/{name}") == (True, True)
     tokens.side_effect = [["failed"], []]
-    assert [copies_after(TOKENS_PATH), copies_after(), copies_after()] == [(False, True)] * 2 + [(False, False)]
+    assert [copies_after("/v1/acl/tokens"), copies_after(), copies_after()] == [(False, True)] * 2 + [(False, False)]
 
 
 def test_a_part_reports_errors_until_they_end_and_copies_only_while_it_may() -> None:
