@@ -219,6 +219,8 @@ class RoutedHttp1Connection(Http1Connection):
         else:
             self._server = None
             if not server.lost:
+                if self._client_full:
+                    server.channel.resume_reading()  # nothing else would, and its next request would stall
                 self._source.put_idle(instance, server)
 
     def _reply(self, reply: LocalReply, *, close: bool = False) -> None:

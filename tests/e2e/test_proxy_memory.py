@@ -19,7 +19,7 @@ from proxy.net.memory_budget import MIN_WINDOW_BYTES, MemoryBudget, ProcessMemor
 from proxy.router import tcp as tcp_call
 from tests.e2e.test_proxy_undelivered import Backend, request
 from tests.support.loops import with_mesh
-from tests.support.sidecars import Mesh, until
+from tests.support.sidecars import WAIT_S, Mesh, hang_up, until
 
 
 @with_mesh
@@ -109,6 +109,37 @@ async def test_slow_readers_wait_within_the_budget(mesh: Mesh, monkeypatch: pyte
         assert await reader.read() == DOWNLOAD + b"end\n"
         writer.close()
     await until(lambda: not any(budget.used or budget.granted for budget in budgets))
+
+
+@with_mesh
+async def test_a_slow_reader_does_not_stall_the_next_user_of_its_pooled_stream(mesh: Mesh) -> None:
+    asked, may_respond = asyncio.Event(), asyncio.Event()
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        for body in (b"", DOWNLOAD):
+            await reader.readuntil(b"\r\n\r\n")
+            asked.set()
+            await may_respond.wait()
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
+        await reader.read()
+
+    client, server, _ = await mesh.pair(serve)
+    await client.route("backend", server.endpoint, protocol="http")
+    slow_reader, slow_writer = await client.dial()
+    slow_writer.write(b"GET / HTTP/1.1\r\nHost: backend\r\n\r\n")
+    await until(asked.is_set)
+    (connection,) = client.sidecar.upstreams.by_name["backend"].connections
+    connection.pause_writing()  # type: ignore[attr-defined]  # as when its socket is full
+    may_respond.set()
+    await slow_reader.readuntil(b"\r\n\r\n")
+
+    reader, writer = await client.dial()
+    writer.write(b"GET / HTTP/1.1\r\nHost: backend\r\n\r\n")
+    async with asyncio.timeout(WAIT_S):
+        await reader.readuntil(b"\r\n\r\n")
+        assert await reader.readexactly(len(DOWNLOAD)) == DOWNLOAD
+    await hang_up(slow_writer)
+    await hang_up(writer)
 
 
 @pytest.mark.parametrize("protocol", ["tcp", "http"])
