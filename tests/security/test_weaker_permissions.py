@@ -48,6 +48,7 @@ from tests.support.server_parts import server_rpc
 from tests.support.state_log import Log
 
 ID = "00000000-0000-4000-8000-000000000001"
+NEW_ID = "00000000-0000-4000-8000-000000000002"
 NODE = Node("n1", "address-of-n1", ID)
 WEB = ServiceInstance("n1", "web-1", "web")
 PROXY = ServiceInstance("n1", "p-1", "proxy", kind="connect-proxy", port=1, proxy=ServiceProxy("web"))
@@ -113,12 +114,17 @@ WRITES: list[tuple[c.Command, str]] = [
     (c.CatalogRegister(replace(NODE, node="N1"), skip_node_update=True), "node:write N1"),
     (c.CatalogRegister(replace(NODE, node="n2"), external=True), "node:write n2, node:write n1"),
     (c.CatalogRegister(NODE, WEB, external=True), "service:write web"),
+    (c.CatalogRegister(replace(NODE, node="n2", id=NEW_ID), external=True), "node:write n2"),
     (c.UpsertIntention(INTENTION), "intention:write web"),
     (c.UpsertIntention(replace(INTENTION, id="", destination_name="db-1")), "intention:write db"),
     (c.UpsertIntention(replace(INTENTION, destination_name="db-1"), resolve=False), "intention:write db-1"),
     (c.UpsertIntention(replace(INTENTION, destination_name="db:1"), resolve=False), "intention:write db"),
     (c.UpsertIntention(replace(INTENTION, destination_name="db")), "intention:write db, intention:write web"),
     (c.UpsertIntention(replace(INTENTION, id="", destination_name="*")), "intention:write *"),
+    (
+        c.UpsertIntention(replace(INTENTION, id="", destination_service="new", destination_name="db-1")),
+        "intention:write new",
+    ),
     (c.DeleteIntention(ID), "intention:write web"),
     (c.DeleteIntention("", "app", "db"), "intention:write db"),
     (c.SetEntryJwt("web"), "intention:write web"),
@@ -149,6 +155,8 @@ WRITES: list[tuple[c.Command, str]] = [
     (txn(c.TxnService("get", WEB)), "service:read web"),
     (txn(c.TxnService("set", WEB)), "service:write web"),
     (txn(c.TxnService("set", replace(WEB, service=""))), "service:write web"),
+    (txn(c.TxnService("set", replace(WEB, id="missing", service=""))), "node:write n1"),
+    (txn(c.TxnService("get", replace(WEB, id="missing"))), "node:read n1"),
     (txn(c.TxnService("delete", WEB)), "service:write web | node:write n1"),
     (txn(c.TxnService("set", replace(PROXY, node=SYNC))), "service:write proxy, service:write web"),
     (txn(c.TxnService("set", replace(WEB, node=SYNC, connect_native=True))), "service:write web"),
@@ -306,6 +314,19 @@ def test_every_kind_of_entry_is_listed() -> None:
 async def test_an_entry_needs_the_same_permission_to_be_written_and_deleted(server: Server, kind: str) -> None:
     needs = next(needs for needs, kinds in ENTRIES.items() if kind in kinds)
     await require_exactly(needs, lambda token: server.write(c.SetConfigEntry(kind, "web", {}), token))
+
+
+@pytest.mark.parametrize(
+    "register",
+    [
+        lambda node: c.RegisterService(ServiceInstance(node, "own-1", "own")),
+        lambda node: c.RegisterCheck(Check(node, "new", service_id="own-1")),
+        lambda node: c.CatalogRegister(Node(node, ""), ServiceInstance(node, "own-1", "own"), skip_node_update=True),
+    ],
+)
+async def test_an_agent_needs_no_token_for_a_service_only_on_its_own_node(server: Server, register: Any) -> None:
+    assert await is_served(partial(server.write, register(AGENT.node)), "")
+    await require_exactly("service:write own", partial(server.write, register(SYNC)))
 
 
 async def test_catalog_sync_needs_both_its_node_and_its_service(server: Server) -> None:
