@@ -6,7 +6,8 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from msgspec.structs import replace
 
-from node.agent.proxy_config.transparent import Entry, TransparentFeed, intended_upstreams
+from node.agent.proxy_config.intended_upstreams import intended_upstreams
+from node.agent.proxy_config.transparent import Entry, TransparentFeed
 from node.backend.state_reads.live_views import View
 from raftstate.model.proxy.transparent import ON_DEMAND_MAX, MeshService, TransparentConfig, upstream_name
 from raftstate.model.rows.catalog import ServiceProxy

@@ -9,10 +9,11 @@ from msgspec.structs import replace
 
 from node.agent.proxy_config.builder import ConfigBuilder, KindPart
 from node.agent.proxy_config.external_authz import local_upstreams, mesh_upstreams
+from node.agent.proxy_config.intended_upstreams import IntendedUpstreamsFeed
 from node.agent.proxy_config.leaf import LeafEntry
 from node.agent.proxy_config.older_proxies import without_named_ports, without_port_numbers
 from node.agent.proxy_config.preloading import PreloadingFeed
-from node.agent.proxy_config.transparent import IntendedUpstreamsFeed, TransparentFeed
+from node.agent.proxy_config.transparent import TransparentFeed
 from node.backend.selection.proxy_mode import with_mode
 from node.backend.state_reads.live_views import View
 from raftstate.acl import Authorizer

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from ipaddress import ip_address
 
-from node.agent.proxy_config.transparent import _for_proxies, _on_demand, intended_upstreams
+from node.agent.proxy_config.intended_upstreams import intended_upstreams
+from node.agent.proxy_config.on_demand import _on_demand
+from node.agent.proxy_config.transparent import _for_proxies
 from proxy.config.destinations import Destinations
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.proxy.transparent import ClusterIpRoute, DirectInstance, MeshService, TransparentConfig

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from node.agent.proxy_config.transparent import intended_upstreams, remote_aliases
+from node.agent.proxy_config.intended_upstreams import intended_upstreams, remote_aliases
 from raftstate.model.proxy.transparent import DirectInstance, MeshService
 from raftstate.model.rows.catalog import ServiceProxy, Upstream
 from raftstate.model.rows.intention import Intention
