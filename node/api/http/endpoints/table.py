@@ -10,11 +10,12 @@ from node.api.http.requests.context import Route
 
 ENDPOINT_MODULES = (
     "status", "agent", "metrics", "monitor", "agent_services", "agent_checks", "agent_connect", "catalog", "health",
-    "gateways", "intentions", "certificate_authority", "operator", "kv", "session", "txn", "batch", "config", "event",
-    "coordinate", "snapshot", "prepared_queries", "acl.policies", "acl.templated_policies", "acl.auth_methods",
-    "acl.login", "replication", "acl.tokens", "node_certificates", "internal", "discovery", "mesh", "simulation",
-    "diagnosis", "external", "acme", "federation", "ports", "sidecar_startup", "kubernetes", "open_calls", "settings",
-    "virtual_addresses", "peering", "cluster_keys", "audit_log", "migration", "canary", "openapi", "unsupported",
+    "gateways", "intentions", "certificate_authority", "revocations", "operator", "kv", "session", "txn", "batch",
+    "config", "event", "coordinate", "snapshot", "prepared_queries", "acl.policies", "acl.templated_policies",
+    "acl.auth_methods", "acl.login", "replication", "acl.tokens", "node_certificates", "internal", "discovery",
+    "mesh", "simulation", "diagnosis", "external", "acme", "federation", "ports", "sidecar_startup", "kubernetes",
+    "open_calls", "settings", "virtual_addresses", "peering", "cluster_keys", "audit_log", "migration", "canary",
+    "openapi", "unsupported",
 )  # fmt: skip
 """The modules of this package that define ``routes``."""
 
