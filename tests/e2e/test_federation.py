@@ -14,7 +14,7 @@ import pytest_asyncio
 
 from node.backend.protocol import wire
 from node.backend.protocol.wire import ApplyRequest, encode
-from node.backend.rpc.server import Call
+from node.backend.rpc.methods import Call
 from node.errors import BadRequest, NodeError, NoPath, Refused, Unreachable
 from node.multicluster.federation.access import RemoteAccess
 from node.multicluster.federation.messages import PING

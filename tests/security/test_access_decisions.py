@@ -19,7 +19,7 @@ from node.backend.interface import QueryResult
 from node.backend.protocol.declarations import spec_of
 from node.backend.protocol.reports import TapRequest
 from node.backend.protocol.wire import OperatorRequest, QueryRequest, SubscribeRequest, encode
-from node.backend.rpc.server import Call
+from node.backend.rpc.methods import Call
 from node.errors import BadRequest, Refused
 from node.multicluster.federation.access import RemoteAccess
 from node.security.tls.contexts import Peer

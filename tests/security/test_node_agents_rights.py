@@ -10,7 +10,7 @@ import pytest
 
 from node.backend.acl.agent_calls import RpcAuthorizer
 from node.backend.protocol.wire import ApplyRequest, OperatorRequest, QueryRequest, SubscribeRequest, encode
-from node.backend.rpc.server import Call
+from node.backend.rpc.methods import Call
 from node.errors import NodeError, Refused
 from node.security.tls.contexts import Peer
 from raftstate.model.rows.acl import Token

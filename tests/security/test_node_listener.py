@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from node.backend.rpc.listener import Listener
-from node.backend.rpc.server import Call, Methods
+from node.backend.rpc.methods import Call, Methods
 from node.config.settings import Limits
 from node.errors import Overloaded
 from node.security.tls import certificates as pki

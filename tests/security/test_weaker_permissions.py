@@ -27,7 +27,7 @@ from node.backend.acl.tokens import Principal, principal_of
 from node.backend.protocol import wire
 from node.backend.protocol.declarations import RPCS, Callers, Need, spec_of
 from node.backend.protocol.operator_rpcs import OpenSecrets, WriteAcl, WriteBatch
-from node.backend.rpc.server import Call
+from node.backend.rpc.methods import Call
 from node.errors import BadRequest, Refused
 from node.security.tls.contexts import Peer
 from node.server.acl.acl_writes import AclWrites

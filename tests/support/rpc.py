@@ -10,7 +10,7 @@ from pathlib import Path
 
 from node.backend.rpc.client import ClientConnection, dial
 from node.backend.rpc.listener import Listener, RaftAccept
-from node.backend.rpc.server import Methods
+from node.backend.rpc.methods import Methods
 from node.config.settings import Limits
 from node.security.tls import certificates as pki
 from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context, server_context

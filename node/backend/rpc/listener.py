@@ -17,7 +17,8 @@ import msgspec
 from node.backend.rpc.admission import HandshakeQueue, Lane, Ticket
 from node.backend.rpc.client import EarlyData
 from node.backend.rpc.mass_disconnects import ConnectionLosses
-from node.backend.rpc.server import Methods, ServerConnection
+from node.backend.rpc.methods import Methods
+from node.backend.rpc.server import ServerConnection
 from node.config.settings import SERVER, Limits
 from node.errors import OlderRelease, PkiError
 from node.security.tls.contexts import (

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+import math
+from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from functools import partial
 from typing import Any
-
-import msgspec
 
 from node.backend.fairness.scheduler import Work, pause
 from node.backend.fairness.usage import Party
@@ -27,8 +26,9 @@ from node.backend.rpc.frames import (
     Request,
     Response,
 )
+from node.backend.rpc.methods import Call, Direct, Feed, Feeding, Immediate, Methods, Reply, Streaming, Unary, Upload
 from node.backend.rpc.pacing import CallWindow
-from node.errors import BadRequest, Busy, NodeError, TimedOut, UnknownMethod, to_wire
+from node.errors import Busy, NodeError, TimedOut, UnknownMethod, to_wire
 from node.security.tls.contexts import Peer
 from node.tasks import Tasks
 from raftstate.loop_load import LOOP
@@ -37,12 +37,7 @@ from raftstate.model.values.transfer_limit import TRANSFER_LIMIT_S
 
 log = logging.getLogger("lictor.rpc")
 
-UPLOAD_BYTES_HIGH = 8 * 1024 * 1024
-UPLOAD_BYTES_LOW = 7 * 1024 * 1024
-"""Watermarks for an upload's buffer: reading pauses above the first and resumes below the second. They are close,
-because the sender's kernel closes a connection that is paused for 15 s. An upload with flow control stays below."""
 UPLOAD_KEEPALIVE_S = 2.0
-CHUNK_OVERHEAD_BYTES = 128
 FAILURE_TEXT_MAX = 4096
 SUBSCRIPTIONS_FACTOR = 6
 """A connection may have this many times more subscriptions than calls, and as many again that are essential."""
@@ -56,173 +51,6 @@ _ERRORS = counter(
     "code",
     consul="consul.rpc.request_error",
 )
-
-
-class Upload:
-    """A body that arrives in chunks. `pause` and `resume` control reading from its connection."""
-
-    def __init__(self, pause: Callable[[], None], resume: Callable[[], None]) -> None:
-        self._chunks: asyncio.Queue[bytes | None] = asyncio.Queue()
-        self._bytes = 0
-        self._pause = pause
-        self._resume = resume
-        self._paused = False
-        self.on_consumed: Callable[[int], None] = lambda size: None
-
-    def put(self, chunk: bytes | None) -> None:
-        """Add the next chunk; None ends the upload."""
-        self._chunks.put_nowait(chunk)
-        # Each chunk is charged a fixed overhead, because empty chunks use memory too.
-        self._bytes += _buffered_size(chunk)
-        if not self._paused and self._bytes > UPLOAD_BYTES_HIGH:
-            self._paused = True
-            self._pause()
-
-    async def read(self) -> AsyncIterator[bytes]:
-        """Yield the chunks."""
-        while (chunk := await self._chunks.get()) is not None:
-            self._bytes -= _buffered_size(chunk)
-            if self._paused and self._bytes < UPLOAD_BYTES_LOW:
-                self.release()
-            self.on_consumed(len(chunk))
-            yield chunk
-
-    def release(self) -> None:
-        """Resume reading from the connection, if it was paused."""
-        if self._paused:
-            self._paused = False
-            self._resume()
-
-
-def _buffered_size(chunk: bytes | None) -> int:
-    return CHUNK_OVERHEAD_BYTES + len(chunk or b"")
-
-
-class Call(msgspec.Struct):
-    """A request, as passed to a method handler."""
-
-    peer: Peer
-    body: bytes
-    deadline: float
-    """Loop time at which the caller gives up; infinity for a stream."""
-    chunks: Upload | None = None
-    buffer: asyncio.Lock | None = None
-    """Its connection's lock for large responses."""
-    holds_buffer: bool = False
-
-    async def reserve_buffer(self) -> None:
-        """Before building a large response, wait until the connection has sent the previous one."""
-        if self.buffer is not None:
-            self.holds_buffer = await self.buffer.acquire()
-
-    def remaining_s(self) -> float:
-        """Seconds until the caller gives up."""
-        return max(0.0, self.deadline - asyncio.get_running_loop().time())
-
-    def upload(self) -> AsyncIterator[bytes]:
-        """Yield the chunks of an upload. Raises BadRequest if the call is not an upload."""
-        if self.chunks is None:
-            raise BadRequest("this call must be an upload")
-        return self.chunks.read()
-
-
-class Feed:
-    """A stream whose source pushes the items. It has no task, because there may be tens of thousands of streams.
-
-    The source sets two callbacks: `on_close`, and `on_writable`, which is called when a slow peer has caught up.
-    """
-
-    __slots__ = ("_call_id", "_connection", "on_close", "on_writable")
-
-    def __init__(self, connection: ServerConnection, call_id: int) -> None:
-        self._connection = connection
-        self._call_id = call_id
-        self.on_close: Callable[[], None] = _noop
-        self.on_writable: Callable[[], None] = _noop
-
-    @property
-    def writable(self) -> bool:
-        """Whether the write buffer has room and no earlier item is queued; if not, send nothing now."""
-        return self._connection.can_write and not self._connection.is_queued(self._call_id)
-
-    def send(self, body: bytes) -> None:
-        """Send one item."""
-        self._connection.send(Item(self._call_id, body))
-
-    def closed(self) -> None:
-        """Notify the source that the stream has ended, and break the reference cycle with it."""
-        on_close = self.on_close
-        self.on_close = _noop
-        self.on_writable = _noop
-        on_close()
-
-    def fail(self, error: NodeError) -> None:
-        """End the stream with an error."""
-        self._connection.end_feed(self._call_id, error)
-
-
-class Reply:
-    """Sends the response to a call that has no task. Responses to cancelled calls are dropped."""
-
-    __slots__ = ("_call_id", "_connection")
-
-    def __init__(self, connection: ServerConnection, call_id: int) -> None:
-        self._connection = connection
-        self._call_id = call_id
-
-    def send(self, outcome: bytes | NodeError) -> None:
-        """Send the response; call this only once."""
-        self._connection.end_direct(self._call_id, outcome)
-
-
-def _noop() -> None:
-    pass
-
-
-Direct = Callable[["Call", Reply], bool]
-"""Starts a call that responds through its Reply. If it returns False, the unary method runs instead."""
-Feeding = Callable[["Call", Feed], bool]
-"""Starts pushing items. If it returns False, the streaming method runs instead."""
-Immediate = Callable[["Call"], bytes]
-"""Responds without waiting."""
-Unary = Callable[[Call], Awaitable[bytes]]
-Streaming = Callable[[Call], AsyncGenerator[bytes, None]]
-
-
-class Methods:
-    """The methods of a server, by name and kind."""
-
-    def __init__(self) -> None:
-        self.immediate: dict[str, Immediate] = {}
-        self.unary: dict[str, Unary] = {}
-        self.streaming: dict[str, Streaming] = {}
-        self.feeding: dict[str, Feeding] = {}
-        self.direct: dict[str, Direct] = {}
-        self.is_essential: dict[str, Callable[[bytes], bool]] = {}
-
-    def add(self, name: str, method: Unary) -> None:
-        """Add a unary method."""
-        self.unary[name] = method
-
-    def add_immediate(self, name: str, method: Immediate) -> None:
-        """Add a method that responds immediately, without a task or timer."""
-        self.immediate[name] = method
-
-    def add_direct(self, name: str, method: Direct) -> None:
-        """Add the version of a unary method that needs no task."""
-        self.direct[name] = method
-
-    def add_feed(self, name: str, method: Feeding, is_essential: Callable[[bytes], bool] = lambda _: False) -> None:
-        """Add the version of a streaming method that needs no task. Its calls count as subscriptions.
-
-        ``is_essential`` tells from a request's body whether it may use the reserved subscriptions.
-        """
-        self.feeding[name] = method
-        self.is_essential[name] = is_essential
-
-    def add_stream(self, name: str, method: Streaming) -> None:
-        """Add a streaming method."""
-        self.streaming[name] = method
 
 
 class ServerConnection(FrameConnection):
@@ -271,15 +99,7 @@ class ServerConnection(FrameConnection):
         if isinstance(frame, Request):
             self._start_call(frame)
         elif isinstance(frame, Cancel):
-            if (task := self._calls.get(frame.call) or self._subscription_tasks.get(frame.call)) is not None:
-                task.cancel()
-                # A task that is cancelled before its first step does not run `_guard`.
-                task.add_done_callback(lambda _: self._calls.pop(frame.call, None))
-            elif (feed := self._feeds.pop(frame.call, None)) is not None:
-                feed.closed()
-            else:
-                self._queued.pop(frame.call, None)
-                self._direct.discard(frame.call)  # its work continues; the response is dropped
+            self._cancel(frame.call)
         elif isinstance(frame, (Item, End)):
             self._on_chunk(frame)
         elif isinstance(frame, Credit):
@@ -287,6 +107,18 @@ class ServerConnection(FrameConnection):
                 window.acknowledge(frame.size)
         else:
             raise BadFrame(f"a client may not send {type(frame).__name__}")
+
+    def _cancel(self, call_id: int) -> None:
+        task = self._calls.get(call_id) or self._subscription_tasks.get(call_id)
+        if task is not None:
+            task.cancel()
+            # A task that is cancelled before its first step does not run `_guard`.
+            task.add_done_callback(lambda _: self._calls.pop(call_id, None))
+        elif call_id in self._feeds:
+            self._feeds.pop(call_id).closed()
+        else:
+            self._queued.pop(call_id, None)
+            self._direct.discard(call_id)  # its work continues; the response is dropped
 
     def accepts_part(self, call_id: int, incomplete: int) -> bool:
         """See FrameConnection.accepts_part."""
@@ -309,28 +141,39 @@ class ServerConnection(FrameConnection):
         if len(self._calls) + len(self._direct) >= self._inflight_max:
             self._fail(request.call, Busy(f"{self._inflight_max} calls are in progress: try again in a moment"))
             return
-        deadline = self._loop.time() + request.timeout_ms / 1000 if request.timeout_ms else float("inf")
+        deadline = self._loop.time() + request.timeout_ms / 1000 if request.timeout_ms else math.inf
         call = Call(self.peer, request.body, deadline, buffer=self._buffer)
+        direct = self._methods.direct.get(request.method)
         if request.upload:
-            call.chunks = Upload(self.pause_reading, self.resume_reading)
-            self._uploads[request.call] = call.chunks
-            self._loop.call_later(UPLOAD_KEEPALIVE_S, self._keep_upload_alive, request.call)
-            if request.windowed:
-                call.chunks.on_consumed = lambda size: self.send(Credit(call_id, size))
-                self.send(Credit(call_id, 0))
-        direct = None if request.upload else self._methods.direct.get(request.method)
-        if direct is not None and self._start_direct(direct, call, request):
+            call.chunks = self._start_upload(request)
+        elif direct is not None and self._start_direct(direct, call, request):
             return
+        self._start_task(call, request)
+
+    def _start_task(self, call: Call, request: Request) -> None:
+        unary = self._methods.unary.get(request.method)
+        streaming = self._methods.streaming.get(request.method)
         work: Callable[[], Awaitable[None]]
-        if (unary := self._methods.unary.get(request.method)) is not None:
+        if unary is not None:
             work = partial(self._respond, request.call, unary, call)
-        elif (streaming := self._methods.streaming.get(request.method)) is not None:
-            work = partial(self._windowed_stream if request.windowed else self._stream, request.call, streaming, call)
+        elif streaming is not None:
+            stream = self._windowed_stream if request.windowed else self._stream
+            work = partial(stream, request.call, streaming, call)
         else:
             self._uploads.pop(request.call, None)
             self._fail(request.call, UnknownMethod(f"unknown method {request.method!r}: upgrade this server"))
             return
         self._calls[request.call] = self._tasks.spawn(self._guard(request.call, work))
+
+    def _start_upload(self, request: Request) -> Upload:
+        call_id = request.call
+        upload = Upload(self.pause_reading, self.resume_reading)
+        self._uploads[call_id] = upload
+        self._loop.call_later(UPLOAD_KEEPALIVE_S, self._keep_upload_alive, call_id)
+        if request.windowed:
+            upload.on_consumed = lambda size: self.send(Credit(call_id, size))
+            self.send(Credit(call_id, 0))
+        return upload
 
     def _keep_upload_alive(self, call_id: int) -> None:
         """Show the sender that this server is alive: its pings are queued behind the upload, which may be paused."""
@@ -343,9 +186,8 @@ class ServerConnection(FrameConnection):
 
     def _queue_subscription(self, request: Request) -> None:
         """Queue a subscription. Subscriptions have their own limit, so that they never use up the calls."""
-        count = self._subscription_count
         limit = SUBSCRIPTIONS_FACTOR * self._inflight_max
-        if count >= limit and (count >= 2 * limit or not self._methods.is_essential[request.method](request.body)):
+        if not self._has_room_for(request, limit):
             advice = "move proxies to other nodes, or raise limits.rpc_inflight_max on the servers"
             self._fail(request.call, Busy(f"this node has reached its limit of {limit:,} subscriptions; {advice}"))
             return
@@ -353,6 +195,12 @@ class ServerConnection(FrameConnection):
         if not self._is_in_queue:
             self._is_in_queue = True
             self._tasks.spawn(self._take_turns_subscribing())
+
+    def _has_room_for(self, subscription: Request, limit: int) -> bool:
+        count = self._subscription_count
+        if count < limit:
+            return True
+        return count < 2 * limit and self._methods.is_essential[subscription.method](subscription.body)
 
     async def _take_turns_subscribing(self) -> None:
         """Starting a subscription runs its query, and thousands of agents may reconnect and send all of theirs."""
@@ -365,11 +213,12 @@ class ServerConnection(FrameConnection):
 
     async def _start_subscriptions(self) -> None:
         while self._queued:
-            self._start_subscription(self._queued.pop(next(iter(self._queued))))
+            oldest = next(iter(self._queued))
+            self._start_subscription(self._queued.pop(oldest))
             await pause()
 
     def _start_subscription(self, request: Request) -> None:
-        call = Call(self.peer, request.body, float("inf"))
+        call = Call(self.peer, request.body, math.inf)
         if not self._start_feed(self._methods.feeding[request.method], call, request):
             work = partial(self._stream, request.call, self._methods.streaming[request.method], call)
             task = self._tasks.spawn(self._guard(request.call, work))
@@ -378,7 +227,7 @@ class ServerConnection(FrameConnection):
 
     def _run_immediate(self, request: Request, method: Immediate) -> None:
         try:
-            body = method(Call(self.peer, request.body, float("inf")))
+            body = method(Call(self.peer, request.body, math.inf))
         except Exception as error:  # noqa: BLE001 - sent to the caller, as in `_guard`
             self._fail(request.call, self._as_node_error(error))
             return
@@ -466,7 +315,7 @@ class ServerConnection(FrameConnection):
 
     async def _respond(self, call_id: int, method: Unary, call: Call) -> None:
         try:
-            if call.deadline == float("inf"):
+            if call.deadline == math.inf:
                 body = await method(call)
             else:
                 async with asyncio.timeout_at(call.deadline):

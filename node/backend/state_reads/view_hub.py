@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from node.backend.acl.queries import query_spec
 from node.backend.interface import ViewEvent
-from node.backend.rpc.server import Feed
+from node.backend.rpc.methods import Feed
 from node.backend.state_reads.views import Rows, apply_changes, canonical, difference, rows_of
 from node.errors import Unreachable
 

@@ -20,7 +20,8 @@ from node.backend.protocol.wire import decode, encode
 from node.backend.rpc.client import ClientConnection
 from node.backend.rpc.connection import FrameConnection
 from node.backend.rpc.listener import LinkEndpoint
-from node.backend.rpc.server import Call, Methods, ServerConnection
+from node.backend.rpc.methods import Call, Methods
+from node.backend.rpc.server import ServerConnection
 from node.config.settings import SERVER
 from node.errors import BadRequest, NodeError, NoPath, PkiError, Refused
 from node.jobs import ServerJob

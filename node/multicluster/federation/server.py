@@ -12,7 +12,7 @@ from node.backend.protocol import wire
 from node.backend.protocol.operator_rpcs import FederationStatus, GetFederation, JoinWan, Removal, RemoveDatacenter
 from node.backend.rpc.client import ClientConnection
 from node.backend.rpc.listener import LinkEndpoint
-from node.backend.rpc.server import Call, Methods, Streaming, Unary
+from node.backend.rpc.methods import Call, Methods, Streaming, Unary
 from node.errors import NoPath, PkiError
 from node.jobs import ServerJob
 from node.multicluster.links.local_cluster import LocalCluster, PrimaryRole

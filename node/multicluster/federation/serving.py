@@ -26,7 +26,7 @@ from node.backend.protocol.wire import (
     decode,
     encode,
 )
-from node.backend.rpc.server import Call
+from node.backend.rpc.methods import Call
 from node.backend.state_reads.replies import as_reply
 from node.errors import BadRequest, NoLeader, Refused
 from node.multicluster.federation.access import RemoteAccess

@@ -20,7 +20,7 @@ from node.backend.protocol.levels import check_leader
 from node.backend.protocol.operator_rpcs import JoinWan, RaiseFeatureLevel
 from node.backend.protocol.wire import LINK_HELLO, LINK_JOIN, JoinHello, decode, encode
 from node.backend.rpc.join import TIMEOUT_S, authenticated_connection
-from node.backend.rpc.server import Call
+from node.backend.rpc.methods import Call
 from node.config.auto_join.resolver import JoinAddresses
 from node.config.settings import is_loopback
 from node.config.trusted_network import ADVICE, trusts_network

@@ -9,7 +9,7 @@ import msgspec
 
 from node.backend.acl.tokens import TokenResolver
 from node.backend.interface import Backend
-from node.backend.rpc.server import Methods
+from node.backend.rpc.methods import Methods
 from node.config.settings import ClusterConfig, NodeConfig
 from node.errors import NoLeader
 from node.security.tls.wrong_datacenter import WrongDatacenter

@@ -11,7 +11,7 @@ from node.backend.protocol import wire
 from node.backend.protocol.callers import AGENT, Caller
 from node.backend.protocol.wire import QueryRequest, decode, encode
 from node.backend.rpc import transfer
-from node.backend.rpc.server import Call
+from node.backend.rpc.methods import Call
 from node.errors import NoPath, Unreachable
 from node.multicluster.links.backend import RemoteBackends, Route
 from node.multicluster.links.messages import WATCH, RemoteRequest

@@ -12,7 +12,8 @@ from collections.abc import Callable
 from node.backend.rpc.client import ClientConnection, Handshake, handshake
 from node.backend.rpc.connection import FrameConnection
 from node.backend.rpc.frames import BadFrame, Frame, Request
-from node.backend.rpc.server import Methods, ServerConnection
+from node.backend.rpc.methods import Methods
+from node.backend.rpc.server import ServerConnection
 from node.errors import Unreachable
 from node.security.tls.contexts import Peer
 from node.tasks import Tasks

@@ -28,7 +28,7 @@ from node.backend.protocol.peering_rpcs import (
 )
 from node.backend.protocol.wire import PEERING_EXCHANGE, decode, encode
 from node.backend.rpc.client import Handshake
-from node.backend.rpc.server import Call
+from node.backend.rpc.methods import Call
 from node.errors import BadRequest, NodeError, PkiError, Refused, Unreachable
 from node.multicluster.peering.connections import ImportConnection, dial_peer
 from node.multicluster.peering.messages import Accepted, Exchange, printable

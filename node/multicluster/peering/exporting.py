@@ -8,7 +8,7 @@ from typing import Any
 from node.backend.interface import Backend, ReadMode
 from node.backend.protocol import wire
 from node.backend.protocol.wire import QueryReply, decode, encode
-from node.backend.rpc.server import Call
+from node.backend.rpc.methods import Call
 from node.backend.state_reads.replies import as_reply
 from node.errors import BadRequest, NodeError, NoLeader, Refused
 from node.multicluster.links.watches import next_change

@@ -21,7 +21,7 @@ from node.backend.protocol.wire import decode, encode
 from node.backend.rpc.client import ClientConnection, Handshake
 from node.backend.rpc.connection import FrameConnection
 from node.backend.rpc.listener import LinkEndpoint
-from node.backend.rpc.server import Call, Methods
+from node.backend.rpc.methods import Call, Methods
 from node.config.settings import SERVER
 from node.errors import NodeError, NoLeader, PkiError, Unreachable
 from node.jobs import ServerJob

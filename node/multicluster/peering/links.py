@@ -21,7 +21,7 @@ from node.backend.protocol.peering_rpcs import PeerLinkStatus
 from node.backend.protocol.wire import decode, encode
 from node.backend.rpc.client import ClientConnection
 from node.backend.rpc.listener import LinkEndpoint
-from node.backend.rpc.server import Call
+from node.backend.rpc.methods import Call
 from node.config.settings import SERVER
 from node.errors import NodeError, NoPath, PkiError, Refused, Unreachable
 from node.jobs import ServerJob

@@ -16,7 +16,7 @@ from collections.abc import Callable
 
 from node.backend.protocol.wire import PEERING_EXCHANGE
 from node.backend.rpc.listener import JoinEndpoint, LinkEndpoint, Listener
-from node.backend.rpc.server import Methods
+from node.backend.rpc.methods import Methods
 from node.config.settings import ANY_ADDRESS, NodeConfig
 from node.multicluster.links.local_cluster import LocalCluster
 from node.security.tls.contexts import ALPN_JOIN, PEERING_ORIGIN, link_origin

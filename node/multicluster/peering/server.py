@@ -17,7 +17,7 @@ from node.backend.protocol.peering_rpcs import (
 )
 from node.backend.protocol.wire import PEERING_EXCHANGE
 from node.backend.rpc.listener import LinkEndpoint
-from node.backend.rpc.server import Call, Methods
+from node.backend.rpc.methods import Call, Methods
 from node.errors import NoPath, PkiError
 from node.multicluster.links.local_cluster import LocalCluster
 from node.multicluster.peering.own_cluster import OwnCluster

@@ -38,7 +38,7 @@ from node.backend.protocol.wire import (
     decode,
     encode,
 )
-from node.backend.rpc.server import Call, Methods
+from node.backend.rpc.methods import Call, Methods
 from node.config.settings import CLIENT, ROLES, SERVER, ClusterConfig
 from node.config.shared import known
 from node.config.sources import parse_value

@@ -7,7 +7,7 @@ import ssl
 
 from node.backend.protocol.wire import LINK_HELLO, LINK_JOIN
 from node.backend.rpc.listener import JoinEndpoint, Listener
-from node.backend.rpc.server import Methods
+from node.backend.rpc.methods import Methods
 from node.config.settings import ClusterConfig, NodeConfig
 
 log = logging.getLogger("lictor.server")

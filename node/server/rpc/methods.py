@@ -37,7 +37,7 @@ from node.backend.protocol.wire import (
     decode,
     encode,
 )
-from node.backend.rpc.server import Call, Feed, Methods, Reply
+from node.backend.rpc.methods import Call, Feed, Methods, Reply
 from node.config.settings import SERVER
 from node.errors import BadRequest, NodeError, Refused
 from node.jobs import ServerJob

@@ -25,7 +25,7 @@ from node.backend.overload.limits import READ_RATE, ConfiguredLimits
 from node.backend.protocol import wire
 from node.backend.protocol.declarations import Callers
 from node.backend.protocol.wire import PagesRequest, QueryRequest, decode, encode
-from node.backend.rpc.server import Call
+from node.backend.rpc.methods import Call
 from node.backend.state_reads.large_results import Version
 from node.backend.state_reads.page_transfer import encode_pages
 from node.backend.state_reads.replies import as_reply

@@ -10,7 +10,7 @@ import pytest
 from dnslib import DNSRecord
 
 from node.api.dns.server import DnsServer
-from node.backend.rpc.server import Call, Methods
+from node.backend.rpc.methods import Call, Methods
 from raftstate.loop_load import LOOP
 from tests.support.http_api import serving
 from tests.support.promises import PATIENCE_S

@@ -14,7 +14,7 @@ from node.agent.servers.backend import RpcBackend
 from node.agent.servers.known_servers import KnownServers
 from node.agent.servers.server_link import ServerLink
 from node.backend.protocol import wire
-from node.backend.rpc.server import Call, Feed, Methods
+from node.backend.rpc.methods import Call, Feed, Methods
 from node.config.settings import Liveness
 from node.errors import TimedOut
 from node.security.tls.contexts import ALPN_RPC, client_context

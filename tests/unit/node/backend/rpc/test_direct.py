@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from node.backend.rpc.server import Call, Methods, Reply
+from node.backend.rpc.methods import Call, Methods, Reply
 from node.config.settings import Limits
 from node.errors import BadRequest, Busy, NodeError, Refused, TimedOut, Unreachable
 from tests.support.both_loops import both_loops

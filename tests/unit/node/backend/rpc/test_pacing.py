@@ -12,8 +12,9 @@ import pytest
 from node.backend.rpc import call_timer
 from node.backend.rpc.client import ClientConnection
 from node.backend.rpc.frames import Credit, End, Item, Part, Response, encode_frame
+from node.backend.rpc.methods import Call, Methods
 from node.backend.rpc.pacing import PART_BYTES, WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, PartSender, is_exempt
-from node.backend.rpc.server import Call, Methods, ServerConnection
+from node.backend.rpc.server import ServerConnection
 from node.errors import TimedOut, Unreachable
 from node.security.tls.contexts import Peer
 from node.tasks import Tasks

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from node.backend.rpc.listener import JoinEndpoint
-from node.backend.rpc.server import Call, Methods, Upload
+from node.backend.rpc.methods import Call, Methods, Upload
 from node.backend.rpc.simulated_partitions import FaultFilter
 from node.config.settings import Limits
 from node.errors import BadRequest, Busy, NodeError, NoLeader, Refused, TimedOut, UnknownOutcome, Unreachable

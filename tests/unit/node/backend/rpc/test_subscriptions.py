@@ -17,7 +17,8 @@ from node.backend.fairness import scheduler
 from node.backend.interface import ViewEvent
 from node.backend.protocol import wire
 from node.backend.rpc.client import ClientConnection
-from node.backend.rpc.server import SUBSCRIPTIONS_FACTOR, Call, Feed, Methods
+from node.backend.rpc.methods import Call, Feed, Methods
+from node.backend.rpc.server import SUBSCRIPTIONS_FACTOR
 from node.backend.rpc.simulated_partitions import FaultFilter
 from node.backend.state_reads.live_views import Views, ViewSet
 from node.config.settings import Limits

@@ -12,7 +12,8 @@ from msgspec.structs import replace
 from node.backend.rpc import transfer
 from node.backend.rpc.client import STREAM_ITEMS_MAX, ClientConnection
 from node.backend.rpc.frames import Credit, Frame, Request
-from node.backend.rpc.server import Call, Methods, ServerConnection
+from node.backend.rpc.methods import Call, Methods
+from node.backend.rpc.server import ServerConnection
 from node.errors import BadRequest, Unreachable
 from tests.support.promises import PATIENCE_S
 from tests.support.rpc import eventually, rpc_ends

@@ -13,7 +13,7 @@ from typing import Any, cast
 import pytest
 
 from node.backend.interface import ViewEvent
-from node.backend.rpc.server import Call, Feed, Methods
+from node.backend.rpc.methods import Call, Feed, Methods
 from node.backend.state_reads.views import Rows, merge
 from node.errors import BadRequest, NodeError, Unreachable
 from raftstate.model.rows.catalog import Node, ServiceInstance

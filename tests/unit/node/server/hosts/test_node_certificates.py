@@ -15,7 +15,7 @@ import pytest
 from node.backend.interface import Applied
 from node.backend.protocol.operator_rpcs import CreateJoinToken, GetRotationStatus, RotateNodeCa
 from node.backend.protocol.wire import JoinReply, JoinRequest, decode, encode
-from node.backend.rpc.server import Call
+from node.backend.rpc.methods import Call
 from node.config.file import load_config
 from node.errors import Refused
 from node.security.ca.key_ring import KeyRing
