@@ -6,30 +6,26 @@ import asyncio
 import logging
 import math
 import os
-import tomllib
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
-
-import msgspec
+from typing import TYPE_CHECKING
 
 from node.config.auto_join.resolver import JoinAddresses
 from node.config.auto_join.sources import describe
 from node.config.consul.agent import ConsulAgent
 from node.config.consul.keyring import read_primary_key
-from node.config.resolve import Configuration, Rank, Source, flattened, resolve, tables_of
-from node.config.settings import SERVER, ClusterConfig
-from node.config.sources import JOIN
+from node.config.resolve import Configuration, Source
+from node.config.settings import ClusterConfig
 from node.config.state_ownership import adopt_state, certified_name, reject_foreign_data
-from node.config.toml_text import toml_of
 from node.errors import NodeError, PkiError
 from node.host.addresses import split_address
-from node.host.directory import Author, HostDirectory, StateDirectory
-from node.host.files import update_private, write_private
+from node.host.directory import HostDirectory
+from node.host.files import write_private
 from node.host.logs import setup_logging
 from node.host.service_manager import notify_ready
 from node.host.text_files import NotText, read_text
+from node.processes.startup.consul_directory import GeneratedFiles
 from node.processes.startup.installation import Installation
 from node.security.join_port.admission import JoinPolicy
 from node.security.join_port.discovery import AgentInfo, DiscoveredCluster
@@ -40,7 +36,6 @@ from proxy.logs.limited_log import LimitedLog
 from raftstate.model.values.address import host_port
 
 if TYPE_CHECKING:
-    from node.backend.rpc.join import Joined
     from node.processes.startup.credentials import SharedCredential
 
 log = logging.getLogger("lictor.join")
@@ -50,8 +45,6 @@ UNVERIFIED_SERVERS = (
     "join: this agent cannot verify the new servers, which have another node CA. If they are yours, delete {} and "
     "restart it"
 )
-_NOT_INHERITED = ("acl_key_list_policy", "peering_enabled")
-"""Settings of the cluster at the time of the join, which must not outlast their removal from the configuration."""
 
 
 class ConsulStart(Installation):
@@ -69,11 +62,12 @@ class ConsulStart(Installation):
         self._reread = reread
         self._overrides = overrides
         self._files = HostDirectory(directory)
+        self._generated = GeneratedFiles(directory)
         self._tls = TlsFiles(self._files.tls)
         self._log = LimitedLog(log)
 
-    def read(self) -> Configuration:
-        return self._resolve(self._reread() if self._reread is not None else self._agent)
+    def load(self) -> Configuration:
+        return self._apply(self._reread() if self._reread is not None else self._agent)
 
     async def servers_at(self, entries: Sequence[str]) -> list[str]:
         servers = await self.join_port.reported_servers(entries) if self.join_port is not None else []
@@ -128,7 +122,7 @@ class ConsulStart(Installation):
         )
         if self._agent.server and not self._agent.dev and not self._files.config.exists():
             reject_foreign_data(self._directory, node)
-        adopt_state(state_dir, node, server=self._agent.server, others=self._other_nodes())
+        adopt_state(state_dir, node, server=self._agent.server, others=self._generated.other_nodes())
 
     def prepare(self) -> None:
         """Write the node's files. On the first start, join or bootstrap the cluster. Raises NodeError."""
@@ -144,19 +138,24 @@ class ConsulStart(Installation):
         if not has_joined:
             asyncio.run(self._join_with_token() if joining.token_file else self._join_or_bootstrap(config))
             config = self.write(self._agent)
-        if (port := self.join_port) is not None:
-            port.policy = JoinPolicy(
-                SharedSecret(joining.secret).join_key,
-                certified=self._tls.join_key.exists(),
-                verifies_clients=joining.verifies_clients,
-                auto_encrypt=joining.auto_encrypt,
-                local_clients=joining.keyless,
-                trusts_network=joining.trusts_network,
-                cluster_key=SharedSecret(joining.secret).cluster_key,
-            )
-            port.certified &= port.policy.certified
+        if self.join_port is not None:
+            self.join_port.policy = self._join_policy()
+            self.join_port.certified &= self.join_port.policy.certified
         self._update_known_servers(config)
         self._ensure_https(config)
+
+    def _join_policy(self) -> JoinPolicy:
+        joining = self._agent.joining
+        secret = SharedSecret(joining.secret)
+        return JoinPolicy(
+            secret.join_key,
+            certified=self._tls.join_key.exists(),
+            verifies_clients=joining.verifies_clients,
+            auto_encrypt=joining.auto_encrypt,
+            local_clients=joining.keyless,
+            trusts_network=joining.trusts_network,
+            cluster_key=secret.cluster_key,
+        )
 
     async def _port_for_first_join(self, config: ClusterConfig) -> JoinPort | None:
         """Return the join port, with the key from Consul's keyring if the servers accept only that one.
@@ -185,7 +184,8 @@ class ConsulStart(Installation):
 
             certificates = usable_certificates(self._agent, log.warning, has_joined=has_joined)
         may_join = joining.secret or joining.keyless or joining.trusts_network or certificates is not None
-        if not (joining.port and (may_join or (joining.tls is not None and not node.is_server))):
+        is_tls_client = joining.tls is not None and not node.is_server
+        if not joining.port or not (may_join or is_tls_client):
             return None
         info = AgentInfo(
             node.name,
@@ -199,50 +199,17 @@ class ConsulStart(Installation):
         bind = node.bind_address if node.is_server else str(self._agent.tables["node"]["bind_address"])
         return JoinPort(info, SharedSecret(secret), bind, certificates, loopback_only=joining.keyless)
 
-    def _other_nodes(self) -> set[str]:
-        """Return the nodes that the cluster reported."""
-        return set(self._cluster_tables().get("nodes", ()))
-
-    def _cluster_tables(self) -> dict[str, Any]:
-        """Return the tables that this agent received from the cluster."""
-        return tomllib.loads(self._files.servers.read_text()) if self._files.servers.exists() else {}
-
     def write(self, agent: ConsulAgent) -> ClusterConfig:
         """Make this the node's configuration. Raises ConfigErrors, using Consul's key names."""
-        self.local = self._resolve(agent)
+        self.local = self._apply(agent)
         return self.local.cluster
 
-    def _resolve(self, agent: ConsulAgent) -> Configuration:
-        """Resolve the configuration, and write it as a ``cluster.toml`` for commands such as ``lictor check``."""
-        files = self._files
-        if files.author() not in (None, Author.TRANSLATION):
-            raise NodeError(
-                f"{files.config} was not generated from a Consul configuration: choose another data_dir, or start "
-                "this node as before"
-            )
-        layout = files.layout | ({"acl_token_file": files.initial_token.name} if agent.initial_token else {})
-        paths = Source(Rank.DEFAULT, "default", flattened({"cluster": layout}))
-        sources = (self._learned(agent), paths, *agent.sources(), *self._overrides)
-        configuration = resolve(sources, agent.node, files.config)
-        if configuration.node.include:
-            raise NodeError("node.include is for a cluster.toml: use -config-dir")
-        if agent.node_id:
-            update_private(StateDirectory(configuration.node.data_dir).node_id, agent.node_id.encode())
-        if agent.initial_token:
-            update_private(files.initial_token, agent.initial_token.encode())
-        tables = tables_of(configuration.sources, agent.node) | {"log": {}, "join": {}}  # 0.6.0 rejects these
-        update_private(files.config, f"{Author.TRANSLATION}\n\n{toml_of(tables)}".encode())
+    def _apply(self, agent: ConsulAgent) -> Configuration:
+        configuration = self._generated.resolve(agent, self._overrides)
+        self._generated.write(agent, configuration)
         self._agent = agent
         self.definitions = agent
         return configuration
-
-    def _learned(self, agent: ConsulAgent) -> Source:
-        tables = self._cluster_tables()
-        for key in _NOT_INHERITED:
-            tables.get("cluster", {}).pop(key, None)
-        if tables.pop("joined", None) and agent.server:
-            tables["node"] = {"join": True}
-        return Source(Rank.LEARNED, JOIN, flattened(tables))
 
     def _update_known_servers(self, config: ClusterConfig) -> None:
         if self.join_port is not None:
@@ -289,7 +256,8 @@ class ConsulStart(Installation):
         notify_ready()  # otherwise a service manager would time out while the servers are down
         async with self._join_addresses().watch() as entries:
             credential = TokenCredential(token, lambda: self._at_server_port(entries))
-            self._save_joined(await enroll(credential, node.name, patience_of(settings)))
+            joined = await enroll(credential, node.name, patience_of(settings))
+            self._generated.write_joined(joined, node)
 
     async def _join_or_bootstrap(self, config: ClusterConfig) -> None:
         """Discover the cluster, then bootstrap or join it."""
@@ -338,7 +306,7 @@ class ConsulStart(Installation):
         from node.security.tls.certificates import create_directory, ensure_local_pki
         from node.security.tls.shared_ca import install_shared_ca
 
-        self._write_initial_servers(servers)
+        self._generated.write_initial_servers(servers, self._agent.node)
         secret = SharedSecret(self._agent.joining.secret)
         certified = self.join_port is not None and self.join_port.certified
         if certified and not self._tls.join_key.exists():
@@ -349,20 +317,6 @@ class ConsulStart(Installation):
             return
         seed = os.urandom(KEY_BYTES) if certified else secret.derive("node authority")
         install_shared_ca(self._tls.directory, seed, secret.cluster_key, self._agent.node, config.datacenter)
-
-    def _write_initial_servers(self, servers: tuple[AgentInfo, ...]) -> None:
-        nodes = {
-            info.node: {
-                "role": SERVER,
-                "advertise_address": info.address,
-                "rpc_port": info.rpc_port,
-                "http_port": 0,
-                "dns_port": 0,
-            }
-            for info in servers
-            if info.node != self._agent.node
-        }
-        write_private(self._files.servers, toml_of({"nodes": nodes}).encode())
 
     async def _join(self, cluster: DiscoveredCluster, port: JoinPort) -> None:
         """Get a certificate and the cluster's settings from a server. The servers may still be bootstrapping."""
@@ -375,22 +329,10 @@ class ConsulStart(Installation):
             self._credential(cluster, port.secret, port.certificates, verifies=verifies), node, math.inf
         )
         if cluster.is_initial_server:
-            self._write_initial_servers(cluster.servers)
+            self._generated.write_initial_servers(cluster.servers, self._agent.node)
             install_joined(joined, self._directory, node)
         else:
-            self._save_joined(joined)
-
-    def _save_joined(self, joined: Joined) -> None:
-        """Write what a server sent. The certificate comes last, because it marks the join as complete."""
-        from node.processes.startup.enrollment import install_joined
-
-        node = self._agent.node
-        cluster_tables = tomllib.loads(joined.reply.settings)
-        cluster_tables.get("nodes", {}).pop(node, None)
-        write_private(self._files.servers, toml_of(cluster_tables | {"joined": {"node": node}}).encode())
-        if (shared := joined.reply.cluster_settings) is not None and shared.rows:  # they override Consul's defaults
-            write_private(StateDirectory(self.local.node.data_dir).cluster_settings, msgspec.json.encode(shared))
-        install_joined(joined, self._directory, node)
+            self._generated.write_joined(joined, self.local.node)
 
     async def rejoin(self, node: str) -> bool:
         """Get a client agent's certificate from the cluster that has replaced its own; return whether that worked.

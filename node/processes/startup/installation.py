@@ -42,16 +42,16 @@ class Installation(ABC):
     """The port on which hosts with a shared secret or certificates find each other."""
 
     @abstractmethod
-    def read(self) -> Configuration:
-        """Read the node's own sources."""
+    def load(self) -> Configuration:
+        """Read the node's own sources, and update any files that are generated from them."""
 
     @cached_property
     def local(self) -> Configuration:
         """The configuration without the cluster's settings, as of the start or the last reload."""
-        return self.read()
+        return self.load()
 
     def detect(self) -> bool:
-        """Look for a new address of this host; return whether `read` would now differ. Raises ClonedHost."""
+        """Look for a new address of this host; return whether `load` would now differ. Raises ClonedHost."""
         return False
 
     async def servers_at(self, entries: Sequence[str]) -> list[str]:
@@ -94,7 +94,7 @@ class ClusterFile(Installation):
         self._overrides = overrides
         self._overlay = overlay
 
-    def read(self) -> Configuration:
+    def load(self) -> Configuration:
         file = read_cluster_file(self._path, self._name, self._renamed)
         configuration = file.with_sources(*self._overrides)
         overlay = self._overlay(configuration)

@@ -53,7 +53,7 @@ def run_agent(installation: Installation, hooks: Hooks) -> int:
         locked_at = boot_clock()
         raise_limit()  # each blocking query and each sidecar needs a socket
         if installation.detect():
-            installation.local = installation.read()
+            installation.local = installation.load()
         hooks.on_configured()
         try:
             with WarningsTo(log.warning), asyncio.Runner(loop_factory=_loop_factory()) as runner:

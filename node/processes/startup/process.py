@@ -268,7 +268,7 @@ class NodeProcess:
 
     async def reload(self) -> Changes:
         """Reread the configuration, and apply what needs no restart. Raises NodeError, without changing anything."""
-        local = await asyncio.to_thread(self._installation.read)
+        local = await asyncio.to_thread(self._installation.load)
         config, _ = reloaded(self.config, local.cluster, self.node.name)
         if self._services is not None:
             await self._services.reload_certificates(config.node(self.node.name))

@@ -1,0 +1,102 @@
+"""The files that an agent with a Consul configuration generates in its data directory."""
+
+from __future__ import annotations
+
+import tomllib
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from node.config.consul.agent import ConsulAgent
+from node.config.resolve import Configuration, Rank, Source, flattened, resolve, tables_of
+from node.config.settings import SERVER, NodeConfig
+from node.config.sources import JOIN
+from node.config.toml_text import toml_of
+from node.errors import NodeError
+from node.host.directory import Author, HostDirectory, StateDirectory
+from node.host.files import update_private, write_private
+from node.security.join_port.discovery import AgentInfo
+
+if TYPE_CHECKING:
+    from node.backend.rpc.join import Joined
+
+_NOT_INHERITED = ("acl_key_list_policy", "peering_enabled")
+"""Settings of the cluster at the time of the join, which must not outlast their removal from the configuration."""
+
+
+class GeneratedFiles:
+    """The settings that the cluster sent at the join, and the translated configuration. Methods block on disk I/O."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._files = HostDirectory(directory)
+
+    def other_nodes(self) -> set[str]:
+        """Return the nodes that the cluster reported."""
+        return set(self._cluster_tables().get("nodes", ()))
+
+    def resolve(self, agent: ConsulAgent, overrides: Sequence[Source]) -> Configuration:
+        """Merge a Consul configuration with what the cluster sent. It writes nothing. Raises NodeError."""
+        files = self._files
+        if files.author() not in (None, Author.TRANSLATION):
+            raise NodeError(
+                f"{files.config} was not generated from a Consul configuration: choose another data_dir, or start "
+                "this node as before"
+            )
+        layout = files.layout | ({"acl_token_file": files.initial_token.name} if agent.initial_token else {})
+        paths = Source(Rank.DEFAULT, "default", flattened({"cluster": layout}))
+        sources = (self._learned(agent), paths, *agent.sources(), *overrides)
+        configuration = resolve(sources, agent.node, files.config)
+        if configuration.node.include:
+            raise NodeError("node.include is for a cluster.toml: use -config-dir")
+        return configuration
+
+    def write(self, agent: ConsulAgent, configuration: Configuration) -> None:
+        """Write a configuration as a ``cluster.toml``, for commands such as ``lictor check``."""
+        if agent.node_id:
+            update_private(StateDirectory(configuration.node.data_dir).node_id, agent.node_id.encode())
+        if agent.initial_token:
+            update_private(self._files.initial_token, agent.initial_token.encode())
+        tables = tables_of(configuration.sources, agent.node) | {"log": {}, "join": {}}  # 0.6.0 rejects these
+        update_private(self._files.config, f"{Author.TRANSLATION}\n\n{toml_of(tables)}".encode())
+
+    def write_initial_servers(self, servers: Sequence[AgentInfo], own_name: str) -> None:
+        """Remember the other servers that bootstrap the cluster."""
+        nodes = {server.node: _server_table(server) for server in servers if server.node != own_name}
+        write_private(self._files.servers, toml_of({"nodes": nodes}).encode())
+
+    def write_joined(self, joined: Joined, node: NodeConfig) -> None:
+        """Write what a server sent. The certificate comes last, because it marks the join as complete."""
+        from node.processes.startup.enrollment import install_joined
+
+        tables = tomllib.loads(joined.reply.settings)
+        tables.get("nodes", {}).pop(node.name, None)
+        write_private(self._files.servers, toml_of(tables | {"joined": {"node": node.name}}).encode())
+        shared = joined.reply.cluster_settings
+        if shared is not None and shared.rows:  # they override Consul's defaults
+            write_private(StateDirectory(node.data_dir).cluster_settings, msgspec.json.encode(shared))
+        install_joined(joined, self._directory, node.name)
+
+    def _cluster_tables(self) -> dict[str, Any]:
+        """Return the tables that this agent received from the cluster."""
+        return tomllib.loads(self._files.servers.read_text()) if self._files.servers.exists() else {}
+
+    def _learned(self, agent: ConsulAgent) -> Source:
+        tables = self._cluster_tables()
+        for key in _NOT_INHERITED:
+            tables.get("cluster", {}).pop(key, None)
+        if tables.pop("joined", None) and agent.server:
+            tables["node"] = {"join": True}
+        return Source(Rank.LEARNED, JOIN, flattened(tables))
+
+
+def _server_table(server: AgentInfo) -> dict[str, Any]:
+    return {
+        "role": SERVER,
+        "advertise_address": server.address,
+        "rpc_port": server.rpc_port,
+        "http_port": 0,
+        "dns_port": 0,
+    }
