@@ -1,6 +1,10 @@
-"""The agent process of a host. A *server* holds a Raft replica; a *client* talks to the servers over RPC. Both serve
-Consul's HTTP API, run health checks for local services and keep the catalog in sync with them.
+"""The long-running processes, and all that they are made of.
 
-`node.processes.sidecar` and `node.processes.kubernetes` are the other long-running processes, which work through an
-agent.
+A *node* is the agent process of a host. A *server* holds a Raft replica, and a *client* talks to the servers over
+RPC. Both serve Consul's HTTP API and DNS, run health checks for local services, and keep the catalog in sync with
+them.
+
+Each group imports only those after it: `processes`, `migration`, `api`, `server` and `agent` (which are independent),
+`observability`, `multicluster`, `backend`, `security`, `config`, `host`. All may import the modules beside this file,
+`proxy` and `raftstate`. See docs/architecture.md.
 """

@@ -1,1 +1,6 @@
-"""A cluster on one machine, and the faults that are injected into it."""
+"""A cluster on one machine.
+
+`cluster` runs its nodes and services as processes. `chaos` injects faults into it, and checks the clients' history.
+
+It may import `cli.api` and `cli.terminal`.
+"""

@@ -1,1 +1,4 @@
-"""Generates the reference pages of the manual."""
+"""Generates the manual's reference from the declarations: ``python -m cli.reference`` writes the `pages`.
+
+Nothing imports it.
+"""

@@ -1,1 +1,4 @@
-"""What commands read and print: flags, input files, tables and progress."""
+"""What commands read and print: `flags`, `input` files, `output` and `progress`.
+
+It may import only `errors` and `compiled` of `cli`.
+"""

@@ -1,1 +1,9 @@
-"""The host that a node runs on: its files, its disk, its service manager, and where logs go."""
+"""The machine that a node runs on. It knows nothing of the cluster.
+
+- Files: `directory` names those in the data directory, `files` writes them durably, and `users` acts as their owner.
+- Services: `units` and `systemctl` start and stop the package's units; `service_manager` and `reload` are a running
+  process's side.
+- The network: `addresses`, `free_ports` and `inherited_listeners`. Logs: `logs` and `log_files`.
+
+It may import no other group.
+"""

@@ -1,5 +1,9 @@
-"""A live migration from Consul. See docs/design/migration.md.
+"""Moving from Consul to Lictor: a one-time import, or a live migration. See docs/design/migration.md.
 
-On every agent, `switch` loads `forwarder` once a migration begins, and `adoption` takes over the registrations of
-Consul's agent. The leader's `worker` runs `mirror` and `leader_handover`.
+`importing` copies Consul's data. In a live migration, the *mirror* repeats that while Consul owns the data, until the
+*handover* makes Lictor the owner. The leader's `worker` runs `mirror` and `leader_handover`. On every agent, `switch`
+loads `forwarder`, and `adoption` takes over the registrations of Consul's agent. `units` replaces Consul's systemd
+units.
+
+It may import `node.api` and the groups below it.
 """

@@ -1,1 +1,8 @@
-"""What operators see: diagnoses, live traffic and the audit log."""
+"""What operators see of the mesh.
+
+- `traffic` sums the calls that proxies report, and predicts the effect of a change on them.
+- `diagnosis` turns *evidence* into *findings*, for ``lictor status``, ``lictor why`` and the web UI.
+- `audit_log` records each write and denied request in hash-chained files.
+
+It may import `node.multicluster` and the groups below it.
+"""

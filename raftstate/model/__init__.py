@@ -1,4 +1,9 @@
-"""Types that all packages share: service instances, checks, intentions, SPIFFE IDs, CA roots, sidecar configuration.
+"""Types that all packages share. They are plain values, without I/O or a clock.
 
-These are plain values: no I/O, no clock, and no behaviour beyond parsing and naming.
+Each folder imports only those after it:
+- `proxy`: what an agent and a proxy exchange.
+- `rows`: what the servers store.
+- `values`: durations, addresses, names, PEM and filters.
+
+`wire` serializes them, and `levels` says which release can store them.
 """

@@ -1,5 +1,5 @@
 """Consul's v1 HTTP API, on top of a Backend and a LocalAgent.
 
-There is one module per endpoint group. Shared rules are in ``options`` (query parameters), ``respond`` (bodies and
-headers), ``errors`` and ``middleware``.
+`app` combines the `endpoints`, which have one module for each group of routes. Each folder imports only those after
+it: `endpoints`, `server`, `writes`, `reads`, `acl` and `ui`, `requests`, `responses`.
 """

@@ -1,1 +1,4 @@
-"""Small values and their syntax: durations, addresses, names, PEM and filters."""
+"""Small values and their syntax: durations, addresses, names, PEM and filters.
+
+It may import neither `rows` nor `proxy`.
+"""

@@ -1,1 +1,7 @@
-"""What read endpoints share: blocking queries, filters and lists."""
+"""What read endpoints share.
+
+`reading` runs a query with the request's consistency mode, and blocks if asked to. `selectors` validates its filter,
+and `lists` renders the rows page by page.
+
+It may import `acl`, `requests` and `responses`.
+"""
