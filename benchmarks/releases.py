@@ -33,7 +33,7 @@ from typing import Any, NamedTuple
 from benchmarks.control_plane import dns, http_api
 from benchmarks.proxy import data_plane, grpc_pair
 from benchmarks.support import traffic
-from benchmarks.support.checkouts import benchmark_file, benchmark_module
+from benchmarks.support.checkouts import benchmark_module
 from benchmarks.support.cpu_time import cpu_s
 from benchmarks.support.http_load import put_request, run_load
 from benchmarks.support.instructions import Callgrind
@@ -321,15 +321,14 @@ def _same(request: bytes, _number: int) -> bytes:
 
 
 @contextlib.contextmanager
-def program(words: str, figures: str, _releases: Releases, *, ours: bool = False) -> Iterator[Sequence[Load]]:
+def program(words: str, figures: str, _releases: Releases) -> Iterator[Sequence[Load]]:
     """A benchmark that runs unmodified in each release. ``figures`` matches its output: the last group is the value,
-    and the earlier groups form its name. With ``ours``, this checkout's benchmark measures both releases, because the
-    older one's cannot.
+    and the earlier groups form its name.
     """
     name, *options = words.split()
 
     def measure(release: Release) -> Figures:
-        run = ["-P", str(benchmark_file(ROOT, name))] if ours else ["-m", benchmark_module(release.tree, name)]
+        run = ["-m", benchmark_module(release.tree, name)]
         for _ in range(2):  # on a busy machine one may be late for its own limits
             done = subprocess.run(
                 [sys.executable, *run, *options],
@@ -391,7 +390,6 @@ PARTS = {
             program,
             "scale --agents 200 --steady 5 --settle 1",
             r'"(writes_per_s|bytes_per_instance|change_to_all_ms)": (?:\{\s*"p50": )?([\d.]+)',
-            ours=True,
         ),
         0.2,
     ),
