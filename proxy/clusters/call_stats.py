@@ -58,7 +58,7 @@ class CallStats:
         self.failures = Average(FAILURE_SAMPLES)
         """The same over a longer time, and including the calls that it rejected with a 429."""
         self.served = Average(LATENCY_SAMPLES_MAX)
-        """The fraction of its responses that were 2xx."""
+        """The fraction of 2xx among its responses, not counting failures."""
         self.level = Average(LATENCY_SAMPLES_MAX)
         """Of the times until a successful response began."""
         self.variance = Average(OUTCOME_SAMPLES_MAX)

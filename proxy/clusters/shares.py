@@ -21,6 +21,7 @@ SATURATED_LEVEL: Final = 0.4
 """Nearby instances may be 1.5 times slower again, because a call to another zone has a price."""
 BROKEN_RATE: Final = 0.5
 """An instance that fails more of its calls is no standard for the others."""
+SERVED_NOISE: Final = 0.1
 DEVIATION_MIN: Final = 0.2
 ERROR_PENALTY: Final = 20.0
 LATENCY_PENALTY: Final = 6.0
@@ -84,14 +85,15 @@ class Reference:
         self.error_rate = 0.0
         self.error_variance = 0.25
         self.served = 0.0
+        """Of the whole group, or a wrong instance would set the standard while the right one is overloaded."""
         if peers:
             median = sorted(peers, key=_cautious_error_rate)[len(peers) // 2]
             rate = _cautious_error_rate(median)
             self.error_rate = median.errors.value * min(1.0, median.errors.samples)
             self.error_variance = rate * (1.0 - rate)
-            self.served = _upper_median([stats.served.value for stats in peers])
+            self.served = _upper_median([item.stats.served.value for item in group])
         measured = [stats for stats in peers if stats.level.samples > 1.0]
-        self.is_representative = 2 * len(measured) > len(peers)
+        self.is_representative = 2 * len(measured) > len(group)
         self.level = math.inf
         self.deviation = DEVIATION_MIN
         if measured:
@@ -138,7 +140,8 @@ class Shares:
     def record_response(self, item: Standing, status: int, *, is_error: bool, failed: bool) -> None:
         """Record a response. ``is_error`` counts against the instance, and ``failed`` against the budget."""
         item.stats.end_silence()
-        item.stats.served.add(1.0 if status < 300 else 0.0)
+        if not failed:
+            item.stats.served.add(1.0 if status < 300 else 0.0)
         self._record(item, is_error=is_error, failed=failed)
 
     def _record(self, item: Standing, *, is_error: bool, failed: bool) -> None:
@@ -206,7 +209,7 @@ class Shares:
         """Whether an instance works, serves its calls, and is not much faster than the others at their best."""
         stats = item.stats
         is_quick = stats.level.samples > 1.0 and stats.level.value + SLOW_LEVEL < self._baseline < math.inf
-        serves_few = stats.served.samples > 0.0 and stats.served.value < self._reference.served / 2
+        serves_few = stats.served.samples > 0.0 and stats.served.value < self._reference.served / 2 - SERVED_NOISE
         return item.error_rate <= BROKEN_RATE and not (is_quick or serves_few)
 
     def _update_budget(self, group: list[Standing]) -> None:

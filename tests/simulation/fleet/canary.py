@@ -1,25 +1,27 @@
 """Runs a rollout with the real counters and the real decision.
 
 Round robin would keep a bad version and a good one alike. So a bad canary must never be promoted, and a good one must
-never be rolled back, even after an outage of both versions.
+never be rolled back, even after a cold start or an outage of both versions.
 """
 
 from __future__ import annotations
 
 import math
 import random
+from dataclasses import replace
 
 from node.server.traffic.canary.decision import Observation, decide
 from proxy.http.counters import RouteCounters
 from proxy.http.latency import bucket_of
 from proxy.message.local_reply import APP
-from raftstate.model.rows.canary import PROMOTED, Canary, Sample, Schedule
+from raftstate.model.rows.canary import DEFAULT_THRESHOLDS, PROMOTED, Canary, Sample, Schedule
 from tests.simulation.fleet.cases import Rollout
 from tests.simulation.fleet.properties import WRONG_VERDICT, Measures
 
-SCHEDULE = Schedule((5.0, 25.0, 50.0, 100.0), every_s=20.0, min_calls=100)
+SCHEDULE = Schedule((5.0, 25.0, 50.0, 100.0), every_s=20.0, min_calls=100, thresholds=DEFAULT_THRESHOLDS)
 INTERVAL_S = 2.0
 OUTAGE_START_S = 10.0
+COLD_FACTOR = 10.0
 PATIENCE_S = 1200.0
 GRPC_NOT_FOUND = 5
 GRPC_UNAVAILABLE = 14
@@ -31,7 +33,8 @@ def measure(rollout: Rollout, seed: int) -> Measures:
     elapsed_s = 0.0
     while canary.is_active and elapsed_s < PATIENCE_S:
         is_outage = OUTAGE_START_S <= elapsed_s < OUTAGE_START_S + rollout.outage_s
-        sample = _sample(rollout, canary.weight / 100, chance, is_outage=is_outage)
+        current = replace(rollout, fault="slow", degree=COLD_FACTOR) if elapsed_s < rollout.cold_s else rollout
+        sample = _sample(current, canary.weight / 100, chance, is_outage=is_outage)
         canary = decide(canary, Observation(INTERVAL_S, sample, stable_instances=1, canary_instances=1))
         elapsed_s += INTERVAL_S
     is_promoted = canary.state == PROMOTED

@@ -90,6 +90,8 @@ class Rollout:
     is_grpc: bool = False
     outage_s: float = 0.0
     """For how long both versions fail half of their calls, during the first step."""
+    cold_s: float = 0.0
+    """For how long a good canary is slow after its start."""
     fault: str = ""
     """The canary is ``slow`` or ``failing``, as an `App`."""
     degree: float = 1.0
@@ -220,4 +222,4 @@ def _rollout(chance: random.Random) -> Rollout:
     if fault == "failing":
         status = chance.randint(1, 16) if rollout.is_grpc else chance.choice((403, 404, 429, 500, 501, 503))
         return replace(rollout, fault=fault, degree=_between(chance, 0.7, 1), status=status)
-    return rollout
+    return replace(rollout, cold_s=_sometimes(chance, 0.5, 5, 30))

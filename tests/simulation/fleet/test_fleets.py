@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from tests.simulation.fleet import clock
-from tests.simulation.fleet.cases import NO_RESPONSE, App, Case, Fleet, generate
+from tests.simulation.fleet.cases import NO_RESPONSE, App, Case, Fleet, Host, Rollout, generate
 from tests.simulation.fleet.properties import HARM
 from tests.simulation.fleet.search import check, shrink, source
 
@@ -31,6 +31,14 @@ FOUND: dict[str, Case] = {
         timeout_s=8,
         surge_s=1,
     ),
+    "a surge while the other instance redirects": Fleet(
+        (App(0.012, workers=1), App(fault="wrong", status=302)),
+        rate=52,
+        spread=1,
+        when_full=500,
+        disturbance_s=15,
+        surge_s=0.64,
+    ),
     "moved calls that collide with regular ones": Fleet(
         (*[App(0.035, workers=1)] * 4, App(0.035, workers=1, fault="failing", degree=0.13, status=NO_RESPONSE)),
         rate=25,
@@ -42,6 +50,9 @@ FOUND: dict[str, Case] = {
     "connections that fail at once and succeed late": Fleet(
         (App(14), App(14), App(fault="wrong", status=200)), rate=22, is_tcp=True, errors=0.21, disturbance_s=23
     ),
+    "a pause that starts a storm of handshakes": Host(callers=3, instances=2, rate=20),
+    "a gRPC canary that is unimplemented": Rollout(rate=20, is_grpc=True, fault="failing", status=12),
+    "a good canary that starts slowly": Rollout(rate=60, cold_s=30),
 }
 DISGUISED = Fleet((App(0.002), App(distance_s=0.5), App(fault="wrong", status=200)), rate=6, disturbance_s=10)
 
