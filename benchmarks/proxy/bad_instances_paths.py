@@ -9,7 +9,7 @@ import json
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import aiohttp
 import psutil
@@ -19,14 +19,30 @@ from benchmarks.proxy import data_plane_envoy as envoy
 from tests.support.certs import TestCA
 from tests.support.ports import free_ports
 
+DOWNLOAD = bytes(1 << 20)
+
+
+class Setup(NamedTuple):
+    """What a case needs on each path."""
+
+    instances: int
+    protocol: str = "http"
+    has_standby: bool = False
+    """Whether calls can fail over to another service."""
+    neighbors: int = 0
+    """Idle sidecars that share the process of a built-in caller."""
+
 
 class App:
     """An instance. A request's path is the seconds that it takes. It gets a 503 if no worker is free."""
 
     def __init__(self) -> None:
         self.port, self.proxy_port = free_ports(2)
-        self.is_failing = False
+        self.status = 0
+        """If set, it responds with this at once."""
+        self.text = "ok"
         self.extra_s = 0.0
+        self.distance_s = 0.0
         self.calls = 0
         self.workers = asyncio.Semaphore(1000)
         self._runner = web.ServerRunner(web.Server(self._handle, access_log=None), shutdown_timeout=0.01)
@@ -40,23 +56,29 @@ class App:
 
     async def _handle(self, request: web.BaseRequest) -> web.Response:
         self.calls += 1
-        if self.is_failing:
-            return web.Response(status=500)
+        if self.status or request.path == "/broken":
+            return web.Response(status=self.status or 500)
+        if request.path == "/download":
+            return web.Response(body=DOWNLOAD)
+        await asyncio.sleep(self.distance_s)
         if self.workers.locked():
             return web.Response(status=503)
         async with self.workers:
             await asyncio.sleep(float(request.path[1:]) + self.extra_s)
-        return web.Response(text="slow" if self.extra_s else "ok")
+        return web.Response(text="slow" if self.extra_s else self.text)
 
 
 class Lab:
     """The agent, the client and the processes of one case."""
 
-    def __init__(self, directory: Path, stack: contextlib.AsyncExitStack) -> None:
+    def __init__(self, directory: Path, stack: contextlib.AsyncExitStack, setup: Setup) -> None:
+        self.setup = setup
         self.directory = directory
         self.stack = stack
         self.ca = TestCA()
-        connector = aiohttp.TCPConnector(limit=0)
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        """By the port on which they listen."""
+        connector = aiohttp.TCPConnector(limit=0, force_close=setup.protocol == "tcp")
         self.http = aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(20))
         stack.push_async_callback(self.http.close)
 
@@ -64,7 +86,8 @@ class Lab:
         if await is_listening(8500):
             raise SystemExit("port 8500 is in use; stop that agent, or run this in a network namespace")
         await self.lictor(8500, "agent", "-dev")
-        await self.put("config", {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}})
+        config = {"protocol": self.setup.protocol}
+        await self.put("config", {"Kind": "proxy-defaults", "Name": "global", "Config": config})
         await self.put("connect/intentions/exact?source=*&destination=*", {"Action": "allow"})
 
     async def put(self, path: str, body: Any = None) -> None:
@@ -81,6 +104,7 @@ class Lab:
     async def _adopt(self, process: subprocess.Popen[bytes], port: int) -> None:
         """Wait until a process listens, and kill it when the case ends."""
         self.stack.callback(_kill, process)
+        self.processes[port] = process
         async with asyncio.timeout(120):
             while not await is_listening(port):
                 if process.poll() is not None:
@@ -128,11 +152,25 @@ class Direct:
 
     async def add(self) -> App:
         """Start and register an instance."""
-        app = App()
-        await app.start()
-        self.lab.stack.push_async_callback(app.stop)
+        app = await self._start_app()
         self.apps.append(app)
         return app
+
+    async def add_standby(self) -> None:
+        """Start an instance that gets calls only after a failover."""
+
+    async def _start_app(self, text: str = "ok") -> App:
+        app = App()
+        app.text = text
+        await app.start()
+        self.lab.stack.push_async_callback(app.stop)
+        return app
+
+    def callee_proxies(self) -> list[psutil.Process]:
+        """Return the processes of the instances' proxies."""
+        started = [self.lab.processes[app.proxy_port] for app in self.apps if app.proxy_port in self.lab.processes]
+        parents = [psutil.Process(process.pid) for process in started]
+        return parents + [child for parent in parents for child in parent.children(recursive=True)]
 
     async def remove(self, app: App) -> None:
         """Deregister an instance, which keeps running."""
@@ -142,9 +180,11 @@ class Direct:
 class Envoys(Direct):
     """Envoy at both ends, with its default balancing and outlier detection, as Consul configures it."""
 
+    standby: App | None = None
+
     async def start_caller(self) -> None:
         (self.caller_port,) = free_ports(1)
-        config = envoy.outbound(self.lab.ca, self.caller_port, 0, "http")
+        config = envoy.outbound(self.lab.ca, self.caller_port, 0, self.lab.setup.protocol)
         (cluster,) = config["static_resources"]["clusters"]
         del cluster["load_assignment"]
         source = {"path_config_source": {"path": str(self.lab.directory / "endpoints.json")}}
@@ -153,24 +193,38 @@ class Envoys(Direct):
 
     async def add(self) -> App:
         app = await super().add()
-        await self.lab.envoy(app.proxy_port, envoy.inbound(self.lab.ca, app.proxy_port, app.port, "http", "POST"))
-        self._publish()
+        await self._start_proxy(app)
         return app
+
+    async def add_standby(self) -> None:
+        self.standby = await self._start_app("standby")
+        await self._start_proxy(self.standby)
+
+    async def _start_proxy(self, app: App) -> None:
+        config = envoy.inbound(self.lab.ca, app.proxy_port, app.port, self.lab.setup.protocol, "POST")
+        await self.lab.envoy(app.proxy_port, config)
+        self._publish()
 
     async def remove(self, app: App) -> None:
         await super().remove(app)
         self._publish()
 
     def _publish(self) -> None:
-        addresses = [{"socket_address": {"address": "127.0.0.1", "port_value": app.proxy_port}} for app in self.apps]
+        groups = [self.apps, [self.standby]] if self.standby else [self.apps]
         assignment = {
             "@type": f"{envoy.TYPE}config.endpoint.v3.ClusterLoadAssignment",
             "cluster_name": "peer",
-            "endpoints": [{"lb_endpoints": [{"endpoint": {"address": address}} for address in addresses]}],
+            "endpoints": [
+                {"priority": at, "lb_endpoints": list(map(_endpoint, apps))} for at, apps in enumerate(groups)
+            ],
         }
         draft = self.lab.directory / "endpoints.draft"
         draft.write_text(json.dumps({"resources": [assignment]}))
         draft.rename(draft.with_suffix(".json"))
+
+
+def _endpoint(app: App) -> dict[str, Any]:
+    return {"endpoint": {"address": {"socket_address": {"address": "127.0.0.1", "port_value": app.proxy_port}}}}
 
 
 class Sidecars(Direct):
@@ -185,7 +239,23 @@ class Sidecars(Direct):
         self.caller_port, proxy_port = free_ports(2)
         upstream = {"DestinationName": self.service, "LocalBindPort": self.caller_port}
         sidecar = {"Port": proxy_port, "Proxy": {"Upstreams": [upstream]}}
-        await self._start({"Name": "web", "ID": f"web-{proxy_port}"}, sidecar)
+        await self._start({"Name": "web", "ID": f"web-{proxy_port}"}, sidecar, *await self._add_neighbors())
+
+    async def _add_neighbors(self) -> list[str]:
+        """Register idle sidecars, and return the flags that run them."""
+        flags = []
+        for port in free_ports(self.lab.setup.neighbors):
+            service = {"Name": f"idle-{port}", "Connect": {"SidecarService": {"Port": port}}}
+            await self.lab.put("agent/service/register", service)
+            flags.append(f"-sidecar-for=idle-{port}")
+        return flags
+
+    async def add_standby(self) -> None:
+        app = await self._start_app("standby")
+        name = f"{self.service}-standby"
+        await self._start({"Name": name, "ID": name, "Port": app.port}, {"Port": app.proxy_port})
+        failover = {"*": {"Service": name}}
+        await self.lab.put("config", {"Kind": "service-resolver", "Name": self.service, "Failover": failover})
 
     async def add(self) -> App:
         app = await super().add()
@@ -196,9 +266,9 @@ class Sidecars(Direct):
         await super().remove(app)
         await self.lab.put(f"agent/service/deregister/api-{app.port}")
 
-    async def _start(self, service: dict[str, Any], sidecar: dict[str, Any]) -> None:
+    async def _start(self, service: dict[str, Any], sidecar: dict[str, Any], *flags: str) -> None:
         await self.lab.put("agent/service/register", {**service, "Connect": {"SidecarService": sidecar}})
-        await self.lab.lictor(sidecar["Port"], *self.command(), "-sidecar-for", service["ID"])
+        await self.lab.lictor(sidecar["Port"], *self.command(), "-sidecar-for", service["ID"], *flags)
 
 
 class LictorsEnvoy(Sidecars):
@@ -209,6 +279,9 @@ class LictorsEnvoy(Sidecars):
     def command(self) -> tuple[str, ...]:
         return ("connect", "envoy", "-admin-bind", f"127.0.0.1:{free_ports(1)[0]}")
 
+    async def _add_neighbors(self) -> list[str]:
+        return []
+
 
 class Gateway(Sidecars):
     """An API gateway in front of built-in sidecars."""
@@ -217,8 +290,10 @@ class Gateway(Sidecars):
 
     async def start_caller(self) -> None:
         (self.caller_port,) = free_ports(1)
-        listener = {"Name": "web", "Port": self.caller_port, "Protocol": "http"}
-        route = {"Parents": [{"Name": "edge"}], "Rules": [{"Services": [{"Name": self.service}]}]}
+        protocol = self.lab.setup.protocol
+        listener = {"Name": "web", "Port": self.caller_port, "Protocol": protocol}
+        services = {"Services": [{"Name": self.service}]}
+        route = {"Parents": [{"Name": "edge"}], **(services if protocol == "tcp" else {"Rules": [services]})}
         await self.lab.put("config", {"Kind": "api-gateway", "Name": "edge", "Listeners": [listener]})
-        await self.lab.put("config", {"Kind": "http-route", "Name": "api", **route})
+        await self.lab.put("config", {"Kind": f"{protocol}-route", "Name": "api", **route})
         await self.lab.lictor(self.caller_port, "gateway", "edge", "-bind-address", "127.0.0.1")
