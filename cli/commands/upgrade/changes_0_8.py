@@ -20,4 +20,6 @@ RULES: tuple[Rule, ...] = (_active_canaries,)
 NOTES = (
     "The gRPC status UNIMPLEMENTED now counts as an error, and RESOURCE_EXHAUSTED no longer ejects an instance. "
     "Check alerts on the errors of gRPC services.",
+    "Upstreams without a load balancing policy take instances in turn, and no longer prefer an idle one or avoid one "
+    "that responds with 4xx. Set weights for instances of different sizes, or least_request.",
 )
