@@ -53,6 +53,7 @@ from node.security.tls.certificates import host_id_of_file
 from node.security.tls.contexts import (
     ALPN_PEER,
     ALPN_RPC,
+    NOTICE_PROTOCOLS,
     PEERING_ORIGIN,
     Peer,
     TlsFiles,
@@ -125,6 +126,7 @@ from raftstate.storage.disk import RealDisk
 from raftstate.storage.journal import Journal
 from raftstate.storage.snapshots import SnapshotStore
 from raftstate.transport.link import Receiver
+from raftstate.transport.notice_link import ALPN_NOTICES
 from raftstate.transport.peers import TlsPeerTransport
 
 log = logging.getLogger("lictor.server")
@@ -192,6 +194,7 @@ class ServerNode:
         remembered = await asyncio.to_thread(RememberedMembers, files.members(id))
         self.audit_log = AuditLog(config, node, lambda: self.replica.machine.store)
         self.transport = self._make_transport()
+        self.transport.notice_context = client_context(files, id, *NOTICE_PROTOCOLS)
         self.replica = self._make_replica(journal, snapshots, recovery, rejoin)
         self.directory = ServerDirectory(
             Member(id, member.rpc_endpoint), self.replica, remembered, _servers_in(cluster)
@@ -633,6 +636,8 @@ class ServerNode:
         """Start using the cluster ID, so that this server and those of other clusters reject each other."""
         self.peers.set_cluster_id(cluster_id)
         offer_protocols(self.transport.context, RAFT_PROTOCOLS, cluster_id)
+        assert self.transport.notice_context is not None
+        offer_protocols(self.transport.notice_context, NOTICE_PROTOCOLS, cluster_id)
         self.federation.use_cluster_id()
 
     # -- transport callbacks ---------------------------------------------------------------------------------------
@@ -645,7 +650,9 @@ class ServerNode:
         return peer.node if peer.role == SERVER else None
 
     def _accept_raft(self, peer: Peer, protocol: str) -> Receiver:
-        if reason := self.level.rejection_reason(peer.node, negotiated_level(protocol)):
+        if protocol != ALPN_NOTICES and (
+            reason := self.level.rejection_reason(peer.node, negotiated_level(protocol))
+        ):
             raise OlderRelease(reason)
         return self.transport.incoming(peer.node, protocol)
 
@@ -667,6 +674,7 @@ class ServerNode:
         """Use the renewed certificate for new connections."""
         name = self._member.name
         self.transport.context = client_context(self._files, name, *RAFT_PROTOCOLS)
+        self.transport.notice_context = client_context(self._files, name, *NOTICE_PROTOCOLS)
         self.peers.set_context(client_context(self._files, name, ALPN_RPC))
         self.discovery.context = client_context(self._files, name, ALPN_RPC, ALPN_PEER)
         self._use_cluster_id(self.replica.cluster_id)

@@ -8,6 +8,7 @@ block, open files or use a global clock or random source, so the same code runs 
     election.py           elections and votes
     replication.py        log, commit, apply, reads
     install_snapshot.py   snapshots between servers, compaction
+    stalls.py             stall notices, the leader's check of its quorum
     core.py               messages, timers, membership changes, leadership transfer
 """
 
@@ -20,7 +21,7 @@ from collections.abc import Callable
 from raftstate.errors import MembershipRefused, TooBusy, TransferFailed
 from raftstate.raft.config import RaftConfig
 from raftstate.raft.election import Outbox
-from raftstate.raft.install_snapshot import SnapshotTransfer, base_of
+from raftstate.raft.install_snapshot import base_of
 from raftstate.raft.interfaces import Apply, Dependencies, Log, SnapshotBase, Snapshots
 from raftstate.raft.membership import Member, Members, Recovery
 from raftstate.raft.messages import (
@@ -34,12 +35,14 @@ from raftstate.raft.messages import (
     PreVoteReply,
     RequestVote,
     SnapshotReply,
+    StallNotice,
     TimeoutNow,
     VoteReply,
 )
 from raftstate.raft.pysyncobj_adapter import prepare_log
 from raftstate.raft.reads import ReadDone
 from raftstate.raft.replication import ProposeDone
+from raftstate.raft.stalls import Stalls
 
 __all__ = ["Member", "Members", "Outbox", "RaftConfig", "RaftCore"]
 
@@ -49,7 +52,7 @@ LONE_LEADER_PAUSE_S = 0.3
 """How much longer the only server sleeps between ticks. Its journal needs two of them to notice that it is idle."""
 
 
-class RaftCore(SnapshotTransfer):
+class RaftCore(Stalls):
     """The Raft state of one server.
 
     `log` is the journal, and `snapshots` is the snapshot store. The state machine must already have been restored
@@ -109,8 +112,8 @@ class RaftCore(SnapshotTransfer):
         if not self.is_leader:
             self._tick_follower(now)
             return
-        if now - self._last_quorum_contact(now) > self.config.election_timeout_max_s * self.timeout_multiplier():
-            self._step_down(self.term, now)  # a leader that has lost contact with its quorum steps down
+        if self._has_lost_quorum(now):
+            self._step_down(self.term, now)
             return
         if self._notice_at is not None and now >= self._notice_at:
             self._send_commit_notice(now)
@@ -130,15 +133,6 @@ class RaftCore(SnapshotTransfer):
         if not self._progress:  # nobody to send heartbeats to
             return self._heartbeat_at + LONE_LEADER_PAUSE_S
         return self._heartbeat_at if self._notice_at is None else min(self._heartbeat_at, self._notice_at)
-
-    def _last_quorum_contact(self, now: float) -> float:
-        def last_contact(server: str) -> float:
-            if server == self.id:
-                return now
-            progress = self._progress.get(server)
-            return progress.heard_at if progress else 0.0
-
-        return self.members.quorum_value(last_contact)
 
     # -- messages --------------------------------------------------------------------------------------------------
 
@@ -167,6 +161,8 @@ class RaftCore(SnapshotTransfer):
                 self._on_vote_reply(peer, message, now)
             case TimeoutNow():
                 self._on_timeout_now(peer, message, now)
+            case StallNotice():
+                self._on_stall_notice(peer, message, now)
 
     def _on_reply(self, peer: str, message: AppendReply | HeartbeatReply | SnapshotReply, now: float) -> None:
         match message:

@@ -223,13 +223,16 @@ class Election(SyncObjAdapter):
             return False
         if term > self.term or self.role != FOLLOWER:
             self._step_down(term, now)
-        if self.leader != peer:
-            self._set_leader(peer)
+        self._heard_at = now
+        self._postpone_election(peer, now)
+        return True
+
+    def _postpone_election(self, leader: str, now: float) -> None:
+        if self.leader != leader:
+            self._set_leader(leader)
         self._pre_votes = None
         self._deadline_extended = False
-        self._heard_at = now
         self._deadline = now + self._election_timeout()
-        return True
 
     def _is_only_voter(self) -> bool:
         """Whether no other server can be elected, according to this server's log."""

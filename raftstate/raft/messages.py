@@ -115,6 +115,12 @@ class TimeoutNow(_Message, frozen=True, tag=11):
     """Leadership transfer: campaign immediately."""
 
 
+class StallNotice(_Message, frozen=True, tag=12):
+    """The sender runs, but its event loop is held; see `stalls.py`. `leads`: whether it is the leader of `term`."""
+
+    leads: bool
+
+
 Message = (
     PreVote
     | PreVoteReply
@@ -127,6 +133,7 @@ Message = (
     | InstallSnapshot
     | SnapshotReply
     | TimeoutNow
+    | StallNotice
 )
 
 _encoder = msgspec.msgpack.Encoder()

@@ -95,8 +95,10 @@ class Progress(msgspec.Struct):
     """The snapshot being sent, if any. No append is sent meanwhile."""
     heard_at: float = 0.0
     """When the follower's last reply in our term arrived, by our clock."""
+    stalled_at: float = 0.0
+    """When its last stall notice arrived."""
     disconnected: bool = False
-    """Whether the connection to the follower broke after that reply."""
+    """Whether the connection to the follower broke after its last reply."""
     caught_up_at: float | None = None
     """Since when a learner has been caught up without interruption."""
     acked_round: int = 0

@@ -38,6 +38,8 @@ class Replication(FollowerReplication):
         self._waiting_bytes = 0
         self._waiting_count = 0
         self._lease_revoked = False
+        self._committed_at = 0.0
+        """When this leader last committed an entry, or else began to wait for a commit."""
         super().__init__(deps)
 
     # -- leader: accepting proposals -------------------------------------------------------------------------------
@@ -77,6 +79,8 @@ class Replication(FollowerReplication):
 
     def _propose(self, command: bytes, done: ProposeDone) -> int:
         size = len(command)
+        if self.commit == self.last_index:
+            self._committed_at = self._clock()
         self._waiting_count += 1
         self._waiting_bytes += size
 
@@ -93,6 +97,7 @@ class Replication(FollowerReplication):
     def _become_leader(self) -> None:
         now = self._clock()
         self._reads = Reads(now)
+        self._committed_at = now
         self._lease_revoked = False
         self._track_members()
         if self.memberships.forced:
@@ -247,8 +252,9 @@ class Replication(FollowerReplication):
         index = int(self.members.quorum_value(self._durable_index_of))
         if index > self.commit and self.term_at(index) == self.term:
             self._set_commit(index)
+            self._committed_at = self._clock()
             if self._notice_at is None and self._progress:
-                self._notice_at = self._clock() + self.config.commit_notice_s
+                self._notice_at = self._committed_at + self.config.commit_notice_s
             if self.commit >= self.noop_index and self._early_reads:
                 early_reads, self._early_reads = self._early_reads, []
                 for done in early_reads:

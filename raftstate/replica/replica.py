@@ -22,6 +22,7 @@ from raftstate.raft.membership import CommittedMembers, Recovery
 from raftstate.raft.messages import BadMessage, Message, decode_message, encode_message
 from raftstate.raft.pysyncobj_adapter import ROLES, prepare_log
 from raftstate.raft.restore import LogRestore
+from raftstate.raft.stalls import StallPlan
 from raftstate.replica import backup
 from raftstate.replica.announcements import Announcements
 from raftstate.replica.conditions import Conditions
@@ -30,6 +31,7 @@ from raftstate.replica.membership import Membership
 from raftstate.replica.pending_writes import PendingWrites
 from raftstate.replica.read_barriers import ReadBarriers, contact_ms
 from raftstate.replica.snapshots import SnapshotManager, free_state
+from raftstate.replica.stall_notifier import StallNotifier
 from raftstate.replica.submissions import OnOutcome, Submission
 from raftstate.replica.types import Peers, RaftStatus
 from raftstate.state.machine import StateMachine
@@ -111,6 +113,10 @@ class Replica:
         )
         self._restore_guard = backup.RestoreGuard(self._abandon_restore)
         self.announcements = Announcements(peers)
+        self._stall_notifier = StallNotifier(
+            self._plan_for_stall, peers.send_notice, interval_s=self._config.heartbeat_s, clock=clock
+        )
+        self.on_leader(lambda _leader: self._stall_notifier.renew())
         self.wait_reason = ""
         """Why this server has not started yet, for use in error messages."""
 
@@ -151,6 +157,7 @@ class Replica:
         self._core.backup = LogRestore(self.machine.restorer, self._replaced_by_backup)
         self._core.stabilization_s = lambda: self.stabilization_s()  # noqa: PLW0108 - it may be set later
         self._core.timeout_multiplier = self.timeout_multiplier
+        self._core.stall_notice_sent_at = lambda: self._stall_notifier.sent_at
         self._syncs.open()
         self._driver = Driver(
             self._core,
@@ -177,6 +184,7 @@ class Replica:
                 log.warning("raft: stopping without a transfer of leadership: %s", error)
         driver, self._driver = self._driver, None
         driver.stop()
+        self._stall_notifier.stop()
         self._writes.stop()
         for task in tuple(self._tasks):
             task.cancel()
@@ -287,6 +295,13 @@ class Replica:
     def on_leader(self, callback: Callable[[str | None], None]) -> None:
         """Call `callback(leader)` whenever the leader or its term changes."""
         self.announcements.leader_callbacks.append(callback)
+
+    def follower_stall_s(self) -> float:
+        """See `RaftCore.follower_stall_s`."""
+        return 0.0 if self._core is None else self._core.follower_stall_s()
+
+    def _plan_for_stall(self) -> StallPlan | None:
+        return self._running_core().plan_for_stall() if self.started and self.failure is None else None
 
     def members(self) -> tuple[Member, ...]:
         """The effective membership, sorted by ID."""

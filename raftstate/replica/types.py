@@ -17,6 +17,9 @@ class Peers(Protocol):
     def send(self, peer: str, data: bytes) -> None:
         """Send one message, without blocking; drop it if there is no connection or its buffer is full."""
 
+    def send_notice(self, peer: str, data: bytes) -> None:
+        """Like `send`, for a stall notice. It is called in another thread, while the event loop is held."""
+
     def set_peers(self, addresses: dict[str, str]) -> None:
         """Set the other members, as ID -> host:port. Connect to these and disconnect from the rest."""
 

@@ -53,6 +53,11 @@ def lane_of_message(frame: bytes) -> int:
     return _BULK.get(frame[1], 0) if len(frame) > 1 else 0
 
 
+def with_length(frame: bytes) -> bytes:
+    """Return a frame as it is sent."""
+    return len(frame).to_bytes(_LENGTH_BYTES, "big") + frame
+
+
 def server_address(text: str) -> tuple[str, int]:
     """Split host:port; IPv6 in brackets. Raises RaftError."""
     host, colon, port = text.rpartition(":")
@@ -73,6 +78,8 @@ class Sender(asyncio.Protocol):
         self.closed: asyncio.Future[Exception | None] = loop.create_future()
         self.protocol = ""
         """The negotiated ALPN protocol."""
+        self.address: tuple[Any, ...] = ()
+        """The peer's socket address."""
         self._greeting = b""
         self._lane_of = lane_of
         self._bytes_max, self._frames_max = queue_bytes_max, queue_frames_max
@@ -84,6 +91,7 @@ class Sender(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(high=WRITE_BYTES)
+        self.address = transport.get_extra_info("peername")
         _set_socket_options(self._transport)
 
     def send(self, frame: bytes) -> bool:
@@ -99,7 +107,7 @@ class Sender(asyncio.Protocol):
             # The first frame of a loop iteration is sent immediately; later ones are batched.
             self._flushing = True
             self._loop.call_soon(self._flush)
-            self._transport.write(len(frame).to_bytes(_LENGTH_BYTES, "big") + frame)
+            self._transport.write(with_length(frame))
             return True
         self._lanes[self._lane_of(frame)].append(frame)
         self._bytes += len(frame)

@@ -4,6 +4,8 @@ Each server dials one link to every other server and uses it only to send; it re
 dial. Two servers therefore never have to agree on which of two connections to keep, and a broken link is
 re-established by the side that needs it. A frame is a 4-byte big-endian length followed by that many bytes.
 
+Beside each such link it keeps one for stall notices (`notice_link.py`), to the same address.
+
 A server also replies to one that its own log does not list, because that log may be behind.
 
 Delivery and ordering across lanes are not guaranteed, and Raft does not need them.
@@ -14,7 +16,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from contextlib import closing, suppress
 from typing import Any
 
 from raftstate.backoff import Backoff
@@ -28,7 +31,9 @@ from raftstate.transport.link import (
     Sender,
     lane_of_message,
     server_address,
+    with_length,
 )
+from raftstate.transport.notice_link import ALPN_NOTICES, NoticeLink
 
 log = logging.getLogger(__name__)
 
@@ -39,6 +44,7 @@ DIAL_TIMEOUT_S = 2.0
 READ_BYTES = 256 << 10
 CLOSE_TIMEOUT_S = 0.5
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.02, 0.5
+NOTICE_REDIAL_S = 1.0
 STABLE_AFTER_S = 1.0
 """A link that lasts less than this counts as a failed dial, so that servers that disagree do not redial in a tight
 loop."""
@@ -81,6 +87,8 @@ class TlsPeerTransport:
         self.self_id = self_id
         self.context = context
         """The TLS context. It is replaced when the certificate is renewed, which takes effect at the next dial."""
+        self.notice_context: ssl.SSLContext | None = None
+        """Like `context`, for links that offer `ALPN_NOTICES`. Without it, no stall notices are sent."""
         self.fault_filter = fault_filter
         self.addresses_of = addresses_of
         self.frames_dropped = 0
@@ -92,8 +100,10 @@ class TlsPeerTransport:
         self.backoff = Backoff(BACKOFF_S_MIN, BACKOFF_S_MAX)
         self._dialers: dict[str, _Dialer] = {}
         self._receivers: dict[str, Receiver] = {}  # newest incoming link of each peer
+        self._notice_links: dict[str, NoticeLink] = {}
+        self._notice_receivers: dict[str, Receiver] = {}
         self._addresses: dict[str, str] = {}
-        self._pumps: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[None]] = set()
         self._running = False
 
     @property
@@ -121,13 +131,13 @@ class TlsPeerTransport:
         self._running = False
         dialers = list(self._dialers.values())
         self._dialers.clear()
-        for receiver in list(self._receivers.values()):
+        for receiver in [*self._receivers.values(), *self._notice_receivers.values()]:
             receiver.abort()
-        pumps = list(self._pumps)
-        for pump in pumps:
-            pump.cancel()
+        tasks = list(self._tasks)
+        for task in tasks:
+            task.cancel()
         await asyncio.gather(*(dialer.stop() for dialer in dialers), return_exceptions=True)
-        await asyncio.gather(*pumps, return_exceptions=True)
+        await asyncio.gather(*tasks, return_exceptions=True)
 
     def set_peers(self, addresses: Mapping[str, str]) -> None:
         """Set the other servers, as ID -> host:port. Connect to them, and disconnect from all others.
@@ -164,6 +174,12 @@ class TlsPeerTransport:
         if dialer is None or dialer.sender is None or not dialer.sender.send(frame):
             self.frames_dropped += 1
 
+    def send_notice(self, peer: str, frame: bytes) -> None:
+        """Like `send`, for a stall notice. Any thread may call it."""
+        link = self._notice_links.get(peer)
+        if link is not None and (self.fault_filter is None or not self.fault_filter(peer, "out")):
+            link.send(with_length(frame))
+
     def _dial_back(self, peer: str) -> _Dialer | None:
         """Open a link to a server that is not a member here, for as long as its own link is up."""
         addresses = self.addresses_of(peer)
@@ -195,10 +211,14 @@ class TlsPeerTransport:
 
     def accept(self, peer: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Like `incoming`, for a connection that is already a pair of streams."""
-        task = asyncio.get_running_loop().create_task(self._pump(peer, reader, writer), name=f"raft-receive-{peer}")
-        self._pumps.add(task)
-        task.add_done_callback(self._pumps.discard)
+        self._spawn(self._pump(peer, reader, writer), f"raft-receive-{peer}")
+
+    def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
+        task = asyncio.get_running_loop().create_task(work, name=name)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
         task.add_done_callback(_log_task_failure)
+        return task
 
     async def _pump(self, peer: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         receiver = self.incoming(peer)
@@ -217,8 +237,9 @@ class TlsPeerTransport:
         if not self._running:
             receiver.abort()
             return
-        old = self._receivers.get(receiver.peer)
-        self._receivers[receiver.peer] = receiver
+        receivers = self._notice_receivers if receiver.protocol == ALPN_NOTICES else self._receivers
+        old = receivers.get(receiver.peer)
+        receivers[receiver.peer] = receiver
         if old is not None:
             old.abort()  # the peer has dialled again, so it no longer uses the old link
         if (dialer := self._dialers.get(receiver.peer)) is not None:
@@ -226,6 +247,8 @@ class TlsPeerTransport:
 
     def _closed(self, receiver: Receiver) -> None:
         peer = receiver.peer
+        if self._notice_receivers.get(peer) is receiver:
+            del self._notice_receivers[peer]
         if self._receivers.get(peer) is not receiver:
             return
         del self._receivers[peer]
@@ -258,6 +281,30 @@ class TlsPeerTransport:
             sender.abort()
             raise
         return sender
+
+    async def _keep_notice_link(self, peer: str, address: tuple[Any, ...]) -> None:
+        """Redial until it is cancelled, unless the peer takes no notices."""
+        while self.notice_context is not None:
+            try:
+                with closing(NoticeLink(address, self.notice_context)) as link:
+                    async with asyncio.timeout(DIAL_TIMEOUT_S):
+                        await link.connect()
+                    if self._peer_name(link.tls) != peer or link.tls.selected_alpn_protocol() != ALPN_NOTICES:
+                        with suppress(OSError):
+                            await asyncio.wait_for(link.shut_down(), DIAL_TIMEOUT_S)
+                        return  # an upgrade from 0.7.0 restarts it, which ends the Raft link too
+                    await self._use_notice_link(peer, link)
+            except OSError as error:
+                log.debug("raft: no link for stall notices to server %s: %r", peer, error)
+            await asyncio.sleep(NOTICE_REDIAL_S)
+
+    async def _use_notice_link(self, peer: str, link: NoticeLink) -> None:
+        self._notice_links[peer] = link
+        try:
+            await link.until_broken()
+        finally:
+            if self._notice_links.get(peer) is link:
+                del self._notice_links[peer]
 
     def _link_up(self, peer: str) -> None:
         if self._on_connected is not None:
@@ -338,11 +385,15 @@ class _Dialer:
 
     async def _run_link(self, sender: Sender) -> None:
         self._owner._link_up(self._peer)
+        notices = self._owner._spawn(
+            self._owner._keep_notice_link(self._peer, sender.address), f"raft-notices-{self._peer}"
+        )
         try:
             error = await asyncio.shield(sender.closed)
             log.info("raft: lost the link to server %s: %s", self._peer, error or "closed by the peer")
         finally:
             self.sender, self.down_since = None, asyncio.get_running_loop().time()
+            notices.cancel()
             sender.close()
             self._owner._link_down(self._peer)
 

@@ -40,7 +40,7 @@ from tests.support.large_site import LARGE_TOKEN, ROOT, Site, large_site
 pytestmark = pytest.mark.slow
 
 STEP_S_MAX = 0.15
-"""Less than half of the shortest election timeout."""
+"""Generous: few steps take a tenth of it."""
 WAIT_S = 30.0
 ARGUMENTS = {
     **dict.fromkeys(("service", "name", "id", "method", "auth_method", "destination", "gateway"), "wide"),

@@ -54,6 +54,14 @@ class StaleLease(RaftCore):
         return self.is_leader
 
 
+class LeaseFromNotices(RaftCore):
+    """A leader relies on its stall notices as on heartbeats that a quorum has confirmed."""
+
+    def lease_valid(self) -> bool:
+        has_sent_notice = self._clock() < self.stall_notice_sent_at() + self.config.lease_s
+        return super().lease_valid() or (self.is_leader and has_sent_notice)
+
+
 class LeaseWithoutNoop(RaftCore):
     """A new leader answers reads before it knows what is committed."""
 
@@ -190,6 +198,7 @@ PLANTED: dict[str, Bugs] = {
     "skips the fsync": Bugs(disk=LyingDisk),
     "acknowledges before a quorum": Bugs(core=AckBeforeQuorum),
     "default read from a stale leader": Bugs(core=StaleLease),
+    "extends its lease with stall notices": Bugs(core=LeaseFromNotices),
     "applies a retry twice": Bugs(machine=partial(RegisterMachine, dedup=False)),
     "truncates matching entries": Bugs(core=TruncatesMatching),
     "counts a vote twice": Bugs(core=CountsVotesTwice),

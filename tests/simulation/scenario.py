@@ -15,6 +15,7 @@ from tests.simulation.network import Network, NetworkMood
 from tests.simulation.real_machine import RealMachine
 from tests.simulation.referee import Referee
 from tests.simulation.server import Bugs, SimServer, Tuning
+from tests.simulation.stalls import stall
 from tests.simulation.world import Violation, World
 from tests.support.raft_machine import RegisterMachine
 
@@ -23,6 +24,9 @@ FAULTS_S = 6.0
 SETTLE_S = 4.0
 RESTORING = 5
 """Of eight seeds, the one in which backups are restored: what clients see is judged less there."""
+
+STALLING = 7
+"""Of sixteen seeds, the one in which servers often stall."""
 
 RESTARTING = 6
 """Of eight seeds, the one in which a follower often restarts while another one hears nothing of the leader."""
@@ -132,6 +136,8 @@ class Scenario:
         self.kinds = [kind for kind in kinds if rng.random() < 0.6] or kinds
         if seed % 8 == RESTORING:
             self.kinds += [self._restore_backup, self._restore_backup]
+        if seed % 16 == STALLING:
+            self.kinds += [self._stall] * 4
         if seed % 8 == RESTARTING:
             self.kinds += [self._restart_beside_cut_off] * 4
         if seed % 8 == DAMAGING:
@@ -261,6 +267,12 @@ class Scenario:
     def _pause(self) -> None:
         server = (self._leader() if self.world.rng.random() < 0.5 else None) or self._some()
         server.pause(self.world.rng.choice((0.1, 0.5, 1.5)) * self.world.rng.random())
+
+    def _stall(self) -> None:
+        server = (self._leader() if self.world.rng.random() < 0.5 else None) or self._some()
+        stall(self.world, server, self.world.rng.choice((0.5, 1.5, 6.0)) * self.world.rng.random())
+        if self.world.rng.random() < 0.5:
+            self.world.after(self.world.rng.random() * 0.3, self._isolate_leader)
 
     def _clocks(self) -> None:
         # What `clock_drift` allows for: any two rates within 20 % of each other.

@@ -13,6 +13,7 @@ pytestmark = pytest.mark.slow
 
 FROM = {
     "campaigns right after a restart": 6,
+    "extends its lease with stall notices": 87,
     "counts a vote twice": 144,
     "counts itself before its sync": 1508,
     "commits beyond the match": 683,

@@ -45,6 +45,9 @@ class WirePeers:
         if target is not None and (self._server, peer) not in self._wire.cut:
             asyncio.get_running_loop().call_soon(target.deliver, self._server, data)
 
+    def send_notice(self, peer: str, data: bytes) -> None:
+        """Drop it: the replicas share one event loop, so none could read it during the stall."""
+
     def set_peers(self, addresses: dict[str, str]) -> None:
         self.addresses = addresses
 
@@ -95,6 +98,7 @@ class ReplicaCluster:
         replica._driver = None
         assert driver is not None
         driver.stop()
+        replica._stall_notifier.stop()
         # What a sync under way has begun may land or not; here it lands, since the file is real.
         await replica._syncs.close()
 

@@ -43,7 +43,7 @@ def _minutes(text: str) -> float:
     Flag(
         "faults",
         f"faults to inject (default {DEFAULT_FAULTS}, plus link in a federation, and "
-        "kill-app,pause-app,kill-sidecar,stop-instance with -config); skew and load are optional",
+        "kill-app,pause-app,kill-sidecar,stop-instance with -config); skew, load and stall are optional",
         "LIST",
     ),
     Flag("servers", "number of servers in the temporary cluster (default 3)", "N", parse=whole_number),
@@ -194,8 +194,10 @@ def _use_config_file(layout: Layout, args: Args, options: Options) -> None:
         )
     if config.acl_enabled:
         raise CliError(f"{file} enables ACLs, but the clients of a run have no token: set acl_enabled = false")
-    if {"partition", "one-way"} & set(options.faults) and not config.fault_injection:
-        raise CliError(f"partitions need fault_injection = true in [cluster] of {file}. Set it, or choose -faults")
+    if {"partition", "one-way", "stall"} & set(options.faults) and not config.fault_injection:
+        raise CliError(
+            f"stalls and partitions need fault_injection = true in [cluster] of {file}. Set it, or choose -faults"
+        )
     adopt(layout, file, placement)
 
 

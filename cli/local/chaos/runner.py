@@ -34,6 +34,7 @@ FAULT_KINDS = (
     "skew",
     "link",
     "load",
+    "stall",
     *SERVICE_FAULTS,
 )
 
@@ -41,6 +42,7 @@ FAULT_KINDS = (
 FAULT_INTERVAL_S = (0.8, 2.5)
 FAULT_DURATION_S = (0.5, 3.5)
 
+STALL_S = 3.0
 LINK_CUT_FACTOR = 2.0
 """Multiplies the duration of ``link`` faults, so that some end before they are detected and some after."""
 SKEWS_S = (-120.0, -5.0, 5.0, 120.0)
@@ -118,6 +120,8 @@ class Faults:
             await asyncio.sleep(self.rng.uniform(*FAULT_INTERVAL_S))
             kind = self.rng.choice(kinds_for_turn(self.options.faults, len(self.injected)))
             duration_s = self.rng.uniform(*FAULT_DURATION_S) * (LINK_CUT_FACTOR if kind == "link" else 1)
+            if kind == "stall":
+                duration_s = STALL_S
             if self.recorder.now_s() + duration_s > until_s:
                 return
             if self.topology.federation:
@@ -141,6 +145,8 @@ class Faults:
         servers = self.cluster.servers
         if kind in ("kill-all", "link"):
             return servers
+        if kind == "stall":  # even a majority may stall without an election
+            return sorted(self.rng.sample(servers, self.rng.randint(1, len(servers))))
         minority = (len(servers) - 1) // 2
         targets = self.rng.sample(servers, self.rng.randint(1, max(1, minority)))
         if self.rng.random() < 0.5:
@@ -168,6 +174,7 @@ class Faults:
         skew_s = self.rng.choice(SKEWS_S) if kind == "skew" else 0.0
         actions: dict[str, NodeAction] = {
             "pause": self.cluster.pause,
+            "stall": lambda node: self.cluster.api(node, 10.0).put("/v1/operator/debug/stall", {"Seconds": STALL_S}),
             "disk-full": self.disks.fill,
             "skew": lambda node: self._restart(node, skew_s),
         }
@@ -190,6 +197,7 @@ class Faults:
             return
         actions: dict[str, NodeAction] = {
             "pause": self.cluster.resume,
+            "stall": lambda node: None,  # it ends by itself
             "disk-full": self._free_disk,
             "skew": self._restart,
         }
@@ -215,7 +223,7 @@ async def _on_each(nodes: list[str], action: NodeAction) -> None:
 
 def _leader(cluster: Supervisor) -> tuple[str, int]:
     """Return (node, term) of the leader according to the reachable nodes, or ``("", 0)``."""
-    leaders = [(item.term, item.name) for item in cluster.status() if item.raft == "leader"]
+    leaders = [(item.term, item.name) for item in cluster.status() if item.raft == "leader" and item.term]
     term, name = max(leaders, default=(0, ""))
     return name, term
 

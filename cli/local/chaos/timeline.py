@@ -33,6 +33,7 @@ FAULTS = {
     "skew": ("#f1c40f", "clock skewed"),
     "link": ("#e84393", "links cut"),
     "load": ("#ff7f6b", "overloaded"),
+    "stall": ("#b9770e", "stalled"),
     "kill-app": ("#ff3b30", "app killed"),
     "pause-app": ("#f5b041", "app paused"),
     "kill-sidecar": ("#a04000", "sidecar killed"),

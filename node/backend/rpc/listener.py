@@ -37,6 +37,7 @@ from node.tasks import Tasks
 from proxy.logs.limited_log import BurstLog, LimitedLog
 from proxy.net.hello import ALERT_BUSY, ALERT_OTHER_CLUSTER, HELLO_BYTES_MAX, alpn_offered, bytes_needed
 from raftstate.model.levels import RAFT_PROTOCOLS
+from raftstate.transport.notice_link import ALPN_NOTICES
 
 log = logging.getLogger("lictor.rpc")
 
@@ -477,7 +478,7 @@ class Listener:
             )
             self._connections.add(connection)
             early.hand_over(transport, connection)
-        elif protocol in RAFT_PROTOCOLS and self._accept_raft is not None:
+        elif protocol in (*RAFT_PROTOCOLS, ALPN_NOTICES) and self._accept_raft is not None:
             if peer.role != SERVER:
                 raise PkiError(f"{peer.node} is a {peer.role}: only a server may use raft")
             early.hand_over(transport, self._accept_raft(peer, protocol))

@@ -21,6 +21,7 @@ from node.security.tls.validity import defer_date_checks, require_unexpired
 from node.security.tls.wrong_datacenter import wrong_datacenter
 from raftstate.model.levels import RAFT_PROTOCOLS
 from raftstate.model.rows.hosts import host_id_of
+from raftstate.transport.notice_link import ALPN_NOTICES
 
 ALPN_RAFT = "lictor-raft/1"
 ALPN_RPC = "lictor-rpc/1"
@@ -29,6 +30,8 @@ ALPN_RPC_PACED = "lictor-rpc/2"
 0.4.0 select."""
 ALPN_PEER = "lictor-peer/1"
 """An extra ALPN value that servers offer. It is never selected, but puts them in the servers' handshake queue."""
+NOTICE_PROTOCOLS = (ALPN_NOTICES, ALPN_RPC, ALPN_PEER)
+"""What a link for stall notices offers. Servers up to 0.7.0 select RPC, and so log no rejected connection."""
 ALPN_CLUSTER = "lictor-cluster/"
 """Prefix of an ALPN value that carries the node's cluster ID. It is never selected; a server of another cluster
 rejects the connection. Servers of version 0.1.0 ignore it."""
@@ -148,7 +151,8 @@ def _context(purpose: int, files: TlsFiles, node: str, alpn: list[str], trusted:
 
 def server_context(files: TlsFiles, node: str) -> ssl.SSLContext:
     """TLS 1.3, client certificate required; offers raft and RPC."""
-    context = _context(ssl.PROTOCOL_TLS_SERVER, files, node, [*RAFT_PROTOCOLS, ALPN_RPC_PACED, ALPN_RPC])
+    protocols = [*RAFT_PROTOCOLS, ALPN_NOTICES, ALPN_RPC_PACED, ALPN_RPC]
+    context = _context(ssl.PROTOCOL_TLS_SERVER, files, node, protocols)
     context.num_tickets = 0  # no resumption: every connection must present its certificate
     return context
 

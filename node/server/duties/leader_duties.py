@@ -271,11 +271,12 @@ class LeaderDuties:
         monitored = self._monitored
         if monitored.refresh(self._store, now):
             self._detector.sync(monitored.alive, now)
-        for node in self._detector.failed(monitored.alive, now):
+        delay_s = self._replica.follower_stall_s()  # heartbeats and renewals may be waiting there
+        for node in self._detector.failed(monitored.alive, now, delay_s):
             self._set_status(node, CRITICAL, DEAD_OUTPUT)
             monitored.invalidate()  # if the status write fails, the node gets a full deadline again
         self._reap_nodes(monitored.critical, now)
-        self._expire_sessions(self._session_clock.read(now))
+        self._expire_sessions(self._session_clock.read(now), delay_s)
         self._track_server_health(now)
 
     def _reap_nodes(self, critical: set[str], now: float) -> None:
@@ -337,7 +338,7 @@ class LeaderDuties:
             now = self._session_clock.read(asyncio.get_running_loop().time())
             self.session_deadlines.renew(row.id, now, SESSION_TTL_MULTIPLIER * ttl_s)
 
-    def _expire_sessions(self, now: float) -> None:
+    def _expire_sessions(self, now: float, delay_s: float) -> None:
         rows = self._store.sessions.rows
         for row in rows.values():
             # A new leader does not know when a session was last renewed, so it gives each its full TTL.
@@ -347,7 +348,7 @@ class LeaderDuties:
                 and (ttl_s := _ttl_s(row)) > 0
             ):
                 self.session_deadlines.renew(row.id, now, SESSION_TTL_MULTIPLIER * ttl_s)
-        for session in self.session_deadlines.expired(now):
+        for session in self.session_deadlines.expired(now - delay_s):
             if session in rows:
                 self._status_pending.add(session)
                 self._tasks.spawn(self._invalidate_session(session))

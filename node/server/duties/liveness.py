@@ -219,14 +219,17 @@ class FailureDetector:
         self._overload.record_overload(now)
         self._reconnection.expect(now)
 
-    def failed(self, alive: Iterable[str], now: float) -> list[str]:
-        """Return the nodes that have failed since the last call. Call it several times a second."""
+    def failed(self, alive: Iterable[str], now: float, delay_s: float = 0.0) -> list[str]:
+        """Return the nodes that have failed since the last call. Call it several times a second.
+
+        ``delay_s``: for how long another server may have held up their heartbeats.
+        """
         if now - self._checked_at > STALL_S:
             # This process was paused, so heartbeats from that time are still unread in the sockets.
             self._deadlines.reset(alive, now)
         self._checked_at = now
         self._reconnection.observe(self._deadlines, now)
-        expired = self._deadlines.expired(now)
+        expired = self._deadlines.expired(now - delay_s)
         if not self._overload.is_active(now) and not self._reconnection.is_active(now):
             return expired
         for node in expired:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+import asyncio
+import time
+from typing import Annotated, TypedDict
 
+import msgspec
 from aiohttp import web
 
 from node.api.http.reads.instances import CatalogInstances
@@ -104,6 +107,9 @@ class Usage(FreshnessRow):
 _MESH_KINDS = (
     "api-gateway", "connect-native", "connect-proxy", "ingress-gateway", "mesh-gateway", "terminating-gateway",
 )  # fmt: skip
+STALL_DELAY_S = 0.05
+"""Lets the response leave before an injected stall begins."""
+
 routes = Routes("operator", read=OPERATOR_READ, write=OPERATOR_WRITE)
 
 
@@ -272,13 +278,38 @@ async def partition(ctx: Context, request: web.Request) -> web.StreamResponse:
 
     With ``OneWay``, only incoming frames are dropped. An empty list ends the partition.
     """
-    if not ctx.options.fault_injection:
-        raise HttpError(403, "fault injection is off: set fault_injection = true in cluster.toml")
+    _require_fault_injection(ctx)
     body = await body_as(ctx, request, Partition, optional=True)
     try:
         return json_response(await call_operator(ctx.backend, Block(list(body.peers), body.one_way)))
     except NodeError as error:
         raise HttpError(error.http_status, str(error)) from error
+
+
+class Stall(Wire, frozen=True):
+    """``PUT /v1/operator/debug/stall``."""
+
+    seconds: Annotated[float, msgspec.Meta(gt=0, le=10)]
+
+
+@routes.add("PUT", "/v1/operator/debug/stall", body=Stall, response=bool)
+async def stall(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Hold this node's event loop with Python code, shortly after the response (local clusters only)."""
+    _require_fault_injection(ctx)
+    body = await body_as(ctx, request, Stall)
+    asyncio.get_running_loop().call_later(STALL_DELAY_S, _spin, body.seconds)
+    return json_response(True)
+
+
+def _spin(seconds: float) -> None:
+    end_at = time.monotonic() + seconds
+    while time.monotonic() < end_at:
+        pass
+
+
+def _require_fault_injection(ctx: Context) -> None:
+    if not ctx.options.fault_injection:
+        raise HttpError(403, "fault injection is off: set fault_injection = true in cluster.toml")
 
 
 @routes.add("GET", "/v1/operator/new-defaults", response=list[str])

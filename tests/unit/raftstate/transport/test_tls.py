@@ -69,7 +69,7 @@ async def test_links_may_be_handed_in_as_streams(make: Make) -> None:
     assert list(b.transport._receivers) == ["a"]
     await b.stop()
     await a.until(lambda: a.events == ["+b", "-b"])
-    assert not b.transport._pumps
+    assert not b.transport._tasks
     assert not b.transport._receivers
 
 

@@ -46,6 +46,7 @@ class Server:
         self.writes = self
         self.is_leader = False
         self.has_quorum = True
+        self.follower_stall_s = lambda: 0.0
         self.is_secondary = False
         self.require_agreed_clock = AsyncMock()
         self.duties = LeaderDuties(
@@ -120,6 +121,19 @@ async def test_a_node_fails_and_recovers_repeatedly() -> None:
             assert server.health == "passing"
             await asyncio.sleep(2)
             assert server.health == "critical"
+
+
+@in_virtual_time
+async def test_a_stalled_follower_postpones_failures_and_expiries_by_its_stall() -> None:
+    async with leader() as server:
+        server.follower_stall_s = lambda: 4.0
+        await server.heartbeats(1)
+        await asyncio.sleep(NODE_TTL_S + 2)
+        assert server.health == "passing"
+        await asyncio.sleep(2)
+        assert server.health == "critical"
+        await server.create_session()
+        assert await server.session_ends_after(SESSION_ENDS_S + 4)
 
 
 @in_virtual_time
