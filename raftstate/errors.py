@@ -81,6 +81,16 @@ class RolledBack(RaftError):
         )
 
 
+class NewerData(RaftError):
+    """A newer release has finalized its upgrade, so this one would misread or drop part of the data."""
+
+    def __init__(self, path: str, level: int, supported: int) -> None:
+        super().__init__(
+            f"{path} needs feature level {level}, and this release supports {supported}: a newer release of Lictor "
+            "has finalized its upgrade on this data. Nothing was changed on disk; install that release again"
+        )
+
+
 class DataDamaged(RaftError):
     """A server's Raft data lacks something that was durable, so the server must not vote with it."""
 

@@ -261,6 +261,11 @@ class Replica:
             self.watches.notify(applied.touched)
         return applied
 
+    def require_level(self, level: int) -> None:
+        """Keep releases below this feature level from starting on this server's data."""
+        self._journal.require_level(level)
+        self._wake_driver()
+
     @property
     def applied_index(self) -> int:
         """The applied index, comparable with those in rows and `Applied`. `status()` has the Raft log index."""

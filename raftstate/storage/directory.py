@@ -31,7 +31,7 @@ def open_journal(
 ) -> J:
     """Verify a Raft directory, and open its journal with `make`, which takes the arguments of `Journal`.
 
-    Raises DataDamaged, having changed nothing, or JournalFailed.
+    Raises DataDamaged or NewerData, having changed nothing; or JournalFailed.
     """
     try:
         recovered = verify(disk, directory, snapshots)

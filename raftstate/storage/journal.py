@@ -16,7 +16,7 @@ from typing import overload
 from raftstate.errors import JournalDamaged, JournalFailed
 from raftstate.storage.disk import Disk
 from raftstate.storage.high_water_mark import HighWaterMark
-from raftstate.storage.journal_format import Entry, Kind, Record, encode_vote
+from raftstate.storage.journal_format import FIRST_VERSIONED_LEVEL, Entry, Kind, Record, encode_vote
 from raftstate.storage.journal_recovery import Recovered, recover
 from raftstate.storage.journal_writer import Writer
 
@@ -158,6 +158,13 @@ class Journal:
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
         """Store the commit index as a hint, written with the next group. It never makes the journal dirty."""
         self._commit_index = max(self._commit_index, raftCommitIndex)
+
+    def require_level(self, level: int) -> None:
+        """Make releases below this feature level reject the journal, from the next group on."""
+        if level >= FIRST_VERSIONED_LEVEL and level > self._writer.version:
+            self._writer.version = level
+            # Repeat the vote, so that there is a next group.
+            self._append_record(Record(Kind.VOTE, self._state.term, 0, encode_vote(self._state.voted_for)))
 
     def onOneSecondTimer(self) -> None:
         """Required by pysyncobj's interface; does nothing."""

@@ -14,6 +14,10 @@ so it can be found after damage. This distinguishes the two causes of an unreada
 
 A *closing mark* is a sync marker with the inverted nonce, at the end of a segment. It is written once the next
 segment is durable, so a closing mark without a next segment proves that the newest segment was lost.
+
+A header's *version* is 1, or from level 6 on the cluster's feature level. Every release rejects a version that it
+does not know, and so cannot start on data that a newer one has finalized. All versions must keep the header's layout:
+its checksum tells a newer version from damage.
 """
 
 from __future__ import annotations
@@ -29,7 +33,9 @@ import msgspec
 Entry = tuple[bytes, int, int]
 """A log entry as pysyncobj has it: (command, index, term)."""
 
-VERSION = 1
+FIRST_VERSION = 1
+FIRST_VERSIONED_LEVEL = 6
+"""The releases of the levels below accept only `FIRST_VERSION`."""
 
 
 class Kind(IntEnum):
@@ -120,6 +126,7 @@ class Header(msgspec.Struct, frozen=True):
     term: int
     voted_for: str | None
     commit_index: int
+    version: int = FIRST_VERSION
 
     def encode(self) -> bytes:
         """The header's bytes."""
@@ -127,7 +134,7 @@ class Header(msgspec.Struct, frozen=True):
         head = (
             _HEADER.pack(
                 _HEADER_MAGIC,
-                VERSION,
+                self.version,
                 self.segment,
                 self.nonce,
                 self.first_segment,
@@ -148,12 +155,12 @@ def decode_header(data: bytes) -> tuple[Header, int] | None:
         return None
     magic, version, segment, nonce, first, previous, chain, term, commit, vote_bytes = _HEADER.unpack_from(data)
     end = _HEADER.size + vote_bytes
-    if magic != _HEADER_MAGIC or version != VERSION or end + _CRC.size > len(data):
+    if magic != _HEADER_MAGIC or end + _CRC.size > len(data):
         return None
     if _CRC.unpack_from(data, end)[0] != crc32(data[:end]):
         return None
     voted_for = decode_vote(data[_HEADER.size : end])
-    return Header(segment, nonce, first, previous, chain, term, voted_for, commit), end + _CRC.size
+    return Header(segment, nonce, first, previous, chain, term, voted_for, commit, version), end + _CRC.size
 
 
 class SyncMarker(msgspec.Struct, frozen=True):
@@ -181,14 +188,6 @@ def decode_sync_marker(data: bytes, offset: int) -> SyncMarker | None:
     if own_offset != offset or crc32(data[offset : offset + SYNC_MARKER_BYTES - _CRC.size]) != crc:
         return None
     return SyncMarker(nonce, segment, own_offset, chain, commit)
-
-
-def unknown_version(data: bytes) -> int | None:
-    """Return the format version of a segment that a newer Lictor wrote; otherwise None."""
-    if len(data) < _HEADER.size or not data.startswith(_HEADER_MAGIC):
-        return None
-    version: int = _HEADER.unpack_from(data)[1]
-    return version if version > VERSION else None
 
 
 def find_sync_markers(data: bytes, offset: int, segment: int, nonce: bytes | None) -> Iterator[SyncMarker]:

@@ -12,7 +12,8 @@ from contextlib import suppress
 
 import msgspec
 
-from raftstate.errors import JournalDamaged
+from raftstate.errors import JournalDamaged, NewerData
+from raftstate.model.levels import LEVEL
 from raftstate.storage.disk import Disk
 from raftstate.storage.high_water_mark import START, Position
 from raftstate.storage.journal_format import (
@@ -30,7 +31,6 @@ from raftstate.storage.journal_format import (
     is_closed,
     segment_name,
     segment_number,
-    unknown_version,
 )
 
 TEMPORARY_SUFFIX = ".tmp"
@@ -123,7 +123,7 @@ class Recovered(msgspec.Struct):
 
 
 def recover(disk: Disk, directory: str) -> Recovered:
-    """Replay a journal. Raises JournalDamaged if data that was once durable has changed."""
+    """Replay a journal. Raises JournalDamaged if data that was once durable has changed, or NewerData."""
     names = disk.listdir(directory)
     numbers = sorted(number for name in names if (number := segment_number(name)) is not None)
     recovery = Recovered(leftovers=[name for name in names if name.endswith(TEMPORARY_SUFFIX)])
@@ -148,6 +148,7 @@ def readable_parts(disk: Disk, directory: str) -> list[Recovered]:
         if segment_number(name) is None or (decoded := decode_header(data := disk.read(path))) is None:
             continue
         header, offset = decoded
+        _reject_newer(path, header)
         if not parts or parts[-1].chain != header.chain:
             parts.append(Recovered(LogState(term=header.term), chain=header.chain))
         parts[-1].segments.begin(header.segment)
@@ -163,7 +164,6 @@ def _consecutive_segments(disk: Disk, directory: str, numbers: list[int], recove
     newest = os.path.join(directory, segment_name(numbers[-1]))
     data = disk.read(newest)
     if decode_header(data) is None:
-        _reject_unknown_version(newest, data)
         if any(find_sync_markers(data, 0, numbers[-1], None)):
             raise JournalDamaged(newest, 0, "the header fails its checksum")
         recovery.leftovers.append(segment_name(numbers[-1]))
@@ -175,9 +175,9 @@ def _consecutive_segments(disk: Disk, directory: str, numbers: list[int], recove
     return numbers[max(0, start) :]
 
 
-def _reject_unknown_version(path: str, data: bytes) -> None:
-    if (version := unknown_version(data)) is not None:
-        raise JournalDamaged(path, 0, f"format version {version} is not supported by this release")
+def _reject_newer(path: str, header: Header) -> None:
+    if header.version > LEVEL:
+        raise NewerData(path, header.version, LEVEL)
 
 
 def _replay(disk: Disk, directory: str, run: list[int], recovery: Recovered) -> None:
@@ -186,10 +186,10 @@ def _replay(disk: Disk, directory: str, run: list[int], recovery: Recovered) -> 
     def load(number: int) -> tuple[bytes, Header, int]:
         path = os.path.join(directory, segment_name(number))
         data = disk.read(path)
-        _reject_unknown_version(path, data)
         decoded = decode_header(data)
         if decoded is None or decoded[0].segment != number:
             raise JournalDamaged(path, 0, "the header fails its checksum")
+        _reject_newer(path, decoded[0])
         return data, *decoded
 
     # Segments that the newest header no longer needs may still exist, in any condition.

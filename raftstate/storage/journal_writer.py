@@ -15,6 +15,7 @@ from raftstate.storage.disk import Disk, DiskFile
 from raftstate.storage.high_water_mark import HighWaterMark, Position
 from raftstate.storage.journal_format import (
     FIRST_SEGMENT,
+    FIRST_VERSION,
     RECORD_OVERHEAD,
     SYNC_MARKER_BYTES,
     Header,
@@ -56,6 +57,8 @@ class Writer:
         self.failed: JournalFailed | None = None
         self._file: DiskFile | None = None
         self._header = recovery.header
+        self.version = FIRST_VERSION if self._header is None else self._header.version
+        """The version for later groups. The event loop may raise it at any time."""
         self._bytes = len(recovery.valid)
         # This excludes a sync marker at the end of the segment, because markers are not synced.
         self._durable_bytes = self._bytes - (
@@ -117,7 +120,7 @@ class Writer:
             if self.failed is not None:
                 raise self.failed
             try:
-                new_segment = self._file is None or self._bytes >= self._segment_bytes
+                new_segment = self._needs_segment()
                 data = (
                     self._begin_segment(commit_index) if new_segment else self._due_sync_marker(durable_commit_index)
                 )
@@ -140,7 +143,7 @@ class Writer:
         if self.failed is not None:
             raise self.failed
         file = self._file
-        if file is None or self._bytes >= self._segment_bytes:
+        if file is None or self._needs_segment():
             return -1
         size = 2 * SYNC_MARKER_BYTES  # the previous group's marker, and this group's
         for record in records:
@@ -218,6 +221,10 @@ class Writer:
             if self.failed is None:
                 self.failed = JournalFailed("the journal is closed")
 
+    def _needs_segment(self) -> bool:
+        header = self._header
+        return header is None or self._bytes >= self._segment_bytes or header.version < self.version
+
     def _begin_segment(self, commit_index: int) -> bytes:
         """Start a segment. Its header seals the previous one, which must be durable up to `_durable_bytes`."""
         self._marker_due = False
@@ -238,6 +245,7 @@ class Writer:
             self._term,
             self._voted_for,
             commit_index,
+            self.version,
         )
         self._file = self._disk.create(self._path(segment_name(number)), self._preallocate_bytes)
         self._bytes = 0

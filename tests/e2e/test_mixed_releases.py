@@ -22,6 +22,7 @@ from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.levels import LEVEL_REASONS
 from node.backend.protocol.operator_rpcs import FinalizeUpgrade, TransferLeader
 from node.backend.protocol.wire import APPLY, ApplyReply, ApplyRequest, decode, encode
+from node.config.settings import ClusterConfig
 from node.errors import NodeError, NoLeader, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
 from node.server.node import ServerNode
 from raftstate.model.levels import LEVEL
@@ -33,6 +34,7 @@ from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from raftstate.state.machine import StateMachine
 from raftstate.state.request_ids import with_digest
+from raftstate.storage.journal_format import decode_header
 from tests.support.cluster import Cluster, make_config
 from tests.support.newer import KIND, new_field, new_kind
 from tests.support.promises import PATIENCE_S
@@ -186,19 +188,35 @@ async def finalize(backend: Backend) -> None:
             await asyncio.sleep(0.05)
 
 
-async def no_way_back(running: Cluster, tree: Path, old: dict[str, Agent], caplog: pytest.LogCaptureFixture) -> None:
+def stored_level(data_dir: Path) -> int:
+    """Return the version of a server's newest journal segment."""
+    decoded = decode_header(max((data_dir / "raft" / "journal").iterdir()).read_bytes())
+    return decoded[0].version if decoded else 0
+
+
+async def require_refusal(tree: Path, config: ClusterConfig, name: str) -> None:
+    """An older release must exit on a stopped server's data, and leave it as it is."""
+
+    def files() -> dict[Path, bytes]:
+        return {path: path.read_bytes() for path in (config.node(name).data_dir / "raft").glob("*/*")}
+
+    before = files()
+    with agents() as old:
+        agent = old[name] = Agent(tree, config.path, name)
+        assert await asyncio.to_thread(agent.process.wait, PATIENCE_S) == 1
+    assert f"format version {LEVEL}" in agent.log.read_text()
+    assert files() == before
+
+
+async def no_way_back(running: Cluster, tree: Path, old: dict[str, Agent]) -> None:
     """A server of the last release takes no part any more, with its old disk or as a new member."""
     name = (await running.follower()).node.name
     config, data_dir = running.config, running.config.node(name).data_dir
+    await eventually(lambda: stored_level(data_dir) == LEVEL)
     await running.stop_server(name)
-    before = await asyncio.to_thread(stored_digest, tree, data_dir)
-    old[name] = Agent(tree, config.path, name)
-    await eventually(lambda: f"{name} runs an older release of Lictor" in caplog.text)
-    backend = (await running.leader()).backend
-    (await backend.apply(NEW, timeout_s=PATIENCE_S)).unwrap()
-    await asyncio.to_thread(old.pop(name).end)
-    assert await asyncio.to_thread(stored_digest, tree, data_dir) == before
+    await require_refusal(tree, config, name)
 
+    backend = (await running.leader()).backend
     await backend.operator("raft.remove_peer", {"id": name})
     shutil.rmtree(data_dir)
     again = old[name] = Agent(tree, config.path, name)
@@ -210,9 +228,7 @@ async def no_way_back(running: Cluster, tree: Path, old: dict[str, Agent], caplo
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
-async def test_rolling_upgrade_under_writes(
-    release: Release, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_rolling_upgrade_under_writes(release: Release, tmp_path: Path) -> None:
     tree = released(release)
     running = Cluster(make_config(tmp_path, 3, 1))
     config = running.config
@@ -263,6 +279,6 @@ async def test_rolling_upgrade_under_writes(
             await eventually(lambda: all(server.level.current == LEVEL for server in running.servers.values()))
             assert set(acknowledged) <= set((await client.query("kv.keys", {"prefix": ""}, mode="consistent")).value)
 
-            await no_way_back(running, tree, old, caplog)
+            await no_way_back(running, tree, old)
         finally:
             await asyncio.gather(*(node.stop() for node in (*running.clients.values(), *running.servers.values())))

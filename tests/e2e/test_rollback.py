@@ -24,7 +24,7 @@ from raftstate.replica.snapshots import SnapshotManager
 from raftstate.state import commands as c
 from raftstate.state.kv import SMALL_TREE_KEYS_MAX
 from raftstate.state.levels import HOLD_KEY, KEY, remaining_hold_s
-from tests.e2e.test_mixed_releases import NAMES, NEW, finalize, writing
+from tests.e2e.test_mixed_releases import NAMES, NEW, finalize, require_refusal, writing
 from tests.support.canary import HTTP, instance
 from tests.support.cluster import Cluster, make_config
 from tests.support.federation import Datacenter, federation
@@ -93,6 +93,24 @@ async def test_no_write_is_lost_in_an_upgrade_a_rollback_and_another_upgrade(
             assert not any(key.startswith("tree/") for key in keys)
         finally:
             await asyncio.gather(*(node.stop() for node in (*running.clients.values(), *servers.values())))
+
+
+async def test_the_last_release_refuses_a_single_server_once_it_is_finalized(tmp_path: Path) -> None:
+    tree = released()
+    running = Cluster(make_config(tmp_path, 1, 0))
+    name = NAMES[0]
+    for starts in (1, 2):
+        with agents() as old:
+            log = old.setdefault(name, Agent(tree, running.config.path, name)).log
+            await eventually(lambda log=log, starts=starts: log.read_text().count('msg="ready:') == starts)
+        server = await running.start_server(name)
+        try:
+            await eventually(lambda server=server: remaining_hold_s(server.nodes.store) and server.duties.leading)
+            if starts == 2:
+                await finalize(server.backend)
+        finally:
+            await running.stop_server(name)
+    await require_refusal(tree, running.config, name)
 
 
 @pytest.fixture

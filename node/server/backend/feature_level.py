@@ -160,6 +160,7 @@ class FeatureLevel:
         for _ in rounds():
             if self.current != last_level:
                 last_level = self.current
+                self._protect_data()
                 on_raised()
             self._note_hold()
             if self._replica.started and self._replica.is_leader and self.current < LEVEL:
@@ -211,7 +212,12 @@ class FeatureLevel:
             if await self._replace(KEY, level):
                 log.info("server: raised the cluster to feature level %d, which all servers support", level)
                 break
+        self._protect_data()
         return responses
+
+    def _protect_data(self) -> None:
+        """A single server has no peers that would reject an older release, so its files must do that."""
+        self._replica.require_level(min(self.current, LEVEL))
 
     async def _replace(self, key: str, value: int) -> bool:
         """Write a number, unless another write comes first."""

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from raftstate.errors import JournalDamaged, JournalFailed
+from raftstate.errors import JournalDamaged, JournalFailed, NewerData
+from raftstate.model.levels import LEVEL
 from raftstate.storage.journal import Journal
 from raftstate.storage.journal_format import segment_name
 from tests.support.simdisk import SimCrash, SimDisk
@@ -63,11 +64,36 @@ def test_segment_that_was_never_durable_is_not_missed(steps: int) -> None:
         assert journal(disk).last_index >= synced
 
 
-def test_segment_of_a_later_format_is_refused() -> None:
+def test_a_newer_release_is_refused_and_not_taken_for_damage() -> None:
+    disk = SimDisk()
+    log = filled(disk, 3)
+    log.require_level(LEVEL + 1)
+    log.close()
+    before = disk.snapshot()
+    with pytest.raises(NewerData, match=f"needs feature level {LEVEL + 1}.*install that release again"):
+        journal(disk)
+    assert disk.snapshot() == before
+
+
+@pytest.mark.parametrize(("level", "versions"), [(5, [1]), (6, [1, 6])])
+def test_a_level_starts_one_segment_of_its_version(level: int, versions: list[int]) -> None:
     disk = SimDisk()
     filled(disk, 3).close()
-    disk.flip("/raft/" + segment_name(1), 8, 0x02)
-    with pytest.raises(JournalDamaged, match="format version 3"):
+    for index in (4, 5):
+        log = journal(disk)
+        log.require_level(level)
+        log.add(b"command", index, 1)
+        sync(log)
+        disk.crash()
+    assert journal(disk).last_index == 5
+    assert [data[8] for data in disk.snapshot().values()] == versions
+
+
+def test_a_damaged_version_is_not_taken_for_a_newer_release() -> None:
+    disk = SimDisk()
+    filled(disk, 3).close()
+    disk.flip("/raft/" + segment_name(1), 8, 0x40)
+    with pytest.raises(JournalDamaged, match="the header fails its checksum"):
         journal(disk)
 
 
