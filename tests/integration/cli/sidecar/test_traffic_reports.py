@@ -223,6 +223,9 @@ def test_a_released_agent_can_parse_a_full_report(release: Release, parser: str,
         def report(self) -> ProxyReport:
             return ProxyReport(traffic=(filled(CallerCounts),), ejected=(filled(EjectedInstance),))
 
+        def take_breakdown(self) -> tuple[BreakdownRow, ...]:
+            return (BreakdownRow("api", BY_SUBSET, "canary", filled(Outcomes)),)
+
     reports = TrafficReports(Busy(), 5.0)
     reports.watch(watch)
     script = (
