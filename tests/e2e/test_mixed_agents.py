@@ -25,7 +25,7 @@ from tests.support.apps import QuietHandler, serving, serving_http
 from tests.support.grpc_echo import UNARY, grpc_echo_in_thread
 from tests.support.large_entries import entry, hosts, route, rules
 from tests.support.promises import PATIENCE_S
-from tests.support.released import RELEASES, V0_3, V0_4, Release, released
+from tests.support.released import RELEASES, V0_3, V0_4, V0_7, Release, released
 
 pytestmark = pytest.mark.slow
 
@@ -87,7 +87,7 @@ def echoes(protocol: str, port: int) -> bool:
         return False
 
 
-@pytest.mark.parametrize("release", [V0_3, V0_4], ids=lambda release: release.commit)
+@pytest.mark.parametrize("release", [V0_3, V0_4, V0_7], ids=lambda release: release.commit)
 def test_old_and_new_sidecars_call_each_other_under_either_agent(lictor: Mesh, release: Release) -> None:
     tree = released(release)
     code = {"new": {}, "old": {"PYTHONPATH": str(tree)}}
