@@ -10,6 +10,7 @@ from contextlib import suppress
 import pytest
 
 from raftstate.storage.journal import Entry, Journal, JournalDamaged, JournalFailed
+from raftstate.storage.journal_format import segment_name
 from tests.support.journal_model import state_of
 from tests.support.simdisk import SimDisk
 from tests.unit.raftstate.storage.support_journal import filled, journal, sync
@@ -182,3 +183,22 @@ def test_a_journal_that_was_destroyed_has_synced_and_writes_nothing_more() -> No
     log.on_idle()
     assert disk.snapshot() == before
     assert restarted(disk).last_index == 3
+
+
+@pytest.mark.parametrize("number", [1, 2, 3, 4])
+def test_the_error_names_the_segment_that_is_damaged_or_missing(number: int) -> None:
+    disk = SimDisk()
+    filled(disk, 5, segment_bytes=1).close()
+    path = "/raft/" + segment_name(number)
+    disk.flip(path, disk.read(path).index(b"command"))
+    with pytest.raises(JournalDamaged, match=path):
+        journal(disk)
+    disk.remove(path)
+    with pytest.raises(JournalDamaged, match=f"is missing in {path}"):
+        journal(disk)
+
+
+def test_the_loop_leaves_a_compaction_to_the_thread() -> None:
+    log = filled(SimDisk(), 2)
+    log.compact_to(2)
+    assert log.take_pending().write() == -1
