@@ -1,0 +1,1 @@
+"""Mutation testing of the pure cores: ``python -m tests.mutation --help``."""
