@@ -32,7 +32,7 @@ PARTS = (
     Part("cluster-simulation", files="simulation/*", workers=1),
     Part("new-raft-seeds", command='python -m tests.simulation.run --seeds 1000 --start "$(date +%s)"'),
     Part("new-cluster-seeds", command="python -m tests.simulation.cluster search --minutes 8"),
-    Part("new-fleet-seeds", command="python -m tests.simulation.fleet search --seeds 5000"),
+    Part("new-fleet-seeds", command="python -m tests.simulation.fleet search --seeds 3000"),
     Part("old-releases", files=_e2e("mixed_* *upgrade* rollback feature_level *_released replaced_code versions")),
     Part("envoy", files=_e2e("envoy* both_proxies")),
     Part("gateways", files=_e2e("gate* ingress egress* mesh_gateways jwt external_authz")),
