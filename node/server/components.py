@@ -79,9 +79,9 @@ from node.security.ca.key_ring import KeyRing, key_id
 from node.security.join_port.admission import JoinPolicy
 from node.security.join_port.secret import PUBLIC_JOIN_KEY
 from node.security.login.outbound_proxy import proxy_variables
-from node.server.acl.acl_writes import AclWrites
-from node.server.acl.lockout import apply_unless_lockout
-from node.server.acl.pod_tokens import release_pods
+from node.server.acl_management.acl_writes import AclWrites
+from node.server.acl_management.lockout import apply_unless_lockout
+from node.server.acl_management.pod_tokens import release_pods
 from node.server.backend.admission import require_within_limits
 from node.server.backend.backend import ServerBackend
 from node.server.backend.gateway_keys import GatewayKeys
@@ -135,7 +135,7 @@ class ServerCore(msgspec.Struct, frozen=True):
         return proxy_variables(new_defaults.in_effect(self.nodes.store).value, domains)
 
     async def apply_acl_write(self, command: Command, *, request_id: str | None = None) -> Applied:
-        """Apply a write that may change ACLs; see `node.server.acl.lockout`."""
+        """Apply a write that may change ACLs; see `node.server.acl_management.lockout`."""
         return await apply_unless_lockout(self.backend, self.config.datacenter, command, request_id=request_id)
 
     async def query_locally(self, query: str, params: dict[str, Any]) -> Any:
@@ -235,7 +235,7 @@ def make_access(
     core: ServerCore, secrets: TokenSecrets, tokens: TokenResolver, events: Events
 ) -> tuple[RpcAuthorizer, TokenRequirement]:
     """Add the RPCs for ACL writes and logins. Return the authorizer for agents' calls, and its token requirement."""
-    from node.server.acl.logins import Logins  # imported late: JWT verification takes 1 MiB
+    from node.server.acl_management.logins import Logins  # imported late: JWT verification takes 1 MiB
 
     config = core.config
     apply = core.backend.apply

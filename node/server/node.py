@@ -68,7 +68,7 @@ from node.security.tls.expiry import read_certificates
 from node.security.tls.node_warnings import HostClock, NodeWarnings
 from node.security.tls.renewal import CertificateRenewal, CertificateReply
 from node.server import components
-from node.server.acl.batch_writes import BatchWrites
+from node.server.acl_management.batch_writes import BatchWrites
 from node.server.backend.admission import Admission
 from node.server.backend.backend import ServerBackend
 from node.server.backend.feature_level import FeatureLevel

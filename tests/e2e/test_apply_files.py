@@ -14,7 +14,7 @@ import pytest
 from cli.main import main
 from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver
 from node.errors import Refused
-from node.server.acl.batch_writes import write_batch
+from node.server.acl_management.batch_writes import write_batch
 from raftstate.model.rows.acl import Policy
 from raftstate.state import commands as c
 from tests.integration.cli.commands.test_apply_files import HCL

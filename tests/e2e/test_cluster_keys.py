@@ -28,8 +28,8 @@ from node.security.ca.key_ring import KeyRing, key_id
 from node.security.tls.certificates import issue_node_cert
 from node.security.tls.contexts import TlsFiles
 from node.security.tls.join_tokens import parse_token
-from node.server.acl.acl_writes import encode_write
-from node.server.acl.batch_writes import write_batch
+from node.server.acl_management.acl_writes import encode_write
+from node.server.acl_management.batch_writes import write_batch
 from node.server.backend.token_secrets import TokenSecrets
 from node.server.keys.backups import FAILURE_KEY
 from node.server.keys.resealing import count_by_key

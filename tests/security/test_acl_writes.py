@@ -16,7 +16,7 @@ from node.backend.protocol.declarations import call_operator, decode_rpc
 from node.backend.protocol.host_rpcs import ReleasePods
 from node.backend.protocol.operator_rpcs import WriteAcl
 from node.errors import BadRequest, Refused
-from node.server.acl.acl_writes import RESET_FILE, AclCommand, AclWrites, encode_write, write_acl
+from node.server.acl_management.acl_writes import RESET_FILE, AclCommand, AclWrites, encode_write, write_acl
 from raftstate.acl import WRITE
 from raftstate.model.rows.acl import MANAGEMENT_ID, Bootstrap, Policy, Role, Token
 from raftstate.model.rows.auth_method import AuthMethod, BindingRule, MethodConfig

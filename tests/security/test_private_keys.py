@@ -14,7 +14,7 @@ from node.backend.selection.gateways import entries_of
 from node.errors import Refused
 from node.security.ca.key_ring import KeyRing
 from node.security.tls.served_certificates import key_problem
-from node.server.acl.batch_writes import write_batch
+from node.server.acl_management.batch_writes import write_batch
 from node.server.backend.gateway_keys import GatewayKeys
 from node.server.backend.key_admission import KeyAdmission
 from node.server.backend.token_secrets import TokenSecrets

@@ -30,8 +30,8 @@ from node.backend.protocol.operator_rpcs import OpenSecrets, WriteAcl, WriteBatc
 from node.backend.rpc.methods import Call
 from node.errors import BadRequest, Refused
 from node.security.tls.contexts import Peer
-from node.server.acl.acl_writes import AclWrites
-from node.server.acl.batch_writes import BatchWrites
+from node.server.acl_management.acl_writes import AclWrites
+from node.server.acl_management.batch_writes import BatchWrites
 from raftstate.acl import DENY, DENY_ALL
 from raftstate.acl.rules import access_keyword
 from raftstate.entries import KINDS

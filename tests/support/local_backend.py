@@ -21,10 +21,10 @@ from node.backend.state_reads.store_reads import StoreReads, outcome
 from node.errors import NoPath, Refused, Unreachable
 from node.multicluster.links.backend import RemoteBackends
 from node.security.ca.key_ring import KeyRing
-from node.server.acl.acl_writes import decode_write
-from node.server.acl.acl_writes import to_outcome as acl_outcome
-from node.server.acl.batch_writes import decode_batch
-from node.server.acl.logins import Logins
+from node.server.acl_management.acl_writes import decode_write
+from node.server.acl_management.acl_writes import to_outcome as acl_outcome
+from node.server.acl_management.batch_writes import decode_batch
+from node.server.acl_management.logins import Logins
 from node.server.backend.admission import require_within_limits
 from node.server.backend.gateway_keys import GatewayKeys
 from node.server.backend.token_secrets import TokenSecrets

@@ -586,7 +586,7 @@ class Outcome(TypedDict):
 
 
 class WriteAcl(OperatorRpc[Outcome], frozen=True):
-    """Write a MessagePack-encoded ACL command, if the caller's token allows it (`node.server.acl.acl_writes`)."""
+    """Write a MessagePack-encoded ACL command, if the caller's token allows it (`node.server.acl_management`)."""
 
     spec = Spec(
         "acl.write",
@@ -613,7 +613,7 @@ class WriteAcl(OperatorRpc[Outcome], frozen=True):
 
 
 class WriteBatch(OperatorRpc[Outcome], frozen=True):
-    """Write a MessagePack-encoded batch, if the caller's token allows all of it (`node.server.acl.batch_writes`)."""
+    """Write a MessagePack-encoded batch, if the caller's token allows all of it (`node.server.acl_management`)."""
 
     spec = Spec(
         "batch.write",

@@ -21,9 +21,9 @@ from node.backend.state_reads.store_reads import StoreReads, outcome
 from node.config.settings import Limits
 from node.errors import Refused, Unsupported
 from node.security.ca.key_ring import KeyRing
-from node.server.acl.acl_writes import AclWrites
-from node.server.acl.batch_writes import BatchWrites
-from node.server.acl.logins import Logins
+from node.server.acl_management.acl_writes import AclWrites
+from node.server.acl_management.batch_writes import BatchWrites
+from node.server.acl_management.logins import Logins
 from node.server.backend.admission import Admission, needs_admission
 from node.server.backend.gateway_keys import GatewayKeys
 from node.server.backend.key_admission import KeyAdmission

@@ -3,5 +3,5 @@
 `methods` has a handler for each method of the wire protocol, `queries` runs reads and subscriptions, and
 `query_failover` runs a prepared query across datacenters.
 
-It may import `acl` and the folders below it; see `node.server`.
+It may import `acl_management` and the folders below it; see `node.server`.
 """

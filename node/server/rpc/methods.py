@@ -44,7 +44,7 @@ from node.jobs import ServerJob
 from node.observability.audit_log.events import Events
 from node.security.tls.contexts import Peer
 from node.security.tls.node_warnings import HostClock
-from node.server.acl.batch_writes import writes_node_ca
+from node.server.acl_management.batch_writes import writes_node_ca
 from node.server.backend.backend import ServerBackend
 from node.server.backend.leader_route import translate
 from node.server.backend.operator_handlers import OperatorHandlers

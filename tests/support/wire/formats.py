@@ -35,7 +35,7 @@ from node.security.join_port import discovery
 from node.security.tls.consul_certificates import Signature
 from node.security.tls.node_ca import NodeCa
 from node.security.tls.renewal import CertificateReply
-from node.server.acl import logins
+from node.server.acl_management import logins
 from node.server.backend import writes
 from node.server.membership import rejoin
 from node.server.traffic import mesh_traffic

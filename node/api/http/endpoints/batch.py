@@ -27,7 +27,7 @@ from node.api.http.writes.protocols import validate_protocols
 from node.api.http.writes.write_permissions import authorize_command
 from node.api.http.writes.writing import body_as, request_id
 from node.backend.acl.tokens import caller_token
-from node.server.acl.batch_writes import write_batch
+from node.server.acl_management.batch_writes import write_batch
 from node.tasks import VALIDATION
 from raftstate.entries.validation import input_problems_of
 from raftstate.model.rows.jwt import JwtRequirement

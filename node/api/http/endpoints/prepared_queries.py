@@ -35,7 +35,7 @@ from node.backend.selection.prepared_queries import (
     shuffled_by_distance,
 )
 from node.backend.selection.wan_addresses import TRANSLATED_HEADER, translate_instance
-from node.server.acl.acl_writes import open_secrets, write_acl
+from node.server.acl_management.acl_writes import open_secrets, write_acl
 from raftstate.acl import WRITE
 from raftstate.model.rows.cluster_keys import query_secret_name
 from raftstate.model.rows.prepared_query import PreparedQuery, QueryTemplate, ServiceQuery

@@ -17,7 +17,7 @@ from node.api.http.responses.respond import json_response
 from node.api.http.writes.ids import imported_id, new_id, uuid_of
 from node.api.http.writes.writing import body_as, request_digest, request_id
 from node.backend.acl.tokens import ANONYMOUS_NAME
-from node.server.acl.acl_writes import AclCommand, open_secrets, write_acl
+from node.server.acl_management.acl_writes import AclCommand, open_secrets, write_acl
 from raftstate.acl import WRITE
 from raftstate.model.rows.acl import ANONYMOUS_ID, Policy, Role
 from raftstate.state.commands import BootstrapACL

@@ -9,7 +9,7 @@ import pytest
 
 from node.backend.acl.tokens import hash_secret, using_token
 from node.errors import BadRequest
-from node.server.acl.lockout import apply_unless_lockout, locks_out
+from node.server.acl_management.lockout import apply_unless_lockout, locks_out
 from raftstate.model.rows.acl import MANAGEMENT_ID, Policy, Role, Token
 from raftstate.state import commands as c
 from tests.support.state_log import Log

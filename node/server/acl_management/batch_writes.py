@@ -1,6 +1,6 @@
 """Batch writes from any node. The server authorizes them itself, because they may contain ACL changes.
 
-See `node.server.acl.acl_writes` for the reason.
+See `node.server.acl_management.acl_writes` for the reason.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from node.backend.interface import Applied, Backend
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import Outcome, WriteBatch
 from node.errors import BadRequest, Refused
-from node.server.acl.acl_writes import to_outcome, unwrap_outcome
+from node.server.acl_management.acl_writes import to_outcome, unwrap_outcome
 from raftstate.model.rows.cluster_keys import NODE_CA_KEY
 from raftstate.state import commands as c
 
