@@ -93,7 +93,6 @@ class Reference:
             self.error_variance = rate * (1.0 - rate)
             self.served = _upper_median([item.stats.served.value for item in group])
         measured = [stats for stats in peers if stats.level.samples > 1.0]
-        self.is_representative = 2 * len(measured) > len(group)
         self.level = math.inf
         self.deviation = DEVIATION_MIN
         if measured:
@@ -126,7 +125,7 @@ class Shares:
     def __init__(self) -> None:
         self.due_at = 0.0
         self.are_full = True
-        """Whether every instance has its full share."""
+        """Whether every instance has its full share, and none is ejected for 5xx responses."""
         self.can_move_calls = True
         """Whether there is a typical instance to take them, and the budget is not spent."""
         self.spill = 0.0
@@ -176,22 +175,26 @@ class Shares:
             item.stats.fade(factor)
             item.is_silent = item.stats.is_silent(now)
         self._reference = Reference(group)
-        own = Reference(near) if far else self._reference
-        if own.is_representative:
-            self._baseline = min(own.level, self._baseline + elapsed_s / BASELINE_FADE_S)
+        self._update_baseline(near, elapsed_s)
         share_min = self.budget.used**2
         for item in group:
             self._judge(item, elapsed_s)
             item.share = max(item.deserved_share, share_min)
-        self.are_full = all(item.share >= 1.0 for item in group)
+        self.are_full = all(item.share >= 1.0 and not item.is_ejected for item in group)
         self.can_move_calls = share_min < 1.0 and any(item.is_typical for item in group)
         if not self.are_full:
             _set_paces(group)
         self._update_budget(group)
         if far:
-            self._update_spill(near, far, own.deviation, elapsed_s)
+            self._update_spill(near, far, elapsed_s)
         else:
             self.spill = 0.0
+
+    def _update_baseline(self, near: list[Standing], elapsed_s: float) -> None:
+        """Failing instances count too: if they are overloaded, they are the ones that do the real work."""
+        levels = [item.stats.level.value for item in near if item.stats.level.samples > 1.0]
+        if 2 * len(levels) > len(near):
+            self._baseline = min(_upper_median(levels), self._baseline + elapsed_s / BASELINE_FADE_S)
 
     def _judge(self, item: Standing, elapsed_s: float) -> None:
         reference = self._reference
@@ -214,15 +217,14 @@ class Shares:
 
     def _update_budget(self, group: list[Standing]) -> None:
         rates = [item.stats.failures.value for item in group if not item.is_suspect]
-        is_moving = not self.are_full or any(item.is_ejected for item in group)
-        self.budget.update(sum(rates) / len(rates) if rates else 0.0, is_moving=is_moving)
+        self.budget.update(sum(rates) / len(rates) if rates else 0.0, is_moving=not self.are_full)
 
-    def _update_spill(self, near: list[Standing], far: list[Standing], deviation: float, elapsed_s: float) -> None:
+    def _update_spill(self, near: list[Standing], far: list[Standing], elapsed_s: float) -> None:
         """Spill more while most nearby instances do worse than the far ones or, if those are idle, than before."""
         reference = Reference(far)
         if math.isinf(reference.level):
             reference.level = self._baseline
-            reference.deviation = deviation
+            reference.deviation = Reference(near).deviation
         worse = 0
         for item in near:
             if reference.excess_errors(item) or reference.excess_level(item.stats) > SATURATED_LEVEL:
@@ -251,7 +253,8 @@ def _set_paces(group: list[Standing]) -> None:
     It then gets the same calls as if nobody passed.
     """
     others = [item for item in group if item.is_suspect or item.is_typical]
-    average = sum([item.share * item.weight for item in others]) / sum([item.weight for item in others])
+    taken = sum([item.share * item.weight for item in others if not item.is_ejected], 0.0)
+    average = taken / sum([item.weight for item in others])
     for item in group:
         item.pace = item.share if item.is_suspect or item.is_typical else average
 

@@ -39,6 +39,19 @@ FOUND: dict[str, Case] = {
         disturbance_s=15,
         surge_s=0.64,
     ),
+    "a surge at the start, with two wrong instances": Fleet(
+        (
+            *[App(0.15, workers=2)] * 2,
+            App(0.15, 0.24, 2),
+            App(fault="wrong", status=200),
+            App(fault="wrong", status=404),
+        ),
+        rate=23,
+        callers=4,
+        spread=0.5,
+        disturbance_s=22,
+        surge_s=2,
+    ),
     "moved calls that collide with regular ones": Fleet(
         (*[App(0.035, workers=1)] * 4, App(0.035, workers=1, fault="failing", degree=0.13, status=NO_RESPONSE)),
         rate=25,
