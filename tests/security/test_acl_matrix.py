@@ -263,7 +263,7 @@ EMPTIED: list[tuple[str, str, str]] = [
     ("GET /v1/event/list", "", 'event "seen" { policy = "read" }'),
     ("GET /v1/config/{kind}", "/v1/config/service-defaults", WEB_R),
     ("GET /v1/canaries", "", WEB_R),
-    ("GET /v1/coordinate/nodes", "", NODE_R),
+    ("GET /v1/coordinate/nodes", "", 'node_prefix "" { policy = "read" }'),
     ("GET /v1/internal/service-virtual-ips", "", WEB_R + 'service "nat" { policy = "read" }'),
     ("GET /v1/internal/ui/locks", "", 'key "k/2" { policy = "read" }'),
     ("GET /v1/internal/ui/services", "", NODE_R + WEB_R + PROXY_R + 'service "nat" { policy = "read" }'),
