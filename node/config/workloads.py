@@ -77,6 +77,9 @@ class ServiceConfig(msgspec.Struct, frozen=True, kw_only=True):
     node: str = ""
     """The node to run on. If empty, the replicas are spread over the client agents."""
     env: dict[str, str] = {}
+    """The app's additional variables. ``{upstream.NAME}`` is the address of an upstream."""
+    meta: dict[str, str] = {}
+    """The instances' metadata. ``{replica}`` is the number of the replica."""
     transparent: bool = False
     """Whether the app runs in a private network, as with ``lictor connect -transparent``."""
     pass_ports: tuple[str, ...] = ()

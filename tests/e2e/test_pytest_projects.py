@@ -70,7 +70,38 @@ def test_a_failure_is_explained(tmp_path):
     report = run_pytest(tmp_path, SMALL + steps).stdout
     assert re.search(r"s  stop api-1\n.* \d+ failed: HTTP 50", report), report
     assert re.search(r"lictor why web api -+\n.*api", report), report
-    assert "logs/api-1.log" in report
+    assert report.index("logs/api-1.log") < report.index("mesh timeline")
+
+
+@pytest.mark.slow
+def test_the_report_shows_the_mesh_at_the_failure(tmp_path):
+    steps = """
+    with api.kill():
+        assert False
+
+@pytest.mark.mesh(servers=1, clients=0)
+def test_after_an_expected_exception(mesh):
+    db = mesh.service("db", "python api.py")
+    with pytest.raises(KeyError), db.kill():
+        raise KeyError
+    assert False
+    """
+    report = run_pytest(tmp_path, SMALL + steps).stdout
+    assert re.search(r"^api-1 .* dead ", report, re.MULTILINE), report
+    assert re.search(r"^db-1 .* running ", report, re.MULTILINE), report
+
+
+@pytest.mark.slow
+def test_env_has_an_upstreams_address_and_instances_have_meta(tmp_path):
+    steps = """
+    env = {"API_URL": "http://{upstream.api}/{meta.version}"}
+    command = ["sh", "-c", "echo calls $API_URL; exec python api.py"]
+    web = mesh.service("web", command, upstreams=[api], env=env, meta={"version": "v{replica}"}, replicas=2)
+    assert f"calls http://{web.instances[1].upstream(api)}/v2" in web.instances[1].logs()
+    rows = mesh.leader.api.get("/v1/catalog/service/web").json()
+    assert {row["ServiceID"]: row["ServiceMeta"]["version"] for row in rows} == {"web-1": "v1", "web-2": "v2"}
+    """
+    assert_passes(tmp_path, SMALL + steps)
 
 
 @pytest.mark.slow

@@ -84,6 +84,12 @@ class Layout:
         return self.directory / "run" / "call-faults.json"
 
     @property
+    def relay_port(self) -> int:
+        """The port at which the pytest plugin offers to relay the apps' calls; 0 if it does not."""
+        file = self.directory / "relay.port"
+        return int(file.read_text()) if file.exists() else 0
+
+    @property
     def config(self) -> Path:
         return Path(record.config) if (record := self.record) else self.directory / "cluster.toml"
 

@@ -204,6 +204,8 @@ class Mesh:
         if workload.port:
             definition["Address"] = LOOPBACK
             definition["Check"] = app_check(LOOPBACK, workload.port, supervised=True)
+        if workload.meta:
+            definition["Meta"] = workload.meta
         if workload.ports:
             definition["Ports"] = msgspec.to_builtins(ports_from_pairs(workload.ports.items()))
         if workload.proxy and self._cluster.config.acl_enabled:
@@ -279,7 +281,7 @@ class Mesh:
         self._register(workload)
         if workload.proxy:
             self._start_shared_sidecar(workload)
-            command = list(workload.command)
+            command = workload.app_command(self._layout.relay_port)
             variables = workload.env | environment(self._upstreams(workload))
         else:
             command = [*self._cluster.program, *self._arguments(workload)]
@@ -302,7 +304,7 @@ class Mesh:
             arguments += ["-token-dir", str(self._layout.token_directory(workload.name).absolute())]
         elif self._cluster.config.acl_enabled:
             arguments += ["-token-file", str(self._token_file(workload).absolute())]
-        return [*arguments, "--", *workload.command] if workload.command else arguments
+        return [*arguments, "--", *workload.app_command(self._layout.relay_port)] if workload.command else arguments
 
     def _start_shared_sidecar(self, workload: Workload, *, wait: bool = True) -> None:
         """Register an instance's sidecar, and wait until its shared proxy serves it.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from itertools import cycle
 from typing import TYPE_CHECKING
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from cli.errors import UsageError
+from cli.local.cluster.app_launcher import launch_command, placeholders
 from cli.local.cluster.placement import Placement
 from node.processes.sidecar.upstreams import UpstreamSpec, merge, parse_upstreams
 from proxy.transparent.settings import parse_pass
@@ -22,6 +24,7 @@ SERVICE = "service"
 GATEWAY = "gateway"
 PROXY = "proxy"
 PORT_PLACEHOLDER = "{port}"
+_UPSTREAM_PLACEHOLDER = re.compile(r"\{upstream\.[^{}]*\}")
 
 
 class Workload(msgspec.Struct, frozen=True):
@@ -48,6 +51,20 @@ class Workload(msgspec.Struct, frozen=True):
     stop_signal: str = "SIGTERM"
     sidecar_port: int = 0
     """With automatic ports, that of the mesh listener. The upstreams use the following ones."""
+    meta: dict[str, str] = {}
+
+    def app_command(self, relay_port: int) -> list[str]:
+        """Return the command that starts its app. ``relay_port`` is that of the pytest plugin's relay, or 0."""
+        upstreams = self.upstreams
+        if "-upstreams" in self.arguments:
+            upstreams = self.arguments[self.arguments.index("-upstreams") + 1]
+        if "-transparent" in self.arguments:
+            relay_port = 0  # its private network does not reach the relay
+        prefixes = {spec.name: spec.variable for spec in parse_upstreams(upstreams)}
+        templates = [key for key, value in self.env.items() if _UPSTREAM_PLACEHOLDER.search(value)]
+        if prefixes and (templates or relay_port):
+            return launch_command(self.command, self.service, prefixes, templates, relay_port)
+        return list(self.command)
 
     @property
     def makes_calls(self) -> bool:
@@ -98,11 +115,13 @@ def _instances(service: ServiceConfig, agents: list[str], placement: Placement) 
         merge(parse_upstreams(upstreams))
     except UsageError as error:
         raise UsageError(f"services.{service.name}.upstreams: {error}") from None
+    _check_upstream_placeholders(service)
     is_automatic = bool(placement.port_block) and not service.transparent
     listeners = 1 + len(parse_upstreams(upstreams))
     flags = ("-upstreams", upstreams) if upstreams and not is_automatic else ()
     nodes = cycle([service.node] if service.node else agents)
-    for (name, port, ports), node in zip(service.instances(), nodes, strict=False):
+    for replica, ((name, port, ports), node) in enumerate(zip(service.instances(), nodes, strict=False), 1):
+        meta = {key: value.replace("{replica}", str(replica)) for key, value in service.meta.items()}
         variables = {f"PORT_{key.upper().replace('-', '_')}": str(number) for key, number in ports.items()}
         yield Workload(
             name,
@@ -110,23 +129,35 @@ def _instances(service: ServiceConfig, agents: list[str], placement: Placement) 
             service.name,
             node,
             () if service.shared_proxy else ("connect", "-service-id", name, *flags, *_transparent_flags(service)),
-            tuple(_with_ports(word, port, ports) for word in service.command),
+            tuple(_expand(word, port, ports, meta) for word in service.command),
             port,
             ({"PORT": str(port)} if port else {})
             | variables
-            | {key: _with_ports(value, port, ports) for key, value in service.env.items()},
+            | {key: _expand(value, port, ports, meta) for key, value in service.env.items()},
             ports,
             proxy=f"proxy@{node}" if service.shared_proxy else "",
             upstreams=upstreams if service.shared_proxy or is_automatic else "",
             directory=service.directory,
-            ready=tuple(_with_ports(word, port, ports) for word in service.ready),
+            ready=tuple(_expand(word, port, ports, meta) for word in service.ready),
             stop_signal=service.stop_signal,
             sidecar_port=placement.automatic_port(f"sidecar of {name}", listeners) if is_automatic else 0,
+            meta=meta,
         )
 
 
-def _with_ports(text: str, port: int, ports: dict[str, int]) -> str:
-    """Replace ``{port}`` and ``{port.NAME}``."""
+def _check_upstream_placeholders(service: ServiceConfig) -> None:
+    known = placeholders({spec.name: "" for spec in parse_upstreams(",".join(service.upstreams))})
+    for key, value in service.env.items():
+        for placeholder in _UPSTREAM_PLACEHOLDER.findall(value):
+            if placeholder not in known:
+                advice = f"use one of {', '.join(sorted(known))}" if known else "add it to upstreams"
+                raise UsageError(f"services.{service.name}.env.{key}: {placeholder} names no upstream: {advice}")
+
+
+def _expand(text: str, port: int, ports: dict[str, int], meta: dict[str, str]) -> str:
+    """Replace ``{port}``, ``{port.NAME}`` and ``{meta.KEY}``."""
+    for key, value in meta.items():
+        text = text.replace(f"{{meta.{key}}}", value)
     for name, number in ports.items():
         text = text.replace(f"{{port.{name}}}", str(number))
     return text.replace(PORT_PLACEHOLDER, str(port))

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Sequence
 from typing import Self
 
 from pytest_lictor.program import Program
+from pytest_lictor.report import Snapshot, take_snapshot
 from pytest_lictor.timeline import Timeline
 
 
@@ -40,6 +42,22 @@ class Faults:
         self._repairs: dict[Fault, Callable[[], None]] = {}
         self._flags: dict[tuple[str, str], list[Sequence[str]]] = {}
         """The faults of each pair of services. The last one is in effect."""
+        self._evidence: tuple[BaseException, Snapshot] | None = None
+        """An exception during which faults were undone, and the mesh before that."""
+
+    def snapshot(self, failure: BaseException | None) -> Snapshot:
+        """Return the mesh as it was at ``failure`` (by default, the last one) if that undid a fault, or as it is."""
+        if self._evidence and (failure is None or _led_to(self._evidence[0], failure)):
+            return self._evidence[1]
+        return take_snapshot(self.program, self.isolated_nodes)
+
+    def _keep_evidence(self) -> None:
+        """Take a snapshot if faults are about to be undone because of an exception."""
+        failure = sys.exception()
+        if failure is None or isinstance(failure, KeyboardInterrupt | SystemExit | GeneratorExit):
+            self._evidence = None
+        elif self._repairs:
+            self._evidence = (failure, self.snapshot(failure))
 
     def cluster(self, *arguments: str) -> None:
         """Run ``lictor cluster``, and add its warnings to the timeline."""
@@ -50,6 +68,7 @@ class Faults:
     def inject(self, description: str, apply: Callable[[], None], repair: Callable[[], None]) -> Fault:
         """Apply a fault, and remember how to repair it."""
         __tracebackhide__ = True
+        self._evidence = None
         self.timeline.add(description)
         apply()
         fault = Fault(description, self._undo)
@@ -58,6 +77,7 @@ class Faults:
 
     def _undo(self, fault: Fault) -> None:
         if repair := self._repairs.get(fault):
+            self._keep_evidence()
             self.timeline.add(f"undo {fault.description}")
             repair()
             del self._repairs[fault]
@@ -113,6 +133,7 @@ class Faults:
 
     def heal(self) -> None:
         """Undo every fault. The nodes come first, because the rest needs a quorum."""
+        self._keep_evidence()
         down = [row for row in self.program.status() if row["state"] != "running"]
         if nodes := [row["name"] for row in down if "raft" in row]:
             self._isolate([])
@@ -125,3 +146,9 @@ class Faults:
         self.isolated_nodes = []
         self._repairs.clear()
         self._flags.clear()
+
+
+def _led_to(cause: BaseException, failure: BaseException | None) -> bool:
+    while failure is not None and failure is not cause:
+        failure = failure.__context__
+    return failure is cause

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import json
 import subprocess
 import time
@@ -11,11 +10,11 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Literal, Self
 
+from pytest_lictor.background import BackgroundLoop
 from pytest_lictor.endpoint import Endpoint
 from pytest_lictor.faults import Fault, Faults
 from pytest_lictor.members import App, Node, Service, words_of
 from pytest_lictor.program import MeshError, Program
-from pytest_lictor.report import sections
 from pytest_lictor.timeline import Timeline
 from pytest_lictor.traffic import Traffic, getter
 
@@ -47,6 +46,7 @@ class Mesh:
         self.services: dict[str, Service] = {}
         self._program = Program(self.directory, Path(cwd).absolute())
         self._faults = Faults(self._program, self.timeline)
+        self._traffic_loop = BackgroundLoop()  # one for all traffic, because clients keep connections on it
         try:
             self._start(config, servers, clients)
         except BaseException:
@@ -127,6 +127,7 @@ class Mesh:
         protocol: Literal["", "tcp", "http", "http2", "grpc"] = "",
         upstreams: Sequence[Service | str] = (),
         env: Mapping[str, object] | None = None,
+        meta: Mapping[str, object] | None = None,
         port: int | None = None,
         cwd: Path | str = ".",
         node: Node | str = "",
@@ -137,7 +138,8 @@ class Mesh:
 
         The app gets a free port as ``PORT`` and ``{port}``; pass ``port=0`` if it listens on none. Without a
         ``command`` only the sidecar starts, and ``port`` may be that of an app that is already running.
-        ``ready`` is a command that succeeds once the app serves.
+        ``ready`` is a command that succeeds once the app serves. In ``env``, ``{upstream.NAME}`` is an upstream's
+        address.
         """
         __tracebackhide__ = True
         if command and port:
@@ -155,6 +157,7 @@ class Mesh:
             "directory": str(self._program.cwd / cwd),
             "node": str(node),
             **{f"env.{_toml(key)}": str(value) for key, value in (env or {}).items()},
+            **{f"meta.{_toml(key)}": str(value) for key, value in (meta or {}).items()},
         }
         lines = [f"[services.{_toml(name)}]", *(f"{key} = {_toml(value)}" for key, value in table.items())]
         self.timeline.add(f"start {name}")
@@ -215,25 +218,21 @@ class Mesh:
     ) -> Traffic:
         """Request a URL, or call a function, up to ``rate`` times per second during a ``with`` block.
 
-        A call fails if it raises an exception, or returns a response with a status of 400 or more.
+        A call fails if it raises an exception, or returns a response with a status of 400 or more. If the function
+        returns an awaitable, that is awaited.
         """
-        if inspect.iscoroutinefunction(target):
-            raise MeshError("traffic runs in threads. For a coroutine function, pass lambda: asyncio.run(function())")
         if isinstance(target, Endpoint | App):
             target = target.url()
         function = getter(target, timeout) if isinstance(target, str) else target
-        return Traffic(function, self.timeline, rate, concurrency, timeout)
+        return Traffic(function, self.timeline, self._traffic_loop, rate, concurrency, timeout)
 
-    def report(self) -> list[tuple[str, str]]:
-        """Return titles and texts: the timeline, ``lictor why`` for each upstream, and the ends of the logs."""
-        report = [("mesh timeline", str(self.timeline))]
-        try:
-            report += sections(
-                self._program, [name for name in self.nodes if name not in self._faults.isolated_nodes]
-            )
-        except (MeshError, OSError, subprocess.SubprocessError) as error:
-            report.append(("the mesh's report is incomplete", str(error)))
-        return report
+    def report(self, failure: BaseException | None = None) -> list[tuple[str, str]]:
+        """Return titles and texts: the apps' logs, the timeline, ``lictor why`` for each upstream, the nodes' logs.
+
+        If an exception has just undone a fault, they show the mesh before that, unless ``failure`` is another one.
+        """
+        snapshot = self._faults.snapshot(failure)
+        return [*snapshot.app_logs, ("mesh timeline", str(self.timeline)), *snapshot.state]
 
     @property
     def is_running(self) -> bool:
@@ -242,6 +241,7 @@ class Mesh:
     def close(self) -> None:
         """Stop every process. The logs stay in `directory`. Idempotent."""
         self._program.close()
+        self._traffic_loop.close()
 
     def __enter__(self) -> Self:
         return self

@@ -1,8 +1,8 @@
-"""The fixtures and hooks."""
+"""The fixtures. Every pytest run loads this module, so it must load with any version of pytest and pluggy."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
@@ -10,8 +10,6 @@ import pytest
 
 if TYPE_CHECKING:
     from pytest_lictor.mesh import Mesh
-
-_MESHES = pytest.StashKey["list[Mesh]"]()
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -23,12 +21,20 @@ def start_mesh(
     pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Callable[..., Mesh]]:
     """A function that starts a Lictor mesh, which runs until it is closed or the session ends."""
+    try:
+        pytest.hookimpl(wrapper=True)
+    except TypeError:
+        pytest.fail("Lictor's fixtures need a newer pytest and pluggy. Run: pip install 'pytest>=8'", pytrace=False)
+    from pytest_lictor.hooks import Hooks
     from pytest_lictor.mesh import Mesh
+
+    hooks = Hooks()
+    pytestconfig.pluginmanager.register(hooks)
 
     def start(config: str | None = None, **options: Any) -> Mesh:
         options.setdefault("cwd", pytestconfig.rootpath)
         started = Mesh(tmp_path_factory.mktemp("mesh"), config, **options)
-        pytestconfig.stash.setdefault(_MESHES, []).append(started)
+        hooks.meshes.append(started)
         return stack.enter_context(started)
 
     with ExitStack() as stack:
@@ -52,30 +58,3 @@ def shared_mesh(request: pytest.FixtureRequest, start_mesh: Callable[..., Mesh])
 def _start_marked(request: pytest.FixtureRequest, start: Callable[..., Mesh]) -> Mesh:
     marker = request.node.get_closest_marker("mesh")
     return start(*marker.args, **marker.kwargs) if marker else start()
-
-
-def _running_meshes(item: pytest.Item) -> list[Mesh]:
-    if "start_mesh" not in getattr(item, "fixturenames", ()):
-        return []
-    return [started for started in item.config.stash.get(_MESHES, []) if started.is_running]
-
-
-@pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Add what happened in the mesh to the report of a failure."""
-    report = yield
-    if report.failed:
-        for running in _running_meshes(item):
-            report.sections += running.report()
-    return report
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, None, None]:
-    """Prepare the meshes that outlive a test for the next one."""
-    try:
-        yield
-    finally:
-        for running in _running_meshes(item):
-            running.heal()
-            running.timeline.clear()

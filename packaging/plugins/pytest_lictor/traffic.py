@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
+import inspect
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Self
 from urllib.parse import urlsplit
 
+from pytest_lictor.background import BackgroundLoop
 from pytest_lictor.endpoint import Endpoint
 from pytest_lictor.program import MeshError
 from pytest_lictor.timeline import Timeline
@@ -50,22 +53,43 @@ def _make_call(function: Callable[[], object]) -> Call:
     return Call(" ".join(error.split())[:_ERROR_CHARS_MAX], round(time.monotonic() - started, 4), started, result)
 
 
+async def _wait_for(awaitable: Awaitable[object]) -> tuple[object, BaseException | None]:
+    """Return the result or the exception. One such as SystemExit would otherwise stop the event loop."""
+    try:
+        return await awaitable, None
+    except BaseException as failure:  # noqa: BLE001 - the calling thread raises it
+        return None, failure
+
+
 def _http_error(result: object) -> str:
-    """Describe an error response, also one of requests or httpx; empty for anything else."""
+    """Describe an error response, also one of requests, httpx or aiohttp; empty for anything else."""
     status = getattr(result, "status_code", getattr(result, "status", None))
-    return f"HTTP {status} {getattr(result, 'text', '')}" if isinstance(status, int) and status >= 400 else ""
+    if not isinstance(status, int) or status < 400:
+        return ""
+    text = getattr(result, "text", "")
+    return f"HTTP {status} {'' if callable(text) else text}"
 
 
 class Traffic:
-    """Calls a function repeatedly, for the duration of a ``with`` block."""
+    """Calls a function repeatedly, for the duration of a ``with`` or ``async with`` block."""
 
     def __init__(
-        self, function: Callable[[], object], timeline: Timeline, rate: float, concurrency: int, timeout_s: float
+        self,
+        function: Callable[[], object],
+        timeline: Timeline,
+        loop: BackgroundLoop,
+        rate: float,
+        concurrency: int,
+        timeout_s: float,
     ) -> None:
         if min(rate, concurrency, timeout_s) <= 0:
             raise MeshError("rate, concurrency and timeout must be above 0")
         self._function = function
         self._timeline = timeline
+        self._background_loop = loop
+        self._test_loop: asyncio.AbstractEventLoop | None = None
+        """With ``async with``, it runs the awaitables instead."""
+        self._test_thread: threading.Thread | None = None
         self._interval_s = concurrency / rate
         self._timeout_s = timeout_s
         self._calls: list[Call] = []
@@ -116,6 +140,10 @@ class Traffic:
         __tracebackhide__ = True
         if self._stopped.is_set():
             raise MeshError("this traffic has ended: wait for calls inside its with block")
+        if threading.current_thread() is self._test_thread:
+            raise MeshError(
+                "this would block the calls' event loop. Write: await asyncio.to_thread(calls.wait_for, …)"
+            )
         since = time.monotonic()
 
         def new_calls() -> list[Call]:
@@ -144,13 +172,32 @@ class Traffic:
                 self._finish(number, Call("it has not returned", time.monotonic() - started, started, None))
         self._timeline.add(f"traffic ends: {len(self.failed)} of {len(self.all)} calls failed")
 
+    async def __aenter__(self) -> Self:
+        self._test_loop = asyncio.get_running_loop()
+        self._test_thread = threading.current_thread()
+        return await asyncio.to_thread(self.__enter__)
+
+    async def __aexit__(self, *exception: object) -> None:
+        await asyncio.to_thread(self.__exit__)
+
+    def _call(self) -> object:
+        result = self._function()
+        while inspect.isawaitable(result):
+            if self._test_loop:
+                result, failure = asyncio.run_coroutine_threadsafe(_wait_for(result), self._test_loop).result()
+            else:
+                result, failure = self._background_loop.run(_wait_for(result))
+            if failure is not None:
+                raise failure
+        return result
+
     def _run(self, number: int, pause_s: float) -> None:
         while not self._stopped.wait(pause_s):
             with self._changed:
                 if self._stopped.is_set():
                     return
                 self._in_flight[number] = time.monotonic()
-            call = _make_call(self._function)
+            call = _make_call(self._call)
             self._finish(number, call)
             pause_s = self._interval_s - call.seconds
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -90,3 +92,24 @@ def test_the_first_agent_of_a_new_local_cluster_creates_its_certificates(tmp_pat
     (tmp_path / "cluster.toml").write_text(NODES)
     create_first_pki(load_config(tmp_path / "cluster.toml"))
     assert (tmp_path / "tls/client-2.pem").exists()
+
+
+def test_each_replica_has_its_own_meta():
+    config = parse('[services.api]\ncommand = "serve {meta.version}"\nreplicas = 2\nmeta.version = "v{replica}"')
+    assert [(w.meta, w.app_command(0)) for w in workloads_of(config)] == [
+        ({"version": "v1"}, ["serve", "v1"]),
+        ({"version": "v2"}, ["serve", "v2"]),
+    ]
+
+
+def test_env_gets_the_address_that_the_sidecar_has_chosen():
+    table = '[services.api]\ncommand = "printenv URL"\nupstreams = ["my-db=db"]\n'
+    (api,) = workloads_of(parse(table + 'env.URL = "pg://{upstream.my-db}/?port={upstream.my-db.port}"'))
+    variables = {**os.environ, **api.env, "MY_DB_ADDR": "127.0.0.1:21003"}
+    assert subprocess.check_output(api.app_command(0), env=variables) == b"pg://127.0.0.1:21003/?port=21003\n"
+
+
+def test_a_placeholder_must_name_an_upstream():
+    config = parse('[services.api]\ncommand = "serve"\nupstreams = ["db"]\nenv.URL = "{upstream.bd}"')
+    with pytest.raises(UserFacingError, match=r"env\.URL: \{upstream\.bd\} names no upstream: .*\{upstream\.db\}"):
+        workloads_of(config)
