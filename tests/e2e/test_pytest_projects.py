@@ -18,6 +18,7 @@ from tests.support.promises import PATIENCE_S
 
 ROOT = Path(__file__).parents[2]
 EXAMPLE = ROOT / "examples/checkout"
+ORDERS = ROOT / "examples/orders"
 SMALL = """
 import os, pytest
 @pytest.mark.mesh(servers=1, clients=0)
@@ -26,10 +27,10 @@ def test_it(mesh):
 """
 
 
-def run_pytest(project: Path, text: str) -> subprocess.CompletedProcess[str]:
+def run_pytest(project: Path, text: str, example: Path = EXAMPLE) -> subprocess.CompletedProcess[str]:
     """Run a test file in a project that has modules with the names of Lictor's packages."""
-    shutil.copytree(EXAMPLE, project, dirs_exist_ok=True)
-    (project / "test_checkout.py").write_text(text)
+    shutil.copytree(example, project, ignore=shutil.ignore_patterns("test_*"), dirs_exist_ok=True)
+    (project / "test_it.py").write_text(text)
     for name in ("cli", "node", "proxy"):
         (project / f"{name}.py").write_text("raise SystemExit('the module of the project was imported')")
     variables = {"PYTHONPATH": f"{project}:{ROOT / 'packaging/plugins'}", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
@@ -45,9 +46,70 @@ def assert_passes(project: Path, text: str) -> None:
 
 
 @pytest.mark.slow
-def test_the_readmes_test_passes(tmp_path):
-    (text,) = re.findall(r"```python\n(def test_.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
-    assert text == (EXAMPLE / "test_checkout.py").read_text()
+def test_the_readmes_test_finds_the_retry_bug(tmp_path):
+    readme = (ROOT / "README.md").read_text()
+    (text,) = re.findall(r"```python\n(@pytest.*?)```", readme, re.DOTALL)
+    assert f"import pytest\n\n\n{text}" == (ORDERS / "test_orders.py").read_text()
+    assert text in (ROOT / "docs/tasks/explore-faults.md").read_text()
+    (result,) = re.findall(r"\d+ of \d+ runs failed: .*", readme)
+    report = run_pytest(tmp_path, f"import pytest\n{text}", ORDERS).stdout
+    assert f"AssertionError: {result}\n" in report, report
+    assert "shop-1 | charging order" in report
+    assert "POST /charges #1" in (tmp_path / "scratch/mesh0/exploration-1.html").read_text()
+
+
+@pytest.mark.slow
+def test_the_fixed_shop_passes(tmp_path):
+    fixed = shutil.copytree(ORDERS, tmp_path / "examples/orders")
+    subprocess.run(["git", "apply", "examples/orders/fix.patch"], cwd=tmp_path, check=True)
+    text = (ORDERS / "test_orders.py").read_text().replace("explore=True", "explore=True, servers=1, clients=0")
+    done = run_pytest(tmp_path / "project", text, fixed)
+    assert done.returncode == 0, done.stdout
+    assert "9 of 9 runs passed\nDependencies:\n  shop -> payments  tolerated: it is called again" in done.stdout
+
+
+@pytest.mark.slow
+def test_a_fault_is_injected_and_replayed_by_name(tmp_path):
+    text = """
+import pytest
+from pytest_lictor import MeshError
+@pytest.mark.mesh("cluster.toml", servers=1, clients=0, explore=True)
+def test_it(mesh):
+    shop = mesh.services["shop"]
+    user = mesh.service("user", upstreams=[shop])
+    mesh.allow(shop, "payments")
+
+    def order():
+        before = mesh.services["payments"].get().json()
+        shop.endpoint.request("POST")
+        return mesh.services["payments"].get().json() - before
+
+    with mesh.inject("shop -> payments, POST /charges #2: lost reply"):
+        assert [order(), order(), order()] == [1, 2, 1]
+    with pytest.raises(MeshError, match="POST /charges #1"), mesh.inject("shop -> payments, GET /: reset"):
+        order()
+    with pytest.raises(AssertionError, match="2 == 1"):
+        for run in mesh.explore(only="shop -> payments, POST /charges: lost reply"):
+            with run:
+                assert order() == 1
+    with pytest.raises(MeshError, match=r"(?s)tested nothing.*user -> shop: the service has no command"):
+        for run in mesh.explore():
+            with run:
+                pass
+    with pytest.raises(MeshError, match="a run was not used"):
+        list(mesh.explore())
+"""
+    (tmp_path / "cluster.toml").write_text(
+        '[services.payments]\ncommand = "python payments.py"\nport = 9000\n'
+        '[services.shop]\ncommand = "python shop.py"\nport = 9001\nupstreams = ["payments"]\nshared_proxy = true\n'
+    )
+    done = run_pytest(tmp_path, text, ORDERS)
+    assert done.returncode == 0, done.stdout
+
+
+@pytest.mark.slow
+def test_the_checkout_example_passes(tmp_path):
+    text = (EXAMPLE / "test_checkout.py").read_text()
     assert text in (ROOT / "docs/tasks/chaos-testing.md").read_text()
     assert_passes(tmp_path, text)
 

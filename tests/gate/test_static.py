@@ -120,7 +120,8 @@ def test_the_pytest_plugin_imports_only_pytest_and_the_standard_library() -> Non
     """The tested project may have its own ``cli``, ``node`` or ``proxy``."""
     for path in _sources("packaging/plugins"):
         roots = {name.partition(".")[0] for name in _imports(path)}
-        assert roots <= {*sys.stdlib_module_names, "pytest", "pytest_lictor"}, path
+        on_demand = {"hpack"} if path.name == "http2.py" else set()  # loaded by the first gRPC connection
+        assert roots <= {*sys.stdlib_module_names, "pytest", "pytest_lictor", *on_demand}, path
 
 
 def test_nothing_catches_only_the_errors_of_commands() -> None:

@@ -9,14 +9,27 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from pytest_lictor.endpoint import Endpoint, Response
+    from pytest_lictor.explore.runs import Run
     from pytest_lictor.faults import Fault
     from pytest_lictor.members import Instance, Node, Service
     from pytest_lictor.mesh import Mesh
     from pytest_lictor.program import MeshError
     from pytest_lictor.traffic import Call, Traffic
 
-__all__ = ["Call", "Endpoint", "Fault", "Instance", "Mesh", "MeshError", "Node", "Response", "Service", "Traffic"]
-_MODULES = ("endpoint", "faults", "members", "mesh", "program", "traffic")
+__all__ = [
+    "Call",
+    "Endpoint",
+    "Fault",
+    "Instance",
+    "Mesh",
+    "MeshError",
+    "Node",
+    "Response",
+    "Run",
+    "Service",
+    "Traffic",
+]
+_MODULES = ("endpoint", "faults", "members", "mesh", "program", "traffic", "explore.runs")
 
 
 def __getattr__(name: str) -> object:

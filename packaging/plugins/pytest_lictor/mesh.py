@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 import subprocess
+import sys
 import time
 import tomllib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Literal, Self
+from typing import TYPE_CHECKING, Literal, Self
 
 from pytest_lictor.background import BackgroundLoop
 from pytest_lictor.endpoint import Endpoint
@@ -17,6 +18,10 @@ from pytest_lictor.members import App, Node, Service, words_of
 from pytest_lictor.program import MeshError, Program
 from pytest_lictor.timeline import Timeline
 from pytest_lictor.traffic import Traffic, getter
+
+if TYPE_CHECKING:
+    from pytest_lictor.explore.explorer import Explorer
+    from pytest_lictor.explore.runs import Run
 
 ELECTION_TIMEOUT_S = 30.0
 _ANY_PORT = 1
@@ -37,8 +42,12 @@ class Mesh:
         servers: int | None = None,
         clients: int | None = None,
         cwd: Path | str = ".",
+        explore: bool = False,
     ) -> None:
-        """Start it in an empty ``directory``. ``config`` is a ``cluster.toml``; ``cwd`` is where commands run."""
+        """Start it in an empty ``directory``. ``config`` is a ``cluster.toml``; ``cwd`` is where commands run.
+
+        With ``explore``, the apps' calls pass through the relay that `explore` and `inject` need.
+        """
         __tracebackhide__ = True
         self.directory = directory.absolute()
         self.timeline = Timeline()
@@ -47,7 +56,13 @@ class Mesh:
         self._program = Program(self.directory, Path(cwd).absolute())
         self._faults = Faults(self._program, self.timeline)
         self._traffic_loop = BackgroundLoop()  # one for all traffic, because clients keep connections on it
+        self.show_progress: Callable[[str], None] = lambda text: print(text, file=sys.stderr)  # noqa: T201
+        self._explorer: Explorer | None = None
         try:
+            if explore:
+                from pytest_lictor.explore import explorer
+
+                self._explorer = explorer.Explorer(self.directory, self.services)
             self._start(config, servers, clients)
         except BaseException:
             self.close()
@@ -204,7 +219,45 @@ class Mesh:
 
     def heal(self) -> None:
         """Undo every fault, and start whatever is down."""
+        if self._explorer:
+            self._explorer.relay.stop()
         self._faults.heal()
+
+    # Faults of single calls
+
+    def explore(
+        self,
+        depth: int = 1,
+        *,
+        faults: Sequence[str] = ("reset", "error", "lost reply"),
+        budget: float = 120,
+        recovery: float = 10,
+        only: str = "",
+        html: Path | str | None = None,
+    ) -> Iterator[Run]:
+        """Yield runs with up to ``depth`` faults each. Put the test in ``with run:``; the loop raises its failures.
+
+        ``budget`` limits the search, and ``recovery`` the wait for a clean run to pass. ``only`` replays one failure.
+        """
+        explorer = self._required_explorer()
+        if only:
+            return explorer.replay(only)
+        search = explorer.new_search(depth, faults, budget, recovery)
+        return explorer.explore(search, Path(html) if html else None, self.show_progress)
+
+    def inject(self, fault: str) -> Fault:
+        """Fail one call, such as ``"shop -> db, COMMIT #2: lost reply"``. Calls count from now on."""
+        return self._required_explorer().inject(fault, self._faults)
+
+    def _required_explorer(self) -> Explorer:
+        if self._explorer is None:
+            raise MeshError("this needs a relay from the start. Mark the test: @pytest.mark.mesh(explore=True)")
+        return self._explorer
+
+    def take_summaries(self) -> list[str]:
+        """Return the results of the explorations since the last call."""
+        summaries = self._explorer.summaries if self._explorer else []
+        return [summaries.pop(0) for _ in range(len(summaries))]
 
     # Observing
 
@@ -240,6 +293,8 @@ class Mesh:
 
     def close(self) -> None:
         """Stop every process. The logs stay in `directory`. Idempotent."""
+        if self._explorer and self.is_running:
+            self._explorer.relay.close()
         self._program.close()
         self._traffic_loop.close()
 

@@ -11,9 +11,22 @@ import pytest
 if TYPE_CHECKING:
     from pytest_lictor.mesh import Mesh
 
+EXPLORATION_SECTION = "mesh exploration"
+
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "mesh(config=None, servers=3, clients=1): how to start the test's Lictor mesh")
+    config.addinivalue_line(
+        "markers", "mesh(config=None, servers=3, clients=1, explore=False): how to start the test's Lictor mesh"
+    )
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Print the explorations of the tests that passed, whose reports pytest does not show."""
+    for report in terminalreporter.stats.get("passed", ()):
+        for title, text in getattr(report, "sections", ()):
+            if title == EXPLORATION_SECTION:
+                terminalreporter.write_sep("-", f"{title}: {report.nodeid}")
+                terminalreporter.write_line(text)
 
 
 @pytest.fixture(scope="session")
@@ -28,13 +41,13 @@ def start_mesh(
     from pytest_lictor.hooks import Hooks
     from pytest_lictor.mesh import Mesh
 
-    hooks = Hooks()
+    hooks = Hooks(pytestconfig)
     pytestconfig.pluginmanager.register(hooks)
 
     def start(config: str | None = None, **options: Any) -> Mesh:
         options.setdefault("cwd", pytestconfig.rootpath)
         started = Mesh(tmp_path_factory.mktemp("mesh"), config, **options)
-        hooks.meshes.append(started)
+        hooks.add(started)
         return stack.enter_context(started)
 
     with ExitStack() as stack:

@@ -22,8 +22,8 @@ async def refuse():
     raise ConnectionRefusedError("closed")
 
 
-async def respond_503():
-    return Response(503, b"busy", None)
+async def respond(status):
+    return Response(status, b"busy", None)
 
 
 async def running_loop():
@@ -32,7 +32,7 @@ async def running_loop():
 
 @pytest.mark.parametrize(
     ("function", "error"),
-    [(refuse, "ConnectionRefusedError: closed"), (lambda: respond_503(), "HTTP 503 busy"), (running_loop, "")],
+    [(refuse, "ConnectionRefusedError: closed"), (lambda: respond(503), "HTTP 503 busy"), (running_loop, "")],
 )
 def test_an_awaitable_decides_the_outcome(traffic, function, error):
     with traffic(function) as calls:

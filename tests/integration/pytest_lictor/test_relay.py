@@ -1,0 +1,266 @@
+"""The relay between real clients and servers, without a mesh."""
+
+from __future__ import annotations
+
+import json
+import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
+from http.client import HTTPConnection
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import grpc
+import pytest
+
+from node.waiting import wait_until
+from pytest_lictor import Endpoint
+from pytest_lictor.explore.calls import Edge, parse_faults
+from pytest_lictor.explore.protocols.http1 import operation_of
+from pytest_lictor.explore.relay import Relay
+from tests.e2e.test_programs import postgres_as
+from tests.support.promises import PATIENCE_S
+
+
+@pytest.fixture
+def relay():
+    with closing(Relay()) as started:
+        yield started
+
+
+def relayed(relay, port):
+    """Return the port that an app gets instead of its upstream's."""
+    with socket.create_connection(("127.0.0.1", relay.port)) as launcher, launcher.makefile() as lines:
+        launcher.sendall(json.dumps({"service": "app", "upstreams": {"up": f"127.0.0.1:{port}"}}).encode() + b"\n")
+        return Endpoint.parse(json.loads(lines.readline())["up"]).port
+
+
+def inject(relay, fault):
+    return relay.start(parse_faults(f"app -> up, {fault}"))
+
+
+def names(recording):
+    return [f"{call.operation} #{call.number}" for call in recording.calls]
+
+
+@contextmanager
+def connection(relay):
+    """Yield the app's and the upstream's ends of a relayed connection."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port = relayed(relay, listener.getsockname()[1])
+        with socket.create_connection(("127.0.0.1", port), PATIENCE_S) as app, listener.accept()[0] as upstream:
+            upstream.settimeout(PATIENCE_S)
+            yield app, upstream
+
+
+def receive(sock, count):
+    data = b""
+    while len(data) < count and (more := sock.recv(count - len(data))):
+        data += more
+    return data
+
+
+def passes(source, destination, data):
+    source.sendall(data)
+    assert receive(destination, len(data)) == data
+
+
+def is_reset(sock):
+    with pytest.raises(ConnectionResetError):
+        sock.recv(1)
+    return True
+
+
+# HTTP/1.1
+
+
+@pytest.fixture
+def web(relay):
+    """A connection through the relay, and the bodies that the server has received."""
+    bodies = []
+
+    class Handler(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+        wbufsize = -1
+
+        def do_POST(self):
+            bodies.append(self.rfile.read(int(self.headers["Content-Length"])))
+            self.wfile.write(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n")
+
+        def do_HEAD(self):
+            self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n")
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        with closing(HTTPConnection("127.0.0.1", relayed(relay, server.server_port), timeout=PATIENCE_S)) as client:
+            yield client, bodies
+        server.shutdown()
+
+
+@pytest.mark.parametrize(("kind", "seen", "executed"), [("reset", 0, 1), ("error", 503, 1), ("lost reply", 0, 2)])
+def test_http_faults_hit_one_call_of_a_connection(relay, web, kind, seen, executed):
+    client, bodies = web
+    recording = inject(relay, f"POST /orders/* #2: {kind}")
+    body = b"x" * 200_000
+
+    def status(method, path, body=None):
+        try:
+            client.request(method, path, body)
+            with client.getresponse() as response:
+                response.read()
+                return response.status
+        except ConnectionError:
+            return 0
+
+    assert [status("HEAD", "/"), status("POST", "/orders/7?a", body), status("POST", "/orders/8", body)] == [
+        200,
+        200,
+        seen,
+    ]
+    assert bodies == [body] * executed
+    assert names(recording) == ["HEAD / #1", "POST /orders/* #1", "POST /orders/* #2"]
+
+
+@pytest.mark.parametrize(
+    ("path", "name"),
+    [
+        ("/v1/users/42/oauth2?id=3", "/v1/users/*/oauth2"),
+        ("/orders/0b9c7d1e-63a1-4c0f-9d1b-5f2a8e7c6b4d/feed", "/orders/*/feed"),
+        ("/carts/cart-17/01HZX3K9QJ8M2N4P6R8T0V2W4Y", "/carts/*/*"),
+        ("/a;\x1b#", "/a%3B%1B%23"),
+    ],
+)
+def test_ids_in_paths_are_masked(path, name):
+    assert operation_of(b"GET", path.encode()).name == f"GET {name}"
+
+
+def test_a_hang_lasts_until_the_run_ends(relay):
+    recording = inject(relay, "GET /: hang")
+    with connection(relay) as (app, upstream):
+        app.sendall(b"GET / HTTP/1.1\r\n\r\n")
+        assert wait_until(lambda: recording.calls, PATIENCE_S)
+        relay.stop(recording)
+        assert is_reset(app)
+        assert upstream.recv(1) == b""
+
+
+def test_an_app_that_gives_up_on_a_hang_closes_the_upstream(relay):
+    inject(relay, "GET /: hang")
+    with connection(relay) as (app, upstream):
+        app.sendall(b"GET / HTTP/1.1\r\n\r\n")
+        app.close()
+        assert upstream.recv(1) == b""
+
+
+@pytest.mark.parametrize(
+    ("request_bytes", "reply", "reason"),
+    [
+        (b"\x16\x03\x01\x00\x05\x01....", b"\x16\x03\x03", "TLS"),
+        (b"\0\0\0\x08\x04\xd2\x16\x2f", b"S", "TLS"),
+        (b"GET / HTTP/1.1\r\nUpgrade: websocket\r\n\r\n", b"HTTP/1.1 101 OK\r\n\r\n\x81\x00", "upgrade"),
+        (b"GET / HTTP/1.1\r\n\r\n", b"nonsense\r\n\r\n", "parsed"),
+        (b"*2\r\n$9\r\nsubscribe\r\n$1\r\na\r\n", b"*0\r\n", "SUBSCRIBE"),
+    ],
+)
+def test_what_it_cannot_follow_passes_unchanged(relay, request_bytes, reply, reason):
+    with connection(relay) as (app, upstream):
+        for _ in range(2):
+            passes(app, upstream, request_bytes)
+            passes(upstream, app, reply)
+    assert reason in relay.opaque[Edge("app", "up")]
+
+
+# Other protocols
+
+
+def test_an_unknown_protocol_has_requests_and_replies(relay):
+    recording = inject(relay, "incr #2: lost reply")
+    with connection(relay) as (app, upstream):
+        passes(upstream, app, b"hello\n")
+        passes(app, upstream, b"incr a")
+        passes(app, upstream, b" 1\n")
+        passes(upstream, app, b"1\n")
+        passes(app, upstream, b"incr a 1\n")
+        upstream.sendall(b"2\n")
+        assert is_reset(app)
+    assert names(recording) == ["incr #1", "incr #2"]
+
+
+def command(*words):
+    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
+
+
+def test_a_redis_error_keeps_its_place_in_a_pipeline(relay):
+    recording = inject(relay, "INCR: error")
+    before = command(b"HELLO", b"3") + command(b"get", b"a")
+    with connection(relay) as (app, upstream):
+        app.sendall(before + command(b"INCR", b"a") + command(b"PING"))
+        assert receive(upstream, len(before)) == before
+        passes(upstream, app, b"%1\r\n+a\r\n*2\r\n:1\r\n$-1\r\n" + b">1\r\n+push\r\n" + b"$3\r\na\r\n\r\n")
+        assert app.recv(100).startswith(b"-LOADING")
+        assert upstream.recv(100) == command(b"PING")
+    assert names(recording) == ["GET #1", "INCR #1", "PING #1"]
+
+
+def test_a_redis_transaction_is_one_call(relay):
+    recording = inject(relay, "EXEC: lost reply")
+    with connection(relay) as (app, upstream):
+        passes(app, upstream, command(b"MULTI") + command(b"INCR", b"a") + command(b"EXEC"))
+        passes(upstream, app, b"+OK\r\n+QUEUED\r\n")
+        upstream.sendall(b"*1\r\n:1\r\n")
+        assert is_reset(app)
+    assert names(recording) == ["EXEC #1"]
+
+
+@pytest.mark.parametrize(("kind", "executed"), [("reset", 2), ("error", 2), ("lost reply", 3), ("hang", 2)])
+def test_grpc_faults_hit_one_call_of_a_channel(relay, kind, executed):
+    seen = []
+
+    def put(request, context):
+        seen.append(dict(context.invocation_metadata())["key"])
+        return request
+
+    handler = grpc.method_handlers_generic_handler("pkg.Db", {"Put": grpc.unary_unary_rpc_method_handler(put)})
+    recording = inject(relay, f"pkg.Db/Put #2: {kind}")
+    body = b"x" * 100_000
+    with ThreadPoolExecutor(1) as threads:
+        server = grpc.server(threads, [handler])
+        port = relayed(relay, server.add_insecure_port("127.0.0.1:0"))
+        server.start()
+        with grpc.insecure_channel(f"127.0.0.1:{port}", [("grpc.enable_http_proxy", 0)]) as channel:
+            call = channel.unary_unary("/pkg.Db/Put")
+            assert call(body, PATIENCE_S, [("key", "a")]) == body
+            second = call.future(body, PATIENCE_S, [("key", "b")])
+            if kind == "hang":
+                assert wait_until(lambda: len(recording.calls) == 2, PATIENCE_S)
+                assert second.cancel()
+            else:
+                assert second.code() == grpc.StatusCode.UNAVAILABLE
+            assert call(body, PATIENCE_S, [("key", "b")], wait_for_ready=True) == body
+        server.stop(None).wait()
+    assert seen == ["a", *["b"] * (executed - 1)]
+
+
+@pytest.mark.external
+def test_postgres_faults(relay, tmp_path):
+    psycopg = pytest.importorskip("psycopg")
+
+    def is_ready():
+        with suppress(psycopg.OperationalError), psycopg.connect(address) as db:
+            return db.execute("CREATE TABLE orders (fault text)")
+
+    with postgres_as(tmp_path) as port:
+        address = f"host=127.0.0.1 user=app dbname=postgres port={relayed(relay, port)}"
+        assert wait_until(is_ready, PATIENCE_S)
+        for fault in (
+            f"{call}: {kind}" for call in ("INSERT #2", "COMMIT") for kind in ("reset", "error", "lost reply")
+        ):
+            recording = inject(relay, fault)
+            with closing(psycopg.connect(address)) as db, pytest.raises(psycopg.OperationalError):  # noqa: PT012
+                for _ in range(2):
+                    db.execute("/* a */ insert INTO orders VALUES (%s)", [fault], prepare=True)
+                db.commit()
+            assert names(recording)[:3] == ["BEGIN #1", "INSERT #1", "INSERT #2"]
+            assert not recording.unreached
+        with psycopg.connect(address) as db:
+            assert db.execute("SELECT fault FROM orders").fetchall() == [("COMMIT: lost reply",)] * 2
