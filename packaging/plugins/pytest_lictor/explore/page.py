@@ -66,20 +66,28 @@ def _graph(search: Search, edges: Sequence[Edge]) -> Iterator[str]:
         places[name] = (1 + column * (box_width + _COLUMN_GAP), rows[column] * _ROW_HEIGHT + _ROW_HEIGHT // 2)
         rows[column] += 1
     width = len(rows) * (box_width + _COLUMN_GAP)
-    height = max(rows.values(), default=0) * _ROW_HEIGHT
+    height = max(rows.values(), default=0) * _ROW_HEIGHT + 4
     yield f'<svg role="img" aria-label="The calls between services" width="{width}" viewBox="0 0 {width} {height}">'
     for edge in edges:
         left, start = places[edge.caller]
-        right, end = places[edge.upstream]
-        left += box_width
-        middle = (left + right) // 2
-        curve = f"M{left} {start}C{middle} {start} {middle} {end} {right} {end}m-8 -5l8 5l-8 5"
+        curve = _arrow(left + box_width, start, *places[edge.upstream])
         yield f'<path class="{_edge_class(search, edge)}" d="{curve}"><title>{escape(str(edge))}</title></path>'
     for name, (x, y) in places.items():
         yield f'<rect x="{x}" y="{y - _BOX_HEIGHT // 2}" width="{box_width}" height="{_BOX_HEIGHT}" rx="6"/>'
         yield f'<text x="{x + box_width // 2}" y="{y}">{escape(name)}</text>'
     yield '</svg><p><b class="bad">Thick:</b> a fault here broke the test, alone or with others.'
     yield '<b class="good">Thin:</b> the test passed. <b class="dim">Dashed:</b> not explored.</p>'
+
+
+def _arrow(left: int, start: int, right: int, end: int) -> str:
+    """Return an SVG path. One that skips a column runs between the rows, so that it touches no other service."""
+    bend = _COLUMN_GAP // 2
+    path = f"M{left} {start}"
+    if right - left != _COLUMN_GAP:
+        lane = start + _ROW_HEIGHT // 2
+        path += f"C{left + bend} {start} {left + bend} {lane} {left + _COLUMN_GAP} {lane}H{right - _COLUMN_GAP}"
+        start = lane
+    return f"{path}C{right - bend} {start} {right - bend} {end} {right} {end}m-8 -5l8 5l-8 5"
 
 
 def _edge_class(search: Search, edge: Edge) -> str:
