@@ -79,6 +79,13 @@ def _imports_below(node: ast.AST) -> Iterator[str]:
                 yield from _imports_below(child)
 
 
+@pytest.fixture(scope="module")
+def parsed() -> None:
+    """Parse the source, which takes seconds. As a fixture, this counts for the tier of every test that needs it."""
+    for path in _sources(*PACKAGES):
+        _imports(path)
+
+
 def test_ruff_check() -> None:
     _run(_tool("ruff"), "check", "--no-cache", ".")
 
@@ -95,7 +102,7 @@ def test_import_rules_between_packages() -> None:
     _run(_tool("lint-imports"), "--no-cache")
 
 
-def test_pure_modules_import_no_io_clock_or_randomness() -> None:
+def test_pure_modules_import_no_io_clock_or_randomness(parsed: None) -> None:
     for path in _sources(*PURE):
         assert path.exists(), f"{path} is listed as pure and is gone"
         roots = {name.partition(".")[0] for name in _imports(path)}
@@ -104,14 +111,14 @@ def test_pure_modules_import_no_io_clock_or_randomness() -> None:
         assert not re.search(r"\buuid[14]\(", path.read_text()), f"{path.relative_to(ROOT)} makes a random id"
 
 
-def test_pysyncobj_is_imported_in_one_place() -> None:
+def test_pysyncobj_is_imported_in_one_place(parsed: None) -> None:
     """Only the adapter knows it: everything else must survive its replacement."""
     for path in _sources(*PACKAGES):
         if any(name.partition(".")[0] == "pysyncobj" for name in _imports(path)):
             assert path.parent in (ROOT / "raftstate/raft", ROOT / "raftstate/replica"), path.relative_to(ROOT)
 
 
-def test_production_does_not_import_tests() -> None:
+def test_production_does_not_import_tests(parsed: None) -> None:
     for path in _sources(*PACKAGES):
         assert "tests" not in {name.partition(".")[0] for name in _imports(path)}, path
 
@@ -148,7 +155,7 @@ def test_requests_to_other_systems_use_the_one_http_client() -> None:
         assert not opens_client.search(path.read_text()), f"{path.relative_to(ROOT)}: use proxy.http_client"
 
 
-def test_nothing_unpickles() -> None:
+def test_nothing_unpickles(parsed: None) -> None:
     """A pickle runs what its writer likes; nothing that came over the wire or from disk may be one."""
     for path in _sources(*PACKAGES):
         roots = {name.partition(".")[0] for name in _imports(path)}
