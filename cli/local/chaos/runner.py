@@ -174,7 +174,7 @@ class Faults:
         skew_s = self.rng.choice(SKEWS_S) if kind == "skew" else 0.0
         actions: dict[str, NodeAction] = {
             "pause": self.cluster.pause,
-            "stall": lambda node: self.cluster.api(node, 10.0).put("/v1/operator/debug/stall", {"Seconds": STALL_S}),
+            "stall": lambda node: self.cluster.api(node, 10.0).operator.stall(STALL_S),
             "disk-full": self.disks.fill,
             "skew": lambda node: self._restart(node, skew_s),
         }

@@ -49,3 +49,7 @@ class Operator(Subject):
     def partition(self, peers: Sequence[str], *, one_way: bool) -> None:
         """Cut the agent off from some nodes, to test a local cluster."""
         self._sender.put("/v1/operator/debug/partition", {"Peers": list(peers), "OneWay": one_way})
+
+    def stall(self, seconds: float) -> None:
+        """Hold the agent's event loop, to test a local cluster."""
+        self._sender.put("/v1/operator/debug/stall", {"Seconds": seconds})
