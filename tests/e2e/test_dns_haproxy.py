@@ -29,7 +29,7 @@ defaults
     option redispatch 1
 resolvers lictor
     nameserver agent 127.0.0.1:{dns}
-    accepted_payload_size 4096
+    accepted_payload_size 8192
     timeout resolve 100ms
     timeout retry 200ms
     hold valid 100ms

@@ -15,10 +15,10 @@ from hypothesis import strategies as st
 from multidict import CIMultiDict, MultiDict
 
 from node.api.dns.answers import Zone
-from node.api.dns.edns import UDP_PLAIN_MAX
+from node.api.dns.edns import REQUEST_MAX, UDP_PLAIN_MAX
 from node.api.dns.instances import Instances, target_of
 from node.api.dns.response_cache import ResponseCache
-from node.api.dns.server import REQUEST_MAX, DnsServer
+from node.api.dns.server import DnsServer
 from node.api.envoy import messages, types
 from node.api.envoy.server import XdsServer
 from node.api.envoy.session import Session

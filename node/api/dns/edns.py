@@ -11,8 +11,11 @@ import struct
 from dnslib import QTYPE, RCODE, DNSRecord
 
 UDP_PLAIN_MAX = 512
-UDP_BYTES_MAX = 4096
-"""The maximum datagram size for a client without EDNS, and the upper limit for any client."""
+"""The maximum datagram size for a client without EDNS."""
+UDP_BYTES_MAX = 65535 - 68
+"""The upper limit for any client, as in Consul: an IP packet without its largest header and that of UDP."""
+REQUEST_MAX = 4096
+"""The largest request that the server reads, which its replies advertise."""
 BADVERS = 16
 CLIENT_SUBNET = 8
 """The EDNS option code."""
@@ -76,4 +79,4 @@ class Edns:
             scope = bits if self.depends_on_client else 0
             options = _OPTION.pack(CLIENT_SUBNET, 4 + len(address), family, bits, scope) + address
         ttl = (rcode >> 4) << 24 | self._flags
-        return b"\0" + struct.pack("!HHIH", QTYPE.OPT, UDP_BYTES_MAX, ttl, len(options)) + options
+        return b"\0" + struct.pack("!HHIH", QTYPE.OPT, REQUEST_MAX, ttl, len(options)) + options

@@ -14,6 +14,8 @@ from raftstate.metrics import Counter
 
 BYTES_MAX = 16 * 1024 * 1024
 """The approximate size limit; the cache is cleared when it is exceeded."""
+REPLY_BYTES_MAX = 4096
+"""Larger replies are not cached: they take long to reshuffle, and a hit does not wait for its client's turn."""
 ENTRY_OVERHEAD_BYTES = 1_000
 """The approximate overhead per entry, in addition to the request and its reply."""
 
@@ -81,7 +83,7 @@ class ResponseCache:
 
     def store(self, message: bytes, reply: bytes, entry: PendingEntry, counter: Counter) -> None:
         """Cache a reply, if it is cacheable."""
-        if not entry.dependencies or always_stale in entry.dependencies:
+        if not entry.dependencies or always_stale in entry.dependencies or len(reply) > REPLY_BYTES_MAX:
             return
         if self._bytes > BYTES_MAX:
             self._entries.clear()

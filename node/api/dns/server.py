@@ -16,6 +16,7 @@ from dnslib import QTYPE, RCODE, DNSError, DNSHeader, DNSRecord
 from node.agent.agent import LocalAgent
 from node.api.dns.answers import Zone
 from node.api.dns.directory import CLIENT_AUTHORIZER, ViewDirectory
+from node.api.dns.edns import REQUEST_MAX
 from node.api.dns.message import Reply
 from node.api.dns.recursion import Recursors
 from node.api.dns.response_cache import ResponseCache, begin_entry
@@ -42,7 +43,6 @@ log = logging.getLogger("lictor.dns")
 UDP_INFLIGHT_MAX = 1024
 TCP_CONNECTIONS_MAX = 256
 TCP_IDLE_S = 10.0
-REQUEST_MAX = 4096
 
 _QUERIES = counter("lictor_dns_queries_total", "DNS queries answered.", "type", "status")
 

@@ -55,3 +55,12 @@ def test_an_unsupported_edns_version_is_answered_with_the_supported_one() -> Non
     twice = asked()
     twice.add_ar(EDNS0())
     assert Reply(twice, udp=True).edns.rcode == RCODE.FORMERR
+
+
+def test_the_largest_reply_fits_into_a_datagram() -> None:
+    request = DNSRecord.question("web.service.consul")
+    request.add_ar(EDNS0(udp_len=65535))
+    reply = Reply(request, udp=True)
+    while reply.answer(1, bytes(4), 0):
+        pass
+    assert 65_000 < len(reply.pack()) <= 65_507

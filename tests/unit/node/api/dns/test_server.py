@@ -236,6 +236,24 @@ async def test_large_responses_are_truncated_on_udp_and_complete_on_tcp(tmp_path
         assert len(cut.rr) < len(large.rr) < 60
 
 
+async def test_a_datagram_is_as_large_as_the_client_accepts(tmp_path: Path) -> None:
+    async with resolving(tmp_path) as (node, dns):
+        for number in range(100):
+            body = {
+                "Node": f"host-{number}",
+                "Address": f"10.1.0.{number}",
+                "Service": {"Service": "big", "Port": 80},
+            }
+            await node.put("/v1/catalog/register", body)
+        await settle(node, dns, "big.service.consul", 100)
+        for size, is_whole in ((4096, False), (8192, True), (65535, True)):  # Consul's HAProxy guide has 8,192
+            reply = await ask(dns, "_big._tcp.service.consul", "SRV", edns=size)
+            assert (len(reply.rr) == 100, not reply.header.tc) == (is_whole, is_whole)
+            request = DNSRecord.question("_big._tcp.service.consul", "SRV")
+            request.add_ar(EDNS0(udp_len=size))
+            assert (dns._response_cache.find(bytes(request.pack())) is None) == is_whole, "large replies take turns"
+
+
 async def test_junk_is_answered_or_dropped(tmp_path: Path) -> None:
     async with resolving(tmp_path) as (_, dns):
         assert await dns.respond(b"", udp=True) is None
