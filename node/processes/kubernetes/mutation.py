@@ -54,8 +54,8 @@ def mutate(pod: Json, injection: Injection, secret: str) -> tuple[list[Json], li
     annotations = Annotations(metadata.get("annotations") or {})
     containers: list[Json] = [*spec["containers"], *spec.setdefault("initContainers", [])]
     if any(container["name"] == SIDECAR_CONTAINER for container in containers):
-        _adopt_later_containers(containers, secret)
-        return _spec_patch(pod["spec"], spec), []
+        warnings = _adopt_later_containers(spec, containers, secret)
+        return _spec_patch(pod["spec"], spec), warnings
     is_requested = annotations.get("connect-inject", go_bool, None)
     if is_requested is False or not (is_requested or injection.by_default):
         return [], []
@@ -92,20 +92,27 @@ def _metadata_patch(metadata: Json, settings: PodSettings) -> list[Json]:
     ]
 
 
-def _adopt_later_containers(containers: Sequence[Json], secret: str) -> None:
-    """Adapt the containers that other webhooks have added since the injection, and keep their other changes."""
+def _adopt_later_containers(spec: Json, containers: Sequence[Json], secret: str) -> list[str]:
+    """Adapt the containers that other webhooks have added since the injection, and keep their other changes.
+
+    Return the warnings. Raises Invalid.
+    """
     own = [item for item in containers if item["name"] in (pods.INIT_CONTAINER, SIDECAR_CONTAINER)]
     others = [item for item in containers if item not in own]
     variables = [variable for item in own for variable in item.get("env", ()) if variable["name"] == pods.VARIABLE]
     try:
         settings = msgspec.json.decode(variables[0]["value"], type=PodSettings)
     except (LookupError, msgspec.DecodeError):
-        return  # the pod's author has written this sidecar
+        return []  # the pod's author has written this sidecar
+    _require_free_ports(others, (*pods.RESERVED_PORTS, settings.metrics_port))
+    apps = [item for item in spec["containers"] if item not in own]
+    _require_free_ports(apps, [upstream.port for upstream in settings.upstreams], protocols=("TCP",))
     _add_upstream_variables(others, settings.upstreams)
     if probes := dict(_redirect_probes(others, secret)):
         settings = msgspec.structs.replace(settings, probes=settings.probes | probes)
         for variable in variables:
             variable["value"] = _encode(settings)
+    return list(_user_problems(spec, others))
 
 
 def _exemption(spec: Json) -> str:
@@ -134,14 +141,24 @@ def _metrics_port(annotations: Annotations, settings: PodSettings, containers: S
 def _require_injectable(spec: Json, containers: Sequence[Json]) -> None:
     if spec.get("hostNetwork"):
         raise Invalid("it uses hostNetwork, so its redirection rules would apply to the whole node")
+    if problem := next(_user_problems(spec, containers), ""):
+        raise Invalid(problem)
+    _require_free_ports(containers, pods.RESERVED_PORTS)
+
+
+def _user_problems(spec: Json, containers: Sequence[Json]) -> Iterator[str]:
     for container in containers:
         context = {**spec.get("securityContext", {}), **container.get("securityContext", {})}
         if context.get("runAsUser") == pods.SIDECAR_UID:
-            raise Invalid(
-                f"{container['name']} runs as the sidecar's user, {pods.SIDECAR_UID}, so it would bypass the mesh"
-            )
+            yield f"{container['name']} runs as the sidecar's user, {pods.SIDECAR_UID}, so it would bypass the mesh"
+
+
+def _require_free_ports(
+    containers: Sequence[Json], needed: Sequence[int], protocols: Sequence[str] = ("TCP", "UDP", "SCTP")
+) -> None:
+    for container in containers:
         for port in container.get("ports", ()):
-            if port["containerPort"] in pods.RESERVED_PORTS:
+            if port["containerPort"] in needed and port.get("protocol", "TCP") in protocols:
                 raise Invalid(f"{container['name']} uses port {port['containerPort']}, which the sidecar needs")
 
 

@@ -15,7 +15,7 @@ from node.processes.kubernetes.annotations import PREFIX
 from node.processes.kubernetes.injector import admit
 from node.processes.kubernetes.mutation import Injection
 from node.processes.kubernetes.objects import Pod
-from node.processes.kubernetes.pod_settings import AppProbe, PodSettings, Upstream
+from node.processes.kubernetes.pod_settings import RESERVED_PORTS, SIDECAR_UID, AppProbe, PodSettings, Upstream
 from node.processes.kubernetes.pod_status import injection_failure, unready_reason
 from node.processes.kubernetes.probes import probe_app
 from node.processes.kubernetes.redirection import rules_for
@@ -129,6 +129,23 @@ def test_a_container_from_a_later_webhook_is_adapted_too() -> None:
     assert [len(container["env"]) for container in twice["spec"]["containers"]] == [2, 2]
     assert twice["spec"]["initContainers"][1]["image"] == "mirror/image"
     assert "patch" not in review(twice)
+
+
+@pytest.mark.parametrize("port", [*RESERVED_PORTS, 9999, 1234])
+def test_a_later_container_cannot_use_the_sidecars_ports(port: int) -> None:
+    annotations = {"connect-service-upstreams": "db:1234", "enable-metrics": "true", "prometheus-scrape-port": "9999"}
+    once, _ = injected(pod(annotations))
+    assert review(once)["allowed"]
+    once["spec"]["containers"].append({"name": "late", "ports": [{"containerPort": port}]})
+    assert f"late uses port {port}, which the sidecar needs" in review(once)["status"]["message"]
+
+
+def test_a_later_container_with_the_sidecars_user_causes_a_warning() -> None:
+    once, _ = injected(pod())
+    once["spec"]["containers"].append({"name": "late", "securityContext": {"runAsUser": SIDECAR_UID}})
+    response = review(once)
+    assert response["allowed"]
+    assert "late runs as the sidecar's user" in response["warnings"][0]
 
 
 def test_a_namespaces_label_spares_pods_that_opt_out_or_cannot_have_a_sidecar() -> None:
