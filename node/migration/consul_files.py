@@ -19,6 +19,8 @@ from node.config.input.consul_json import convert
 DURATIONS = ("TTL", "Interval", "Timeout", "DeregisterCriticalServiceAfter")
 _VERBATIM = ("Meta", "Config", "Header", "Weights", "TaggedAddresses")
 _DERIVED = ("CreateIndex", "ModifyIndex", "LocallyRegisteredAsSidecar", "ProxyHTTP", "ProxyGRPC", "ParsedFromCheck")
+_FROM_ENTRIES = ("AccessLogs", "EnvoyExtensions", "MutualTLSMode")
+"""The fields of ``Proxy`` that Consul's agents copy from configuration entries, and that Lictor reads only there."""
 
 
 @dataclass
@@ -70,6 +72,13 @@ def service_definition(service: Mapping[str, Any]) -> ServiceDefinition:
     if problem := definition.problem():
         raise ValueError(problem)
     return definition
+
+
+def as_registered(row: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a service of Consul's catalog without what its agent has added to the registration."""
+    proxy = {key: value for key, value in (row.get("Proxy") or {}).items() if key not in _FROM_ENTRIES}
+    proxy["Upstreams"] = [item for item in proxy.get("Upstreams") or () if not item.get("CentrallyConfigured")]
+    return {**row, "Proxy": proxy, "Meta": None}  # Meta has reserved keys
 
 
 def _add_service(saved: SavedRegistrations, file: Any) -> None:

@@ -16,7 +16,7 @@ from node.api.desired_state.plan import DELETE
 from node.backend.protocol.migration_rpcs import MigrationStatus
 from node.migration.clusters import Consul, Lictor
 from node.migration.connection_limit import limit_warnings
-from node.migration.consul_files import service_definition
+from node.migration.consul_files import as_registered, service_definition
 from node.migration.handover import programs_on_servers
 from node.migration.importing.importer import Importer
 from node.migration.importing.read import read_settings, read_unsupported
@@ -169,7 +169,7 @@ def _service_problem(service: Any, *, has_agent: bool) -> str:
     if not has_agent:
         return f"it is a proxy without an agent: {_AT_ONCE}" if kind else ""
     try:
-        service_definition(service | {"Meta": None})  # Consul itself adds reserved keys
+        service_definition(as_registered(service))
     except ValueError as error:
         return str(error)
     return ""

@@ -73,6 +73,9 @@ def test_copies_are_merged_in_the_same_order(files: list[str], config_format: st
         ("connect proxy -sidecar-for web", {"CONSUL_HTTP_TOKEN": "variable"}, "variable"),
         ("connect envoy --sidecar-for=web -token flag", {"CONSUL_HTTP_TOKEN": "variable"}, "flag"),
         ("connect envoy -token-file token -sidecar-for web -- -l debug", {}, "file"),
+        ("connect envoy -sidecar-for web -token flag -token-file token", {}, "file"),
+        ("connect envoy -sidecar-for web -token flag", {"CONSUL_HTTP_TOKEN_FILE": "token"}, "flag"),
+        ("connect envoy -sidecar-for web", {"CONSUL_HTTP_TOKEN_FILE": "token", "CONSUL_HTTP_TOKEN": "a"}, "file"),
         ("connect envoy", {"CONNECT_SIDECAR_FOR": "web"}, ""),
     ],
 )

@@ -108,12 +108,19 @@ def sidecars_among(programs: Sequence[Program]) -> Iterator[Sidecar]:
 
 def _token_of(program: Program) -> str:
     """Return a proxy's token, with Consul's precedence."""
-    if token := _flag(program, "token"):
-        return token
-    if file := _flag(program, "token-file") or program.environment.get("CONSUL_HTTP_TOKEN_FILE", ""):
-        with program.user.acting():
-            return read_text(str(program.directory / file)).strip()
-    return program.environment.get("CONSUL_HTTP_TOKEN", "")
+    return (
+        _token_in(program, _flag(program, "token-file"))
+        or _flag(program, "token")
+        or _token_in(program, program.environment.get("CONSUL_HTTP_TOKEN_FILE", ""))
+        or program.environment.get("CONSUL_HTTP_TOKEN", "")
+    )
+
+
+def _token_in(program: Program, file: str) -> str:
+    if not file:
+        return ""
+    with program.user.acting():
+        return read_text(str(program.directory / file)).strip()
 
 
 def _flag(program: Program, name: str) -> str:
