@@ -14,10 +14,10 @@ from urllib.parse import urlsplit
 import msgspec
 from msgspec.structs import fields, replace
 
-from node.config.input.consul_json import is_neutral
 from node.errors import BadRequest
 from raftstate.model.values.durations import format_duration, parse_duration_s
 from raftstate.model.values.input_warnings import warn
+from raftstate.model.values.neutral import is_neutral
 
 VAULT = "vault"
 BUILT_IN = "consul"

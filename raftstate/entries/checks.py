@@ -20,7 +20,7 @@ from raftstate.entries.kinds.api_gateway import API_GATEWAY, with_certificate_ki
 from raftstate.entries.kinds.definition import Kind
 from raftstate.entries.kinds.service_intentions import SERVICE_INTENTIONS, legacy_meta
 from raftstate.entries.schema import BadEntry, Problems, convert_entry, type_info_of
-from raftstate.entries.spelling import normalize_keys
+from raftstate.entries.spelling import normalize_keys, without_ignorable
 from raftstate.entries.validation import input_problems_of, problems_of
 from raftstate.model.rows.intention import MODE_KEY, MODES, HTTPMatch, Permission
 
@@ -53,8 +53,9 @@ def check_new_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str,
     """Like `check_entry`, for user input: coerce values, compile expressions, and reject unsupported settings."""
     if advice := KINDS[kind].reserved_names.get(name):
         raise BadEntry(kind, name, "Name", advice)
+    schema = type_info_of(KINDS[kind].schema)
     submitted = with_normalized_certificates(
-        kind, normalized_entry(entry, type_info_of(KINDS[kind].schema), kind, name)
+        kind, normalized_entry(without_ignorable(entry, schema), schema, kind, name)
     )
     submitted = with_certificate_kinds(submitted) if kind == API_GATEWAY.name else submitted
     _raise_first(kind, name, private_key_problems(kind, submitted))  # first, because other errors quote the value

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from functools import cache
+from functools import cache, reduce
 from typing import Any
 
 from msgspec import inspect
 
 from raftstate.entries.schema import BadEntry
+from raftstate.model.values.neutral import can_ignore
 
 Unknown = dict[str, list[str]]
 """The paths of unknown fields, keyed by the comma-separated names of the fields that are valid there."""
@@ -34,6 +35,27 @@ def normalize_keys(entry: Mapping[str, Any], schema: inspect.Type, kind: str, na
         (first, text), *rest = texts
         raise BadEntry(kind, name, first, "; ".join((text, *map(": ".join, rest))))
     return normalized
+
+
+def without_ignorable(value: Any, schema: inspect.Type) -> Any:
+    """Return a user's entry without the unknown fields that have zero values; see `can_ignore`."""
+    if isinstance(schema, inspect.UnionType):
+        return reduce(without_ignorable, schema.types, value)
+    if isinstance(schema, inspect.VarTupleType) and isinstance(value, list):
+        return [without_ignorable(item, schema.item_type) for item in value]
+    if isinstance(schema, inspect.DictType) and isinstance(value, Mapping):
+        return {key: without_ignorable(item, schema.value_type) for key, item in value.items()}
+    if not (isinstance(schema, inspect.StructType) and isinstance(value, Mapping)):
+        return value
+    known = _fields_of(schema.cls)
+    kept = {}
+    for key, item in value.items():
+        folded = str(key).replace("_", "").lower()
+        if folded in known:
+            kept[key] = without_ignorable(item, known[folded].type)
+        elif not can_ignore(folded, item, known):
+            kept[key] = item
+    return kept
 
 
 def _copy_if_normalized(value: Any, layout: Any) -> Any:

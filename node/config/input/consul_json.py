@@ -5,9 +5,10 @@ The same rules apply to every request body and definition file:
 - Keys may be written in any case and in snake_case (``enabletagoverride``, ``tagged_addresses``); ``null`` means "not
   set". Keys of user-owned maps (``Meta``, ``Config``) are left as they are.
 - Unknown fields are rejected, each by name; so is a key with two different values.
+- A Consul field that Lictor does not implement is rejected with an alternative (`UNSUPPORTED_FIELDS`).
+- Both kinds of field are accepted with a neutral value, because clients compiled from Consul's types send those.
+  A misspelling of a known field is always rejected.
 - Whitespace around a name and brackets around an address are ignored: see `raftstate.model.values.clean`.
-- A Consul field that Lictor does not implement is rejected, with an alternative (`UNSUPPORTED_FIELDS`). Its neutral
-  values are accepted, because clients compiled from Consul's types always send them.
 - A value must have the type that Consul's decoder requires: ``"Port": "80"`` is rejected.
 
 Most clients spell every key as Consul does. A fast path detects such input and converts it directly, without case
@@ -39,6 +40,7 @@ from raftstate.model.values.clean import (
 )
 from raftstate.model.values.durations import input_duration_s
 from raftstate.model.values.input_warnings import warn_if_lenient
+from raftstate.model.values.neutral import can_ignore, is_neutral
 from raftstate.model.values.suggestions import most_similar
 
 DURATION = "duration in seconds"
@@ -174,15 +176,6 @@ def _is_struct(hint: Any) -> bool:
     return isinstance(hint, type) and issubclass(hint, msgspec.Struct)
 
 
-def is_neutral(value: Any) -> bool:
-    """Whether a value has no effect: absent, empty, false, zero, ``default``, or made of such values."""
-    if isinstance(value, dict):
-        return all(map(is_neutral, value.values()))
-    if isinstance(value, list | tuple):
-        return not value
-    return not value or value in ("default", "0s")
-
-
 def _fold(key: str) -> str:
     return key.replace("_", "").replace("-", "").lower()
 
@@ -310,9 +303,10 @@ def _conform_at(at: str, value: Any, hint: Any, depth: int, problems: list[str])
 
 
 def _field_problem(key: str, value: Any, fields: dict[str, tuple[str, Any, bool]]) -> str:
-    """Return why a field that is not in ``fields`` is rejected; empty for an unimplemented Consul field with a
-    neutral value."""
+    """Return why a field that is not in ``fields`` is rejected; empty if it can be ignored."""
     name, alternative = _UNSUPPORTED.get(_fold(key), ("", ""))
+    if not name and can_ignore(_fold(key), value, fields):
+        return ""
     if not name:
         closest = most_similar(_fold(key[:80]), fields)
         return f"unknown field {key[:80]!r}" + (f" (did you mean {fields[closest][0]!r}?)" if closest else "")

@@ -184,6 +184,7 @@ async def self_(ctx: Context, request: web.Request) -> web.StreamResponse:
             "NodeName": options.node,
             "ServerMode": options.is_server,
             "ConnectEnabled": True,
+            "EnableDebug": False,
             "DefaultIntentionPolicy": "allow" if options.default_allow else "deny",
             "LictorVersion": ctx.options.lictor_version,
             "HTTPPort": options.http_port,

@@ -17,12 +17,12 @@ from node.api.http.writes.writing import body_as, request_id, write
 from node.backend.protocol import ca_rpcs
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import RotateRoot
-from node.config.input.consul_json import is_neutral
 from node.config.settings import LEAF_TTL_S_MAX, LEAF_TTL_S_MIN
 from node.config.vault_settings import BUILT_IN, VAULT, fold, parse_vault
 from raftstate.model.rows.certificates import CAConfig, CARoot, CARoots
 from raftstate.model.values.durations import parse_duration_s
 from raftstate.model.values.input_warnings import warn
+from raftstate.model.values.neutral import is_neutral
 from raftstate.model.values.times import expiry_date
 from raftstate.model.wire import Wire, from_fields_of
 from raftstate.state import commands

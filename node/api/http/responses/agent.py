@@ -82,6 +82,8 @@ class AgentDebugConfig(TypedDict):
     NodeName: str
     ServerMode: bool
     ConnectEnabled: bool
+    EnableDebug: bool
+    """Always false: there are no Go profiles for ``consul debug`` to capture."""
     DefaultIntentionPolicy: str
     LictorVersion: str
     HTTPPort: int

@@ -290,6 +290,7 @@ async def test_the_agent_reports_the_fields_that_nomad_needs(tmp_path: Path) -> 
         found = await node.get("/v1/agent/self")
         dns = ["tcp://127.0.0.1:8600", "udp://127.0.0.1:8600", "tcp://[::1]:8600", "udp://[::1]:8600"]
         assert found["DebugConfig"]["DNSAddrs"] == dns
+        assert found["DebugConfig"]["EnableDebug"] is False, "consul debug requires the key"
         assert (found["DebugConfig"]["GRPCTLSPort"], found["Member"]["Tags"]["segment"]) == (-1, "")
 
 
