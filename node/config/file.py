@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ipaddress
 import re
-import tomllib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from types import MappingProxyType
@@ -28,6 +27,7 @@ from node.config.settings import (
     is_loopback,
     name_problem,
 )
+from node.config.toml_text import BadToml, parse_toml
 from node.config.trusted_network import ADVICE
 from node.config.workloads import Workloads, read_workloads
 from node.errors import ConfigErrors
@@ -69,8 +69,8 @@ def parse_config(text: str, path: Path, renamed: Mapping[str, str] = EMPTY) -> C
 def parse_tables(text: str, path: Path) -> dict[str, Any]:
     """Return a file's tables, without validating them. Raises ConfigErrors."""
     try:
-        document = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
+        document = parse_toml(text)
+    except BadToml as error:
         raise ConfigErrors(str(path), [f"not valid TOML: {error}"]) from None
     if not document:
         raise ConfigErrors(str(path), ["is empty: copy the sample cluster.toml"])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tomllib
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, Literal, get_origin
@@ -10,6 +9,7 @@ from typing import Any, Literal, get_origin
 from node.config.declarations import SETTINGS, SHARED, full_key
 from node.config.file import EMPTY, config_text, load_tables, node_sections, parse_config, parse_tables
 from node.config.resolve import Configuration, Rank, Source, flattened, resolve
+from node.config.toml_text import BadToml, parse_toml
 from node.errors import BadRequest
 from node.host.directory import Author, HostDirectory
 
@@ -55,8 +55,8 @@ def parse_value(key: str, text: str) -> Any:
     """Parse a value as TOML. A string needs no quotes, and a list of one string no brackets."""
     kind = get_origin(SETTINGS[key].type) or SETTINGS[key].type
     try:
-        value = tomllib.loads(f"value = {text}")["value"]
-    except (ValueError, RecursionError):
+        value = parse_toml(f"value = {text}")["value"]
+    except BadToml:
         value = text
     if kind is tuple and isinstance(value, str):
         return [value]

@@ -1,4 +1,4 @@
-"""Serializes the tables of a ``cluster.toml``."""
+"""Parses and serializes the tables of a ``cluster.toml``."""
 
 from __future__ import annotations
 
@@ -8,7 +8,28 @@ import tomllib
 from collections.abc import Mapping
 from typing import Any
 
+from node.config.input.bounds import TOO_DEEP, TOO_LARGE, bounds_problem
+
 _BARE = re.compile("[A-Za-z0-9_-]+")
+
+
+class BadToml(ValueError):
+    """The text is not TOML, or exceeds the limits of `node.config.input.bounds`."""
+
+
+def parse_toml(text: str) -> dict[str, Any]:
+    """Return the tables of a text. Raises :class:`BadToml`."""
+    try:
+        tables = tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        raise BadToml(str(error)) from None
+    except RecursionError:
+        raise BadToml(TOO_DEEP) from None
+    except ValueError:  # Python limits the digits of an integer
+        raise BadToml(TOO_LARGE) from None
+    if problem := bounds_problem(tables):
+        raise BadToml(problem)
+    return tables
 
 
 def toml_of(tables: Mapping[str, Mapping[str, Any]]) -> str:

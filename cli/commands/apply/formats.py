@@ -14,6 +14,7 @@ from typing import Any
 from cli.errors import UsageError
 from cli.terminal.input.files import HCL, JSON, YAML, first_line, parse_text, read_text, source_name
 from node.api.desired_state.rows import SECTIONS
+from node.config.input.bounds import bounds_problem
 from proxy.logs.console import unicode_escaped
 from raftstate.user_errors import InvalidFile
 
@@ -68,9 +69,12 @@ def _yaml_documents(text: str, name: str) -> list[Any]:
     import yaml
 
     try:
-        return [document for document in yaml.load_all(text, _loader()) if document is not None]
+        documents = [document for document in yaml.load_all(text, _loader()) if document is not None]
     except (yaml.YAMLError, ValueError, RecursionError) as error:
         raise InvalidFile(name, f"is not YAML: {' '.join(str(error).split())}") from None
+    if problem := next(filter(None, map(bounds_problem, documents)), ""):
+        raise InvalidFile(name, f"cannot be read: {problem}")
+    return documents
 
 
 @cache

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tomllib
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -11,6 +10,7 @@ from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.errors import CliError, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, print_json
+from node.config.toml_text import parse_toml
 
 DEFAULT_DIR = "tls"
 
@@ -152,7 +152,7 @@ def _default_datacenter(directory: Path) -> tuple[str, str]:
     """Return the datacenter and where it comes from. The file may be incomplete, so only this key is read."""
     for path in (directory.absolute().parent / "cluster.toml", Path("cluster.toml")):
         with suppress(OSError, ValueError, KeyError, AttributeError):
-            datacenter = tomllib.loads(path.read_text())["cluster"].get("datacenter", "dc1")
+            datacenter = parse_toml(path.read_text())["cluster"].get("datacenter", "dc1")
             if isinstance(datacenter, str):
                 return datacenter, str(path)
     return "dc1", "the default; use -dc for another"

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from node.config.input.bounds import bounds_problem
 from node.config.input.json_text import LAST_WINS
 from raftstate.acl.hcl import BadSyntax, parse_hcl
 from raftstate.model.values.input_warnings import warn_if_lenient
@@ -19,7 +20,10 @@ _PATH_CHARS_MAX = 200
 
 def hcl_to_dict(text: str) -> dict[str, Any]:
     """Parse HCL into an object. Raises :class:`BadSyntax` with the location of the error."""
-    return _object(parse_hcl(text), "")
+    value = _object(parse_hcl(text), "")
+    if problem := bounds_problem(value):
+        raise BadSyntax(problem)
+    return value
 
 
 def _object(entries: list[Any], parent: str) -> dict[str, Any]:

@@ -11,7 +11,6 @@ import hashlib
 import hmac
 import os
 import ssl
-import tomllib
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager
 from typing import NamedTuple
@@ -31,6 +30,7 @@ from node.backend.protocol.wire import (
 )
 from node.backend.rpc.client import ClientConnection, EarlyData
 from node.config.settings import SERVER
+from node.config.toml_text import BadToml, parse_toml
 from node.errors import NodeError, PkiError, Unreachable
 from node.security.join_port.port import Certificates
 from node.security.tls.certificates import create_csr, require_node
@@ -146,8 +146,8 @@ async def join(address: tuple[str, int], token: JoinToken, node: str, tls: TlsPr
 def _reject_commands(settings: str) -> None:
     """Reject settings from a server that would run commands or write files: only local files may set them."""
     try:
-        tables = tomllib.loads(settings)
-    except tomllib.TOMLDecodeError as error:
+        tables = parse_toml(settings)
+    except BadToml as error:
         raise NodeError(f"the server sent invalid settings: {error}") from None
     for name, key in (("federation", "retry_join"), ("join", "retry_join"), ("log", "file")):
         if isinstance(table := tables.get(name), dict) and key in table:

@@ -7,11 +7,13 @@ wins, as with the ``-meta`` flag.
 from __future__ import annotations
 
 import json
+import math
 import re
 from typing import Any
 
 import msgspec
 
+from node.config.input.bounds import DEPTH_MAX, TOO_DEEP, TOO_LARGE, bounds_problem
 from raftstate.model.values.input_warnings import warn, warn_if_lenient
 
 _CHARACTER_HINTS = {
@@ -30,6 +32,8 @@ _METADATA = re.compile(r"(?:^|\.)(?:node_?)?meta$", re.IGNORECASE)
 _SPACE, _BACKSLASH = b" \\"
 _EDGE_WHITESPACE = re.compile(rb'"(?: |\\[tnr])|(?: |\\[tnr])"')
 """Matches a string with leading or trailing whitespace, in compact JSON."""
+_SHAPES = bytes.maketrans(b"{123456789", b"[000000000")
+_LONG_NUMBER = b"0" * len(str(1 << 63))
 
 
 class BadText(ValueError):
@@ -38,6 +42,17 @@ class BadText(ValueError):
 
 def parse_json(text: str) -> Any:
     """Return the value of a JSON text. Raises :class:`BadText`."""
+    value = _parsed(text)
+    _require_bounds(value)
+    return value
+
+
+def _require_bounds(value: Any) -> None:
+    if problem := bounds_problem(value):
+        raise BadText(problem)
+
+
+def _parsed(text: str) -> Any:
     try:
         try:
             return json.loads(text, object_pairs_hook=_object, parse_constant=_reject_constant, parse_float=_number)
@@ -47,8 +62,12 @@ def parse_json(text: str) -> Any:
     except json.JSONDecodeError as error:
         at = _error_position(text, error)
         raise BadText(f"line {at.lineno}, column {at.colno}: {_cause(text, at)}") from None
+    except BadText:
+        raise
+    except ValueError:  # Python limits the digits of an integer
+        raise BadText(TOO_LARGE) from None
     except RecursionError:
-        raise BadText("it is nested too deeply") from None
+        raise BadText(TOO_DEEP) from None
 
 
 def decode_json(data: bytes) -> tuple[Any, bool]:
@@ -61,13 +80,21 @@ def decode_json(data: bytes) -> tuple[Any, bool]:
                 return None, False
         value = _decoded(data)
         compact = msgspec.json.encode(value)
+        if _may_exceed_bounds(compact):
+            _require_bounds(value)
         if compact != data and compact.replace(b" ", b"") != data.replace(b"\n", b"").replace(b" ", b""):
-            parse_json(data.decode())  # raises for a duplicate key; otherwise only the formatting differs
+            _parsed(data.decode())  # raises for a duplicate key; otherwise only the formatting differs
     except UnicodeDecodeError as error:
         raise BadText(f"byte 0x{error.object[error.start]:02X} is not UTF-8") from error
     except RecursionError:
-        raise BadText("it is nested too deeply") from None
+        raise BadText(TOO_DEEP) from None
     return value, (_SPACE in compact or _BACKSLASH in compact) and _EDGE_WHITESPACE.search(compact) is not None
+
+
+def _may_exceed_bounds(compact: bytes) -> bool:
+    """A quick test that spares most requests the walk through their values."""
+    shape = compact.translate(_SHAPES)
+    return shape.count(b"[") > DEPTH_MAX or _LONG_NUMBER in shape
 
 
 def _decoded(data: bytes) -> Any:
@@ -103,6 +130,8 @@ def _reject_constant(word: str) -> None:
 def _number(text: str) -> int | float:
     """Return a number; 80.0 counts as an integer, as in HCL and in Consul's files."""
     value = float(text)
+    if math.isinf(value):
+        raise BadText(TOO_LARGE)
     return int(value) if value.is_integer() and abs(value) < 1 << 53 else value
 
 
