@@ -52,6 +52,7 @@ from raftstate.state.commands import (
     Command,
     DeleteToken,
     DeregisterNode,
+    KVCas,
     KVSet,
     RecordHost,
     RegisterCheck,
@@ -266,6 +267,9 @@ class LeaderDuties:
         if not self._store.ca_roots.rows:
             await self.write(KVSet(HOLD_KEY, b"0"))
             await self.write(KVSet(new_defaults.KEY, " ".join(new_defaults.NEW_DEFAULTS).encode()))
+        elif (row := self._store.kv.rows.get(new_defaults.KEY)) and row.value == new_defaults.CREATED_BY_0_7:
+            names = b" ".join((new_defaults.CREATED_BY_0_7, new_defaults.DELETE_SERVICE_TOKENS.name.encode()))
+            await self.write(KVCas(new_defaults.KEY, names, row.modify_index))
 
     def _tick(self, now: float) -> None:
         monitored = self._monitored

@@ -82,6 +82,11 @@ WAIT_FOR_APP = NewDefault(
     "application is still starting",
     "docs/tasks/deploy.md",
 )
+DELETE_SERVICE_TOKENS = NewDefault(
+    "delete-service-tokens",
+    "on a server, lictor services remove keeps the token of a service's last instance, so it stays valid",
+    "docs/tasks/services.md",
+)
 NEW_DEFAULTS = {
     item.name: item
     for item in (
@@ -93,8 +98,15 @@ NEW_DEFAULTS = {
         CLUSTER_SETTINGS,
         KUBERNETES_SERVICE_ROUTING,
         WAIT_FOR_APP,
+        DELETE_SERVICE_TOKENS,
     )
 }
+CREATED_BY_0_7 = (
+    b"remote-caller-address proxy-from-environment gateway-limits agent-limits drain-on-leave cluster-settings "
+    b"kubernetes-service-routing"
+)
+"""The value of `KEY` in a cluster that 0.7.0 has created, until a choice sorts it. Such a cluster has always had
+`DELETE_SERVICE_TOKENS`, for which 0.7.0 has no name."""
 
 
 def choices(mesh: Mapping[str, Any] | None) -> Mapping[str, bool]:

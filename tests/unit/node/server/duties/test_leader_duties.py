@@ -17,7 +17,9 @@ from node.config.settings import Liveness
 from node.errors import NoLeader
 from node.server.duties import leader_duties, liveness
 from node.server.duties.leader_duties import SLOW_TICK_S, LeaderDuties
+from raftstate.model.rows import new_defaults
 from raftstate.model.rows.acl import Token
+from raftstate.model.rows.certificates import CARoot
 from raftstate.model.rows.kv import Session
 from raftstate.state import commands as c
 from raftstate.state.envelope import any_command
@@ -244,3 +246,15 @@ async def test_expired_tokens_are_deleted_only_by_their_owner_and_with_an_agreed
         assert await remaining() == ["0", "2"]
         server.is_secondary = False
         assert await remaining() == ["2"]
+
+
+@pytest.mark.parametrize("recorded", [new_defaults.CREATED_BY_0_7, b"agent-limits drain-on-leave", b""])
+@in_virtual_time
+async def test_only_a_cluster_created_by_0_7_keeps_deleting_service_tokens(recorded: bytes) -> None:
+    async with leader() as server:
+        await server.lead(is_leader=False)
+        server.log.do(c.AddCARoot(CARoot(id="r1", name="root", root_cert="pem"), b"sealed"))
+        server.log.do(c.KVSet(new_defaults.KEY, recorded))
+        await server.lead()
+        added = b" delete-service-tokens" if recorded == new_defaults.CREATED_BY_0_7 else b""
+        assert server.store.kv.rows[new_defaults.KEY].value == recorded + added

@@ -1,0 +1,34 @@
+"""``services remove`` deletes a service's token only in clusters that have that default."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from cli.commands.setup import services
+from node.host.host_tokens import MANAGEMENT, service_token, token_path
+
+
+@pytest.mark.parametrize("defaults", [None, ["drain-on-leave"], ["delete-service-tokens"]])
+def test_an_older_cluster_keeps_the_token(
+    defaults: list[str] | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for name in (MANAGEMENT, service_token("web")):
+        token_path(tmp_path, name).parent.mkdir(parents=True, exist_ok=True)
+        token_path(tmp_path, name).write_text("secret")
+    api = Mock()
+    api.copy_with.return_value = api
+    api.agent.services().fetch.return_value = {}
+    api.acl.own_token().fetch.return_value = {"AccessorID": "id"}
+    api.operator.new_defaults().find.return_value = defaults
+    monkeypatch.setattr(services, "_host", lambda _: (tmp_path, api))
+    monkeypatch.setattr(services, "node_name", lambda _: "server-1")
+
+    services._remove_unused_token(Mock(), tmp_path, "web", is_draining=False)
+
+    is_kept = defaults != ["delete-service-tokens"]
+    assert api.acl.tokens.delete.called != is_kept
+    assert token_path(tmp_path, service_token("web")).exists() == is_kept
+    assert ("lictor services disallow web -node server-1" in capsys.readouterr().err) == is_kept
