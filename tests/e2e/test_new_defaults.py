@@ -13,7 +13,7 @@ from node.waiting import wait_until
 from tests.support.cluster import make_config
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
-from tests.support.released import ROOT, V0_5, Agent, agents, released
+from tests.support.released import ROOT, V0_5, V0_7, Agent, agents, released
 
 pytestmark = pytest.mark.slow
 NAME = "remote-caller-address"
@@ -52,3 +52,17 @@ def test_only_a_new_cluster_starts_with_them(
             api.put("/v1/config", {"Kind": "mesh", "NewDefaults": {"caller": True}})
         with pytest.raises(Rejected, match="is not one of loopback, remote"):
             api.put("/v1/config", {"Kind": "service-defaults", "Name": "db", "CallerAddress": "far"})
+
+
+def test_a_cluster_created_by_0_7_keeps_deleting_service_tokens(tmp_path: Path) -> None:
+    config = make_config(tmp_path, 1, 0)
+    (port,) = free_ports(1)
+    config.path.write_text(config.path.read_text().replace("http_port = 0", f"http_port = {port}"))
+    api = Api(f"127.0.0.1:{port}", wait_s=PATIENCE_S)
+    with agents() as running:
+        running["server-1"] = Agent(released(V0_7), config.path, "server-1")
+        assert wait_until(lambda: api.is_reachable() and api.get("/v1/connect/ca/roots").json()["Roots"], PATIENCE_S)
+    with agents() as running:
+        running["server-1"] = Agent(ROOT, config.path, "server-1")
+        assert wait_until(api.is_reachable, PATIENCE_S)
+        assert wait_until(lambda: "delete-service-tokens" in api.operator.new_defaults().fetch(), PATIENCE_S)

@@ -248,7 +248,7 @@ async def test_expired_tokens_are_deleted_only_by_their_owner_and_with_an_agreed
         assert await remaining() == ["2"]
 
 
-@pytest.mark.parametrize("recorded", [new_defaults.CREATED_BY_0_7, b"agent-limits drain-on-leave", b""])
+@pytest.mark.parametrize("recorded", [new_defaults.CREATED_BY_0_7, b"agent-limits drain-on-leave"])
 @in_virtual_time
 async def test_only_a_cluster_created_by_0_7_keeps_deleting_service_tokens(recorded: bytes) -> None:
     async with leader() as server:
