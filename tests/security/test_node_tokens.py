@@ -19,6 +19,7 @@ from raftstate.model.rows.acl import MANAGEMENT_ID, Token
 from raftstate.state.commands import DeleteToken, UpsertToken
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
+from tests.support.rpc import eventually
 
 SECRET = "0123456789abcdef0123456789abcdef"
 
@@ -38,6 +39,7 @@ async def test_requests_need_a_token_with_the_required_permission(tmp_path: Path
     await node.start()
     try:
         assert node.member is not None
+        await eventually(lambda: bool(node.member.nodes.store.nodes.rows))
         base = f"http://127.0.0.1:{http}"
         async with aiohttp.ClientSession() as session:
 

@@ -27,6 +27,7 @@ from raftstate.storage.disk_aio import DiskAio, SyncDone
 from tests.support.promises import PATIENCE_S, Since
 from tests.support.raft_cluster import FAST, ReplicaCluster
 from tests.support.raft_machine import RegisterMachine, command
+from tests.support.rpc import eventually
 
 
 def registers(replica: Replica) -> dict[str, str]:
@@ -181,6 +182,7 @@ async def test_without_a_leader_a_started_server_shows_what_its_journal_knows_to
         leader = await cluster.leader()
         for number in range(20):
             await leader.apply(command(f"{number}", "k", str(number)))
+            await eventually(lambda: not leader._journal.dirty)  # the followers alone can commit a write
         for name in cluster.names:
             await cluster.crash(name)
         alone = await cluster.start(leader.id)

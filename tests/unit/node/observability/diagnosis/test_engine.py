@@ -33,7 +33,7 @@ def test_a_rule_passes_every_argument_that_its_code_needs() -> None:
     checked = 0
     for path in Path(rules.__file__).parents[1].rglob("*.py"):
         module = importlib.import_module(
-            ".".join(path.with_suffix("").parts[path.parts.index("diagnosis", -3) - 1 :])
+            ".".join(path.with_suffix("").parts[path.parts.index("diagnosis", -3) - 2 :])
         )
         for call in (node for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.Call)):
             match call.func:
