@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from cli.api.client import Api
-from cli.commands.demo.stage import wait_until
 from node.processes.sidecar.plan import SidecarPlan
 from node.processes.sidecar.ready_line import READY
 from node.processes.sidecar.run import Runner
 from node.processes.sidecar.upstreams import parse_upstreams
+from node.waiting import wait_until
 from tests.e2e.support_dev import LICTOR, dev_agent, running
 from tests.e2e.support_envoy import need_envoy
 from tests.support.ports import free_ports

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from cli.api.client import Api
 from cli.commands.demo.instructions import print_instructions
-from cli.commands.demo.stage import DemoRunner, app, is_listening, parse_calls
+from cli.commands.demo.stage import POLL_S, DemoRunner, app, is_listening, parse_calls
 from cli.errors import UsageError, UserFacingError
 from cli.local.cluster.layout import Layout
 from cli.local.cluster.ports import free_offset, free_ports
@@ -358,7 +358,7 @@ class Demo:
             write_durations.append(time.monotonic() - started)
 
         self._under_load(kill, "the leader's failure", in_flight_failures_max=0)
-        leader = wait_until(lambda: (name := supervisor.leader()) != old_leader and name, CHANGE_TIMEOUT_S)
+        leader = wait_until(lambda: (name := supervisor.leader()) != old_leader and name, CHANGE_TIMEOUT_S, POLL_S)
         runner.require(leader not in ("", old_leader), f"no new leader: {leader or 'none'} leads")
         elapsed = self._measure("leader killed: next write acknowledged after", write_durations[0])
         runner.confirm(f"{leader} is the new leader; a write sent when the kill command returned took {elapsed}.")
