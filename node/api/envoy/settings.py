@@ -29,14 +29,17 @@ DEFAULT_HTTP_EJECTION: EnvoyConfig = {
     "failure_percentage_threshold": 85,
     "failure_percentage_minimum_hosts": 1,
     "failure_percentage_request_volume": 10,
+    "enforcing_consecutive_gateway_failure": 100,
+    "consecutive_gateway_failure": 10,
     "interval": "3s",
     "base_ejection_time": "15s",
     "max_ejection_time": "60s",
 }
 """Ejects an instance that fails nearly all requests of an interval, if it had more than a few.
 
-Envoy cannot compare consecutive 5xx responses with those of other instances, so they would eject healthy ones after
-any short overload. After each ejection, a failing instance gets calls for one interval, so that must be short.
+After each ejection, a failing instance gets calls for one interval, so that must be short. A quiet caller never fills
+it, so a run of 502, 503 or 504 responses also ejects: that is how a sidecar responds if its application is dead.
+Other 5xx responses do not count for that, because Envoy cannot compare a run with those of other instances.
 """
 _LB_POLICIES = {"random": "RANDOM", "round_robin": "ROUND_ROBIN", "ring_hash": "RING_HASH", "maglev": "MAGLEV"}
 

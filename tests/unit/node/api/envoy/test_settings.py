@@ -88,6 +88,12 @@ def test_a_few_errors_eject_nobody_but_a_failing_instance_is_ejected_within_20_s
     assert 2 * interval_s < 20, "the first interval may have begun with successes"
 
 
+def test_a_dead_application_is_ejected_at_any_request_rate() -> None:
+    found = made(msgspec.structs.replace(web({}), protocol="http"))[types.CLUSTER][WAY]["outlier_detection"]
+    assert found["enforcing_consecutive_gateway_failure"] == 100
+    assert found["consecutive_gateway_failure"] == 10, "a few errors eject nobody"
+
+
 def test_ejections_reach_the_load_balancer_without_delay() -> None:
     assert made(web({}))[types.CLUSTER][WAY]["common_lb_config"]["update_merge_window"] == "0s"
 
