@@ -93,10 +93,9 @@ def paused_by_edit(canary: Canary, kind: str) -> Canary:
 
 
 def at_step(canary: Canary, step: int, reason: str) -> Canary:
-    """Return a rollout at the start of a step."""
-    progress = replace(
-        canary.progress, elapsed_s=0.0, total=Sample(), recent=(), bypassed=None, warm_up=msgspec.UNSET
-    )
+    """Return a rollout at the start of a step. A step that starts again, after a pause, gets no new warm-up."""
+    used = canary.progress.warm_up if step == canary.step else msgspec.UNSET
+    progress = replace(canary.progress, elapsed_s=0.0, total=Sample(), recent=(), bypassed=None, warm_up=used)
     return with_state(replace(canary, step=step, progress=progress), RUNNING, reason)
 
 

@@ -122,6 +122,24 @@ def test_slow_periods_add_up_within_a_step() -> None:
     assert canary.state == "rolled-back"
 
 
+@pytest.mark.parametrize("slow_s", [10, 30])
+def test_pauses_give_a_slow_canary_no_more_warm_up(slow_s: int) -> None:
+    canary = LONG
+    for _ in range(70 // slow_s + 1):
+        canary = after(after(canary, slow_s, SLOW), 2, IDLE, stable_instances=0)
+        assert canary.state in ("paused", "rolled-back")
+        canary = after(canary, 2, SLOW)
+    assert canary.state == "rolled-back"
+    assert "latency" in canary.reason
+
+
+def test_each_step_has_its_own_warm_up() -> None:
+    canary = after(RUNNING, 44, SLOW)
+    while canary.is_active and canary.step == 1:
+        canary = after(canary, 2, GOOD)
+    assert after(after(canary, 44, SLOW), 200, GOOD).state == "promoted"
+
+
 def test_the_warm_up_excuses_no_errors() -> None:
     assert "failed" in after(after(RUNNING, 14, SLOW), 6, Sample(GOOD.stable, outcomes(20, 10, 900))).reason
 
