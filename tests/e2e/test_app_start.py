@@ -46,6 +46,12 @@ async def test_a_starting_instance_makes_calls_but_gets_none(tmp_path: Path) -> 
             try:
                 await asyncio.wait_for(runner.configured.wait(), PATIENCE_S)
                 await mesh.problem(f"shop-2 on n1 gets no calls yet: .* listen on port {port}")
+                _, output = await mesh.lictor("why", "web", "shop")
+                assert (
+                    f"shop-2 on n1: it is held back: waiting for the application to listen on port {port}" in output
+                )
+                _, output = await mesh.lictor("why", "shop", "web")
+                assert "held back" not in output, "its own calls do not wait"
                 for caller in ("late", "web", "edge") * 10:
                     assert await mesh.get(via=caller) == 200
                 assert not runner.sidecar.report().mesh_connections

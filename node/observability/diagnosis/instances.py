@@ -10,6 +10,7 @@ from node.observability.traffic import older
 from raftstate.model.proxy.sidecar import ProbeResult, settings_of
 from raftstate.model.proxy.sidecar_facts import DownReason, SidecarFacts, facts_in
 from raftstate.model.rows.catalog import (
+    ALIAS_CHECK_SUFFIX,
     ALL_GATEWAYS,
     CRITICAL,
     KIND_MESH_GATEWAY,
@@ -55,6 +56,8 @@ class InstanceStatus(Wire, frozen=True):
     """The first critical check of the app, with its output."""
     failing_check_name: str = ""
     """The name of that check."""
+    alias_error: str = ""
+    """The output of its sidecar's critical alias check. If the instance is usable, its app has not listened yet."""
     maintenance_check: Check | None = None
     """The maintenance check, if the instance or its node is in maintenance mode."""
     clock_warning: str = ""
@@ -142,7 +145,7 @@ def instance_status(
     failing = next((check for check in critical if check.check_id != SERF_HEALTH), None)
     dialed = next((row.service.proxy.local_service_port for row in sidecars if row.service.proxy is not None), 0)
     sidecar_check = _failed_sidecar_check(sidecars)
-    token_check = _failed_token_check(sidecars)
+    token_check = _failed_check(sidecars, TOKEN_CHECK_SUFFIX)
     lacks_sidecar = needs_proxy and not external and not sidecars
     return InstanceStatus(
         service.id,
@@ -155,6 +158,7 @@ def instance_status(
         keeps_serving=_down_reason(token_check) is DownReason.STILL_SERVING,
         check_error=f"{failing.name!r}: {_output(failing)}" if failing else "",
         failing_check_name=failing.name if failing else "",
+        alias_error=_output(_failed_check(sidecars, ALIAS_CHECK_SUFFIX)),
         maintenance_check=next(iter(maintenance_checks), None),
         lacks_gateway=lacks_gateway,
         is_external=external,
@@ -199,9 +203,9 @@ def _output(check: Check | None) -> str:
     return " ".join(check.output.split())[:OUTPUT_CHARS] or f"check {check.name!r} is critical"
 
 
-def _failed_token_check(sidecars: Sequence[InstanceHealth]) -> Check | None:
+def _failed_check(sidecars: Sequence[InstanceHealth], suffix: str) -> Check | None:
     critical = (check for row in sidecars for check in row.checks if check.status == CRITICAL)
-    return next((check for check in critical if check.check_id.endswith(TOKEN_CHECK_SUFFIX)), None)
+    return next((check for check in critical if check.check_id.endswith(suffix)), None)
 
 
 def _facts_of(check: Check) -> SidecarFacts:

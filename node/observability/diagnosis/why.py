@@ -246,7 +246,10 @@ def _with_reports(diagnosis: Diagnosis, path: Path) -> Path:
     )
     return replace(
         path,
-        callers=tuple(replace(caller, clock_warning=clocks.get(caller.node, "")) for caller in path.callers),
+        callers=tuple(
+            replace(caller, clock_warning=clocks.get(caller.node, ""), alias_error="")  # its own calls do not wait
+            for caller in path.callers
+        ),
         callees=tuple(callees),
         has_upstream=path.has_upstream or is_redirected,
     )
@@ -356,6 +359,8 @@ def _problems_of(instance: InstanceStatus, reported_cause: str) -> Iterator[str]
     if instance.cluster and instance.check_error:
         yield f"it is failing health check {instance.check_error}"
     yield instance.check_error
+    if instance.alias_error:
+        yield f"it is held back: {instance.alias_error}"
     yield instance.jwt_error
     if (probe := instance.probe) is not None:
         is_callers_fault = probe.cause in ("no-descriptors", CALLER_HUNG)
