@@ -271,12 +271,16 @@ def _count_app_error(exchange: Exchange) -> None:
     grpc_status = exchange.grpc_status.decode("latin-1")
     outcome = str(status) if status >= 400 else f"gRPC status {status_name(grpc_status)}"
     message = f"{exchange.instance_name or 'the application'} responded with {outcome}"
-    if is_server_error(grpc_status) and grpc_status not in _GRPC_REJECTIONS:
+    is_error = status < 400 and is_server_error(grpc_status)
+    if is_error and grpc_status not in _GRPC_REJECTIONS:
         _add_failure(exchange, GRPC_ERROR, APP, message, 0)
         return
     http_status = status if status >= 400 else _GRPC_REJECTIONS.get(grpc_status, 400)
     reason, entry = on_client_error(exchange.service_name(""), exchange.received, http_status)
-    _add_failure(exchange, reason, APP, message, status, entry)
+    if is_error:
+        _add_failure(exchange, GRPC_ERROR, APP, message, 0, entry, endpoint_regressed=reason == APP_REGRESSION)
+    else:
+        _add_failure(exchange, reason, APP, message, status, entry)
 
 
 def _count_failure(exchange: Exchange) -> None:

@@ -30,8 +30,9 @@ HELP: Final = {
     "lictor_handshake_failures_total": "TLS handshakes between two services that failed, by cause. For inbound ones,"
     " the source label is empty if the peer's certificate was not verified.",
     "lictor_handshakes_total": "TLS handshakes that succeeded, by whether a session was resumed.",
-    "lictor_http_failures_total": "HTTP requests that got a local error, a 400, a 5xx or no response, by reason"
-    " code.",
+    "lictor_http_failures_total": "HTTP and gRPC requests that got a local error, no complete response, a 5xx"
+    " (server-error) or a gRPC server error (grpc-error), by reason code. Callers also count the application's 4xx"
+    " responses and gRPC client errors (app-client-error, or app-regression if such requests used to succeed).",
     "lictor_http_request_seconds": "Duration of HTTP requests.",
     "lictor_http_requests_total": "Finished HTTP requests, by method, status code and origin of the response.",
     DROPPED.name: DROPPED.help,

@@ -128,12 +128,13 @@ def streak_findings(evidence: Evidence) -> Iterator[Finding]:
                 rate=0.0,
                 outcome=_UNCERTAIN[streak.reason],
                 upstreams=upstreams_of(evidence, streak.destination),
-                **_described(streak),
+                **_described(evidence, streak),
             )
         elif _is_problem(evidence, streak):
             yield _problem(evidence, streak)
         elif streak.reason in _NOTED or (is_client_error and 2 * streak.count > streak.attempts):
-            yield codes.CLIENT_ERRORS(outcome=_NOTED.get(streak.reason, "are rejected"), **_described(streak))
+            outcome = _NOTED.get(streak.reason, "are rejected")
+            yield codes.CLIENT_ERRORS(outcome=outcome, **_described(evidence, streak))
 
 
 def _attributed_to_envoy(evidence: Evidence, streak: FailureStreak) -> FailureStreak:
@@ -196,7 +197,7 @@ def _is_problem(evidence: Evidence, streak: FailureStreak) -> bool:
     if streak.direction == OUTBOUND and streak.origin == local_reply.DENIED:
         return False  # the destination's sidecar reports the same requests
     if streak.reason in (SERVER_ERROR, GRPC_ERROR):
-        return streak.count >= ERRORS_MIN * streak.attempts
+        return bool(streak.is_unusual) or streak.count >= ERRORS_MIN * streak.attempts
     if streak.reason == APP_CLIENT_ERROR:  # these never succeeded, so blame the mesh only if there is evidence
         is_suspect = streak.status == 400 or evidence.routing.rewrites_requests(streak.listener, streak.destination)
         is_suspect = is_suspect or _may_be_authz_error(evidence, streak)
@@ -232,7 +233,20 @@ def _counts(pair: Pair, streak: FailureStreak, now: float) -> bool:
     return pair.last_error >= since and has_errors(pair, now)
 
 
-def _described(streak: FailureStreak) -> dict[str, Any]:
+def _is_share_known(evidence: Evidence, streak: FailureStreak) -> bool:
+    """Whether a streak's attempts are all of the calls.
+
+    They lack those of a proxy without that streak, and Envoy reports only a sample of its successes.
+    """
+    service = streak.destination if streak.direction == INBOUND else streak.source
+    if streak.reason in _UNCERTAIN or evidence.traffic.uses_envoy(service):
+        return False
+    proxies = evidence.traffic.proxies_of(service)
+    has_streak = (any(item.key == streak.key for item in proxy.observed.failures) for proxy in proxies)
+    return all(has_streak) if len(proxies) > 1 else bool(proxies)
+
+
+def _described(evidence: Evidence, streak: FailureStreak) -> dict[str, Any]:
     """Return the arguments that say which calls fail, and show their count, reason and a sample."""
     share = percent(streak.count / max(streak.attempts, 1)) if 100 * streak.count >= streak.attempts else "under 1 %"
     calls = f"calls from {streak.source} to {streak.destination or streak.listener}"
@@ -247,7 +261,7 @@ def _described(streak: FailureStreak) -> dict[str, Any]:
         "streak": streak,
         "source": streak.source if streak.destination else "",
         "service": streak.destination or streak.source,
-        "calls": calls if streak.reason in _UNCERTAIN else f"{share} of the {calls}",
+        "calls": f"{share} of the {calls}" if _is_share_known(evidence, streak) else calls,
         "evidence": f"{streak.count} in {streak.last - streak.since:.0f} s ({status}{streak.reason}), such as: "
         + streak.sample,
     }
@@ -269,7 +283,7 @@ def _problem(evidence: Evidence, streak: FailureStreak) -> Finding:
         needs=(object_id(*listener.gateway), *listener.needs) if listener else (),
         related=tuple(external_gateways(evidence, streak.destination)),
         upstreams=upstreams_of(evidence, streak.destination),
-        **_described(streak) | args,
+        **_described(evidence, streak) | args,
     )
 
 

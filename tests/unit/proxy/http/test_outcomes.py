@@ -9,8 +9,10 @@ from proxy.admission.callers import Callers
 from proxy.http.counters import HttpCounters, RouteCounters
 from proxy.http.outcomes import CLIENT_ERROR, ERROR, SUCCESS, outcome_of, outcome_of_status
 from proxy.telemetry.metrics import PairStats
+from raftstate.model.proxy.observations import APP_CLIENT_ERROR, APP_REGRESSION, OUTBOUND
+from raftstate.model.proxy.traffic import GRPC_ERROR
 from raftstate.model.values.grpc import status_name
-from tests.unit.proxy.http.h2.support_outbound import setting
+from tests.unit.proxy.http.h2.support_outbound import Setting, setting
 
 SERVER_ERRORS = {"UNKNOWN", "DEADLINE_EXCEEDED", "UNIMPLEMENTED", "INTERNAL", "UNAVAILABLE", "DATA_LOSS"}
 GRPC_OUTCOMES = {
@@ -57,11 +59,34 @@ def test_the_counters_at_both_ends_agree_on_a_grpc_status(code: str, outcome: in
     assert destination.errors == (outcome == ERROR)
 
 
+async def end_call(s: Setting, grpc_status: str) -> None:
+    stream_id = await s.request(("content-type", "application/grpc"))
+    trailers = [(":status", "200"), ("grpc-status", grpc_status)]
+    s.fleet.ends["a"].conn.send_headers(stream_id, trailers, end_stream=True)
+    await s.step()
+
+
 async def test_the_balancer_learns_the_same_outcomes() -> None:
     for code, outcome in GRPC_OUTCOMES.items():
         async with setting() as s:
-            stream_id = await s.request(("content-type", "application/grpc"))
-            trailers = [(":status", "200"), ("grpc-status", code)]
-            s.fleet.ends["a"].conn.send_headers(stream_id, trailers, end_stream=True)
-            await s.step()
+            await end_call(s, code)
             assert [outcome_of_status(status) for _, status in s.fleet.statuses] == [outcome], code
+
+
+@pytest.mark.parametrize("verdict", [APP_CLIENT_ERROR, APP_REGRESSION])
+async def test_the_reason_code_of_a_failure_follows_its_outcome(verdict: str) -> None:
+    for code, outcome in GRPC_OUTCOMES.items():
+        async with setting() as s:
+            s.counters.on_client_error = lambda *_: (verdict, ())
+            await end_call(s, code)
+            expected = {SUCCESS: [], CLIENT_ERROR: [verdict], ERROR: [GRPC_ERROR]}
+            assert list(s.counters.failures.by_reason) == expected[outcome], code
+
+
+async def test_a_method_that_is_no_longer_implemented_is_unusual_and_names_the_changed_entry() -> None:
+    entry = ("http-route", "db")
+    async with setting() as s:
+        s.counters.on_client_error = lambda *_: (APP_REGRESSION, entry)
+        await end_call(s, "12")
+        (streak,) = s.counters.failures.streaks(1, 0.0, OUTBOUND, "web", "db")
+        assert (streak.reason, streak.entry, streak.is_unusual) == (GRPC_ERROR, entry, True)
