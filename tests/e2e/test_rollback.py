@@ -39,6 +39,7 @@ CANARY = {"To": "version=v2", "WarmUp": "1m"}
 """A rollout that needs level 6."""
 
 
+@pytest.mark.smoke
 async def test_no_write_is_lost_in_an_upgrade_a_rollback_and_another_upgrade(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

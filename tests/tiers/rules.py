@@ -27,7 +27,7 @@ MARKED_LAYERS = {"hosts": "root", "packages": "root", "kubernetes": "root", "ui"
 CLUSTER_LAYERS = ("e2e", "chaos", "simulation")
 """The folders whose tests run whole clusters."""
 
-BUDGETS_S = {Tier.QUICK: 330, Tier.MERGE: 2000}
+BUDGETS_S = {Tier.QUICK: 300, Tier.MERGE: 2000}
 """The most that the tests of a tier may cost together, without those of the tier before it."""
 
 
