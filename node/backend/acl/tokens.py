@@ -27,7 +27,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from node.backend.fairness.scheduler import Work, pause, urgently
+from node.backend.fairness.scheduler import Work, charged_to, pause, urgently
 from node.backend.fairness.usage import Party
 from node.backend.interface import Backend, QueryResult
 from node.backend.protocol.callers import SECRET_CHARS_MAX
@@ -70,7 +70,7 @@ CACHE_SIZE = 2048
 SMALL_CHARS_MAX = 2048
 """A token's policies are compiled at once up to this size, which takes about 2 ms. Larger ones take turns."""
 COMPILER_NODE = "(ACL tokens)"
-"""Whom that is charged to. A token's callers share the work, and all tokens together get the share of one node."""
+"""Whom that is charged to, unless a request from a named node starts it. A token's callers share the work."""
 CACHED_TIMEOUT_S = 1.0
 """How long to wait for the servers when the principal is cached."""
 UNCACHED_TIMEOUT_S = 2.0
@@ -239,6 +239,13 @@ class TokenResolver:
         principal = None if result is None else self._principal_nowait(secret_hash, result)
         return None if principal is None or self._has_expired(principal) else principal
 
+    async def is_known(self, secret_hash: str) -> bool:
+        """Whether this node's state has such a valid token. Waits for its compilation, but not for the servers."""
+        if self.resolve_nowait(secret_hash) is not None:
+            return True
+        compiling = self._compiling.get(secret_hash)
+        return compiling is not None and not self._has_expired(await asyncio.shield(compiling.task))
+
     def _is_offline(self) -> bool:
         return self._backend.contact().last_contact_ms > self.deny_offline_after_s * 1000
 
@@ -317,14 +324,15 @@ class TokenResolver:
         grants = result.decode(Grants)
         if _is_small(grants):
             return self._remember(secret_hash, result, principal_of(grants, self.default))
-        task = asyncio.create_task(self._compile(secret_hash, result, grants))
+        node, _ = charged_to()
+        # Urgent, because a session renewal may come to wait for it. Only its first slice skips the queue.
+        work = Work(Party(node or COMPILER_NODE, grants.accessor_id, "compile policies"), is_urgent=True)
+        task = asyncio.create_task(self._compile(secret_hash, result, grants, work))
         self._compiling[secret_hash] = _Compiling(result.raw, task)
         return None
 
-    async def _compile(self, secret_hash: str, result: QueryResult, grants: Grants) -> Principal:
+    async def _compile(self, secret_hash: str, result: QueryResult, grants: Grants, work: Work) -> Principal:
         """Compile for all requests with this token. The result is cached unless the token has changed meanwhile."""
-        work = Work(Party(COMPILER_NODE, grants.accessor_id, "compile policies"))
-        work.is_admitted = True
         try:
             principal = await work.run(principal_in_turns(grants, self.default))
         finally:

@@ -38,7 +38,7 @@ class RemoteAccess:
 
     async def _resolve(self, token: str, guest: Principal | None) -> Principal:
         assert self._tokens is not None
-        if guest is not None and self.principal_now(token) is None:
+        if guest is not None and not await self._tokens.is_known(lookup_key(token)):
             return guest
         return await self._tokens.resolve(token)
 

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
-from node.backend.acl.tokens import SMALL_CHARS_MAX, TokenResolver, hash_secret
+from node.backend.acl.tokens import SMALL_CHARS_MAX, Principal, TokenResolver, hash_secret
 from node.backend.fairness import scheduler
+from node.backend.fairness.usage import Party
 from node.backend.interface import Contact, QueryResult
 from node.errors import NoLeader, Refused
-from raftstate.acl import READ, WRITE
+from node.multicluster.federation.access import RemoteAccess
+from raftstate.acl import DENY_ALL, READ, WRITE
 from raftstate.model.rows.acl import Grants
 from raftstate.state import commands as c
 from tests.support.acl import token_with
@@ -138,3 +141,26 @@ async def test_policies_that_change_during_their_compilation_are_not_cached(acce
     await earlier
     known = tokens.last_known("hash")
     assert known is None or not known.authorizer.allows("key", "a", WRITE)
+
+
+@pytest.mark.parametrize(("access", "accessor_id"), [("write", "accessor"), (None, "guest")])
+async def test_only_a_token_that_does_not_exist_is_a_guest(access, accessor_id):
+    backend = ChangingBackend()
+    backend.grant(access)
+    config = SimpleNamespace(acl_key_list_policy=False)
+    remote = RemoteAccess(SimpleNamespace(backend=backend, tokens=TokenResolver(backend), config=config))
+    reader = await remote._reader("secret", Principal("guest", DENY_ALL))
+    assert reader.principal.accessor_id == accessor_id
+
+
+async def test_a_compilation_starts_ahead_of_the_queue_and_is_charged_to_its_caller(monkeypatch):
+    monkeypatch.setattr(scheduler, "SLICE_S", 60.0)
+    monkeypatch.setattr(scheduler, "URGENT_S", 60.0)
+    monkeypatch.setattr(scheduler, "OVERRUN_S", 60.0)
+    node = scheduler.scheduler()
+    node.unqueued_left_s = 0.0
+    monkeypatch.setattr(node, "_schedule_slice", lambda: None)  # whatever is queued stays there
+    renewal = scheduler.Work(Party("web-1", "", "renew"), is_urgent=True)
+    async with asyncio.timeout(5):
+        await renewal.run(TokenResolver(ChangingBackend()).resolve_hash("hash"))
+    assert node.ledger.of(Party("web-1", "accessor", "compile policies")).requests == 1
