@@ -13,6 +13,9 @@ from raftstate.storage.journal import Entry, Journal
 from raftstate.storage.journal_recovery import LogState, Recovered, readable_parts
 from raftstate.storage.snapshots import SnapshotStore
 
+_NEW_JOURNAL = JOURNAL + ".new"
+"""The salvaged log until it replaces the journal. After an interruption, it may be the only copy."""
+
 
 class Salvage:
     """The newest intact snapshot, and the readable entries that follow it without a gap."""
@@ -26,20 +29,28 @@ class Salvage:
         except SnapshotDamaged:
             self._snapshot = None
         index, term = (self._snapshot.index, self._snapshot.term) if self._snapshot else (0, 0)
-        parts = readable_parts(disk, os.path.join(directory, JOURNAL))
+        was_interrupted = _NEW_JOURNAL in disk.listdir(directory)
+        written = readable_parts(disk, os.path.join(directory, _NEW_JOURNAL)) if was_interrupted else []
+        parts = [*readable_parts(disk, os.path.join(directory, JOURNAL)), *written]
         later = max((_entries_after(part.state.entries, index, term) for part in parts), key=len, default=[])
         if self._snapshot is None and not later:
             raise StateMissing(f"no state is readable in {directory}")
         current_term = max([term, *(part.state.term for part in parts)])
         self._log = LogState([(NO_OP, index, term), *later], current_term)
+        logs = [(part.state.entries, part.state.term) for part in written]
+        self._is_written = logs == [(self._log.entries, current_term)]
         self.state = replay(store, self._snapshot, Recovered(self._log))
 
     def replace_damaged_files(self) -> None:
         """Leave only the salvaged data in the directory. Raises JournalFailed, OSError."""
         disk, journal = self._disk, os.path.join(self._directory, JOURNAL)
-        self._write_journal(journal + ".new")
+        new_journal = os.path.join(self._directory, _NEW_JOURNAL)
+        if self._is_written:
+            Journal(disk, new_journal).close()  # syncs what the interrupted run wrote
+        else:
+            self._write_journal(new_journal)
         self._empty(journal)
-        disk.rename(journal + ".new", journal)
+        disk.rename(new_journal, journal)
         self._empty(os.path.join(self._directory, SNAPSHOTS), keep=self._snapshot.name if self._snapshot else "")
         if MARK in disk.listdir(self._directory):
             disk.remove(os.path.join(self._directory, MARK))

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import bisect
 import os.path
-from contextlib import suppress
 
 import msgspec
 
@@ -63,6 +62,14 @@ class LogState(msgspec.Struct):
             entries.clear()
         else:
             self.term, self.voted_for = term, decode_vote(payload)
+
+
+class _UncompactedLog(LogState):
+    """Keeps the compacted entries, which are needed again if the snapshot that covered them is damaged."""
+
+    def apply(self, record: Record) -> None:
+        if record.kind is not Kind.COMPACT:
+            super().apply(record)
 
 
 class SegmentMap(msgspec.Struct):
@@ -150,11 +157,23 @@ def readable_parts(disk: Disk, directory: str) -> list[Recovered]:
         header, offset = decoded
         _reject_newer(path, header)
         if not parts or parts[-1].chain != header.chain:
-            parts.append(Recovered(LogState(term=header.term), chain=header.chain))
-        parts[-1].segments.begin(header.segment)
-        with suppress(JournalDamaged):
-            _replay_segment(path, data, header, offset, None, parts[-1])
+            parts.append(Recovered(_UncompactedLog(term=header.term), chain=header.chain))
+        end = _replay_until_break(path, data, header, offset, parts[-1])
+        for marker in find_sync_markers(data, end, header.segment, header.nonce):
+            if marker.offset >= end:
+                parts.append(Recovered(_UncompactedLog(term=header.term), chain=marker.chain))
+                end = _replay_until_break(path, data, header, marker.offset, parts[-1])
     return parts
+
+
+def _replay_until_break(path: str, data: bytes, header: Header, offset: int, part: Recovered) -> int:
+    """Add a segment's records from `offset` on to `part`. Return where the readable ones end."""
+    part.segments.begin(header.segment)
+    try:
+        end, _ = _replay_segment(path, data, header, offset, None, part)
+    except JournalDamaged as error:
+        return error.offset
+    return end
 
 
 def _consecutive_segments(disk: Disk, directory: str, numbers: list[int], recovery: Recovered) -> list[int]:

@@ -14,6 +14,7 @@ from raftstate.state.machine import StateMachine
 from raftstate.storage.directory import open_journal
 from raftstate.storage.disk import RealDisk
 from raftstate.storage.journal import Journal
+from raftstate.storage.journal_recovery import recover
 from raftstate.storage.snapshots import SnapshotStore
 from tests.unit.raftstate.storage.support_journal import sync
 
@@ -34,12 +35,16 @@ def raft(tmp_path: Path) -> Path:
         log.add(NO_OP, index, min(index, 1))
         sync(log)
     log.close()
-    writer = SnapshotStore(DISK, str(tmp_path / "snapshots")).begin(3, 1, {})
+    save_snapshot(tmp_path, 3)
+    return tmp_path
+
+
+def save_snapshot(raft: Path, index: int) -> None:
+    writer = SnapshotStore(DISK, str(raft / "snapshots")).begin(index, 1, {})
     with StateMachine().snapshot() as chunks:
         for chunk in chunks:
             writer.write(chunk)
     writer.commit()
-    return tmp_path
 
 
 def lose(raft: Path, entries: range, *, snapshot: bool) -> None:
@@ -79,3 +84,68 @@ def test_entries_without_their_start_are_no_state(raft: Path) -> None:
     lose(raft, range(3), snapshot=True)
     with pytest.raises(StateMissing):
         Salvage(DISK, str(raft))
+
+
+def one_segment(raft: Path) -> tuple[Journal, list[int]]:
+    """Write the entries 0 to 7 and a snapshot at 3. Return the open journal, and where each entry's sync ends."""
+    log = open_journal(DISK, str(raft), SnapshotStore(DISK, str(raft / "snapshots")), Journal)
+    ends = []
+    for index in range(8):
+        log.add(NO_OP, index, min(index, 1))
+        sync(log)
+        ends.append(recover(DISK, str(raft / "journal")).end.offset)
+    save_snapshot(raft, 3)
+    return log, ends
+
+
+def test_compacted_entries_continue_an_older_snapshot(tmp_path: Path) -> None:
+    log, _ = one_segment(tmp_path)
+    log.deleteEntriesTo(6)  # for a newer snapshot, which is lost
+    sync(log)
+    log.close()
+    assert recover(DISK, str(tmp_path / "journal")).state.entries[0][1] == 6
+    assert Salvage(DISK, str(tmp_path)).state.index == 7
+
+
+@pytest.mark.parametrize(("entries", "last_index"), [([1], 7), ([1, 3], 7), ([4], 3), ([2, 6], 5)])
+def test_reading_resumes_after_a_damaged_record(tmp_path: Path, entries: list[int], last_index: int) -> None:
+    log, ends = one_segment(tmp_path)
+    log.close()
+    (segment,) = (tmp_path / "journal").iterdir()
+    data = bytearray(segment.read_bytes())
+    for index in entries:
+        data[ends[index - 1]] ^= 1
+    segment.write_bytes(data)
+    assert Salvage(DISK, str(tmp_path)).state.index == last_index
+
+
+class InterruptedDisk(RealDisk):
+    """Fails after a number of removals and renames."""
+
+    def __init__(self, steps: int) -> None:
+        self.steps = steps
+
+    def remove(self, path: str) -> None:
+        super().remove(path)
+        self._step()
+
+    def rename(self, source: str, target: str) -> None:
+        super().rename(source, target)
+        self._step()
+
+    def _step(self) -> None:
+        self.steps -= 1
+        if self.steps == 0:
+            raise InterruptedError
+
+
+@pytest.mark.parametrize("steps", [1, 5, 8, 9])
+def test_an_interrupted_salvage_can_be_repeated(raft: Path, steps: int) -> None:
+    lose(raft, range(7, 8), snapshot=False)
+    for disk in (InterruptedDisk(steps), InterruptedDisk(1)):
+        with pytest.raises(InterruptedError):
+            Salvage(disk, str(raft)).replace_damaged_files()
+    Salvage(DISK, str(raft)).replace_damaged_files()
+    log = opened(raft)
+    log.close()
+    assert (log.last_index, log.getCurrentTerm()) == (6, 4)
