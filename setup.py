@@ -1,4 +1,4 @@
-"""Compiles the data plane and records the commit. Everything else about the package is in ``pyproject.toml``.
+"""Compiles the data plane, records the commit and makes the packages private. All else is in ``pyproject.toml``.
 
 mypyc compiles the modules in ``packaging/compiled_modules.txt``. Without compilation, they run as plain Python.
 
@@ -17,7 +17,7 @@ from setuptools import Extension, setup
 sys.path.append(str(Path(__file__).resolve().parent / "packaging"))
 
 from lictor_build import ROOT, c_compiler, cache, report
-from lictor_build.commands import BuildExt, BuildPy, Sdist
+from lictor_build.commands import BuildExt, BuildPy, InstallLib, Sdist
 from lictor_build.translation import translate_to_c
 
 BUILD_COMMANDS = {"bdist_wheel", "build", "build_ext", "develop", "editable_wheel", "install"}
@@ -58,4 +58,7 @@ def has_c_compiler(*, required: bool) -> bool:
 
 
 os.chdir(ROOT)
-setup(ext_modules=extensions(), cmdclass={"build_ext": BuildExt, "build_py": BuildPy, "sdist": Sdist})
+setup(
+    ext_modules=extensions(),
+    cmdclass={"build_ext": BuildExt, "build_py": BuildPy, "install_lib": InstallLib, "sdist": Sdist},
+)

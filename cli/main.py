@@ -49,11 +49,14 @@ HELP_WORDS = (*HELP, "help")
 
 PROXIES = ("connect", "gateway")
 """The commands that run a proxy."""
+LINUX_ONLY = ("agent", "chaos", "cluster", "demo", "exec", "gateway", "setup")
+"""The commands that would fail halfway on another system. Others fail at the first function that it lacks."""
+NEEDS_LINUX = "this command needs Linux. On Windows, run it in WSL 2; on macOS, in a Linux VM or container"
 TRACEBACK = "LICTOR_TRACEBACK"
 """Set this variable to print the traceback of an unexpected error."""
 FIRST_COMMANDS = {
-    "demo": "See Lictor work, on a temporary cluster",
-    "cluster up": "Start a cluster on this machine",
+    "demo": "See Lictor work",
+    "cluster up": "Start a local cluster",
     "services register -name web -port 8080": "Register a service",
     "connect -service-id web": "Run its sidecar proxy",
     "intentions create web api": "Allow web to call api",
@@ -61,10 +64,10 @@ FIRST_COMMANDS = {
 }
 """The command lines that a beginner needs, which the help shows first."""
 DIAGNOSTIC_COMMANDS = {
-    "status": "What is wrong in the mesh now? Lists all problems, worst first. Start here",
-    "why web api": "Why do calls from web to api fail? Probes that one path, and prints the fix",
+    "status": "What is wrong in the mesh now? Start here",
+    "why web api": "Why do calls from web to api fail, and what fixes it?",
     "health api": "Which instances of api pass their health checks?",
-    "check": "Is Lictor itself set up correctly? Tests this host's clock, ports and certificates, and Raft",
+    "check": "Are this host and the servers set up correctly?",
 }
 """The question that each of the similar diagnostic commands answers."""
 ALIASES = {
@@ -92,14 +95,20 @@ def _consul_exit_code(argv: Sequence[str]) -> int:
     return 2 if (word, *argv[1:2]) == ("intentions", "check") else CONSUL_ERROR
 
 
-def overview() -> str:
-    """Return the help text of ``lictor`` itself."""
-    width = max(map(len, TOP_LEVEL_COMMANDS))
+def everyday_commands() -> str:
+    """Return what ``lictor`` prints without arguments, which fits one screen."""
     lines = ["Usage: lictor COMMAND [flags]", "", "  A service mesh with service discovery, intentions and mTLS.", ""]
     for title, examples in (("Getting started", FIRST_COMMANDS), ("When something is wrong", DIAGNOSTIC_COMMANDS)):
         column = max(map(len, examples))
         lines += [f"{title}:", *(f"  lictor {line:<{column}}  {text}" for line, text in examples.items()), ""]
-    lines += ["lictor COMMAND -help shows a command's flags and an example.", "", "Commands:"]
+    lines += ["lictor -help lists all commands.", "lictor COMMAND -help shows a command's flags and an example."]
+    return "\n".join(lines)
+
+
+def overview() -> str:
+    """Return the text of ``lictor -help``."""
+    width = max(map(len, TOP_LEVEL_COMMANDS))
+    lines = [everyday_commands(), "", "Commands:"]
     for title, words in GROUPS.items():
         lines += [f"  {title}", *(f"  {word:<{width}}  {TOP_LEVEL_COMMANDS[word].summary}" for word in words)]
     lines += [
@@ -138,7 +147,7 @@ def run(argv: Sequence[str]) -> int:
     if not argv or argv[0] in HELP_WORDS:
         if len(argv) > 1 and argv[0] == "help":
             return run([*argv[1:], "-help"])
-        echo(overview())
+        echo(overview() if argv or called_as_consul() else everyday_commands())
         if argv:
             return 0
         return CONSUL_UNKNOWN if called_as_consul() else EXIT_USAGE
@@ -172,6 +181,8 @@ def run(argv: Sequence[str]) -> int:
             echo("\nCommands:")
             echo("\n".join(command_lines(word, commands)))
         return 0
+    if word in LINUX_ONLY and not _is_linux():
+        raise CliError(NEEDS_LINUX)
     try:
         return _run_command(command, args)
     except UserFacingError as error:
@@ -180,6 +191,10 @@ def run(argv: Sequence[str]) -> int:
             advice = f"This is about datacenter {datacenter}: add -datacenter {datacenter} to the suggested command"
             error.args = (f"{error}\n{advice}",)
         raise
+
+
+def _is_linux() -> bool:
+    return sys.platform == "linux"
 
 
 def _run_command(command: Command, args: Args) -> int:
@@ -263,6 +278,8 @@ def _internal_error_message(error: Exception) -> str:
 
     origin = traceback.extract_tb(error.__traceback__)[-1]
     where = f"{Path(origin.filename).name}:{origin.lineno}"
+    if isinstance(error, AttributeError | ImportError | NotImplementedError) and not _is_linux():
+        return f"{NEEDS_LINUX} ({type(error).__name__} at {where})"
     if isinstance(error, OSError) and error.strerror:
         return f"{error.strerror}" + (f": {error.filename}" if error.filename else "") + f" ({where})"
     return (

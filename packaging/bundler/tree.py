@@ -98,6 +98,9 @@ def _add_python_packages(sdist: Path, tree: Path, work: Path) -> None:
     run(*pip, "install", *locked, *options, *work.glob("wheels/*.whl"), *XDS_LIBRARIES)
     for unused in [site / "bin", *site.glob("*/tests")]:
         shutil.rmtree(unused)
+    # No project shares this Python. And while RPM upgrades, the old files are still here, and would be preferred.
+    for package in [file.parent for file in site.glob("_lictor/*/__init__.py")]:
+        package.rename(site / package.name)
     for origin in site.glob("*.dist-info/direct_url.json"):
         origin.unlink()
     copy(PACKAGING / "bundle/sitecustomize.py", site / "sitecustomize.py")

@@ -14,11 +14,13 @@ from typing import Any
 from setuptools import Extension
 from setuptools.command.build_ext import build_ext
 from setuptools.command.build_py import build_py
+from setuptools.command.install_lib import install_lib
 from setuptools.command.sdist import sdist
 
 from lictor_build import EXTENSION_SUFFIX, ROOT, cache, compiled_modules
 from lictor_build.c_compiler import Compiler
 
+LAUNCHER = ROOT / "packaging" / "launcher"
 STARTED_S = time.time()
 PROCESSORS = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
@@ -79,12 +81,29 @@ def record_commit(root: Path) -> None:
 
 
 class BuildPy(build_py):
-    """Records the commit in a wheel. An editable install asks git instead."""
+    """Adds ``lictor.pth``, and records the commit in a wheel. An editable install asks git instead."""
 
     def run(self) -> None:
         super().run()
-        if not self.editable_mode:
+        if self.editable_mode:
+            shutil.copy(LAUNCHER / "lictor.pth", self.get_finalized_command("install").install_lib)
+        else:
+            shutil.copy(LAUNCHER / "lictor.pth", self.build_lib)
             record_commit(Path(self.build_lib))
+
+
+class InstallLib(install_lib):
+    """Puts the four packages into the private directory ``_lictor``."""
+
+    def install(self) -> list[str]:
+        private = runpy.run_path(str(LAUNCHER / "_lictor" / "__init__.py"))["PACKAGES"]
+        installed = []
+        for file in filter(Path.is_file, Path(self.build_dir).rglob("*")):
+            path = file.relative_to(self.build_dir)
+            target = Path(self.install_dir, "_lictor" if path.parts[0] in private else "", path)
+            target.parent.mkdir(parents=True, exist_ok=True)
+            installed.append(str(shutil.copy2(file, target)))
+        return installed
 
 
 class Sdist(sdist):

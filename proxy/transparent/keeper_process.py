@@ -37,7 +37,7 @@ class KeeperProcess:
         try:
             with theirs:
                 self._process = subprocess.Popen(
-                    [sys.executable, "-P", "-m", KEEPER_MODULE, *arguments],
+                    [sys.executable, "-PXlictor", "-m", KEEPER_MODULE, *arguments],
                     stdin=subprocess.DEVNULL,
                     pass_fds=(theirs.fileno(),),
                     env={**os.environ, "PYTHONPATH": path},

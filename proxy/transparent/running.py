@@ -36,7 +36,7 @@ def running_apps() -> Iterator[RunningApp]:
     for pid in filter(str.isdigit, os.listdir("/proc")):
         with suppress(OSError, ValueError, TypeError):  # it has exited, or only looks like a keeper
             match os.fsdecode(Path("/proc", pid, "cmdline").read_bytes()).split("\0"):
-                case [_, "-P", "-m", module, _, settings, *names, ""] if module in _KEEPER_MODULES:
+                case [_, _, "-m", module, _, settings, *names, ""] if module in _KEEPER_MODULES:
                     if not NamespaceSettings(**json.loads(settings)).is_private:
                         continue
                     service, service_id = names or ("", "")

@@ -81,7 +81,7 @@ class WorkerProcess:
         namespace_fds = [options.namespace_fd] if options.namespace_fd >= 0 else []
         try:
             process = subprocess.Popen(  # noqa: ASYNC220 - blocks for milliseconds, once per worker
-                [sys.executable, "-P", "-m", "proxy.workers.worker", str(worker_sock.fileno())],
+                [sys.executable, "-PXlictor", "-m", "proxy.workers.worker", str(worker_sock.fileno())],
                 stdin=subprocess.DEVNULL,
                 pass_fds=(worker_sock.fileno(), sockets_fd, public_fd, *namespace_fds, *upstream_fds.values()),
                 env={**os.environ, "PYTHONPATH": _ROOT + (os.pathsep + path if path else "")},

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-import sys
 from pathlib import Path
 
 from cli.errors import CliError, UsageError
@@ -43,8 +42,6 @@ def exec_(args: Args) -> int:
             "lictor exec: expects SERVICE -- CMD. Unlike consul exec, it runs nothing on other hosts: use ssh, or "
             "run on each host: lictor watch -type event PROGRAM"
         )
-    if sys.platform != "linux":
-        raise CliError("lictor exec needs Linux")
     app = select(list(running_apps()), args.positional[0], os.geteuid(), args.number("pid"))
     try:
         environment = dict(os.environ) if app.uid == os.geteuid() else _become_owner(app)

@@ -92,7 +92,7 @@ class MigrationWorker:
 async def _start_child(connections_fd: int) -> asyncio.subprocess.Process:
     path = os.pathsep.join(filter(None, (_ROOT, os.environ.get("PYTHONPATH"))))
     return await asyncio.create_subprocess_exec(
-        *(sys.executable, "-P", "-m", "node.migration.worker", str(connections_fd)),
+        *(sys.executable, "-PXlictor", "-m", "node.migration.worker", str(connections_fd)),
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.DEVNULL,
         stderr=asyncio.subprocess.PIPE,

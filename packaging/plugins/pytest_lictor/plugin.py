@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import platform
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
@@ -34,6 +35,8 @@ def start_mesh(
     pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Callable[..., Mesh]]:
     """A function that starts a Lictor mesh, which runs until it is closed or the session ends."""
+    if platform.system() != "Linux":
+        pytest.fail("Lictor's fixtures need Linux. Run the tests in WSL 2, a VM or a container", pytrace=False)
     try:
         pytest.hookimpl(wrapper=True)
     except TypeError:

@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-LICTOR = (sys.executable, "-EP", "-m", "cli")
+LICTOR = (sys.executable, "-EPXlictor", "-m", "cli")
 """It imports nothing from the current directory or ``PYTHONPATH``, which belong to the tested project."""
 COMMAND_TIMEOUT_S = 300.0
 

@@ -45,8 +45,8 @@ def clone(tmp_path: Path) -> Path:
     """A repository with the files that take part in a build."""
     root = tmp_path / "clone"
     (root / "node" / "host").mkdir(parents=True)
-    steps = "packaging/lictor_build"
-    shutil.copytree(ROOT / steps, root / steps, ignore=shutil.ignore_patterns("__pycache__"))
+    for steps in ("packaging/lictor_build", "packaging/launcher"):
+        shutil.copytree(ROOT / steps, root / steps, ignore=shutil.ignore_patterns("__pycache__"))
     for name in BUILD_FILES:
         shutil.copy(ROOT / name, root / name)
     (root / COMMIT_FILE).write_text("$Format:%h$\n")
@@ -92,7 +92,7 @@ def test_the_commit_passes_through_the_sdist_into_the_wheel(clone: Path, tmp_pat
         unpack(archive, tmp_path)
     with zipfile.ZipFile(build(tmp_path / f"lictor-{LICTOR_VERSION}", "wheel")) as wheel:
         wheel.extractall(tmp_path / "installed")
-    assert commit(tmp_path / "installed") == git(clone, "rev-parse", "HEAD")[:8]
+    assert commit(tmp_path / "installed/_lictor") == git(clone, "rev-parse", "HEAD")[:8]
     assert git(clone, "diff") == "", "the build leaves the sources alone"
 
 
