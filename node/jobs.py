@@ -17,6 +17,7 @@ class ServerJob(Job):
     RAFT_ADDRESS = "raft-address", Scope.PROCESS
     SERVER_DISCOVERY = "server-discovery", Scope.PROCESS
     CONSENSUS_MONITOR = "consensus-monitor", Scope.PROCESS
+    SERVER_CLOCKS = "server-clocks", Scope.PROCESS
     LOAD_MONITOR = "load-monitor", Scope.PROCESS
     OWN_NAME = "own-name", Scope.PROCESS
     CLUSTER_ID = "cluster-id", Scope.PROCESS

@@ -88,7 +88,7 @@ from node.server.keys.cluster_keys import ClusterKeys
 from node.server.keys.key_repair import KeyRepair
 from node.server.keys.leaf_ttl import apply_leaf_ttl
 from node.server.membership.bootstrap import GetBootstrapStatus
-from node.server.membership.clock_check import require_agreed_clock
+from node.server.membership.clock_check import ServerClocks
 from node.server.membership.consensus_monitor import ConsensusMonitor
 from node.server.membership.directory import ServerDirectory
 from node.server.membership.discovery import Discovery
@@ -205,6 +205,7 @@ class ServerNode:
             addresses_of=self.directory.addresses_of,
             blocked=self.faults.blocks,
         )
+        self.clocks = ServerClocks(self.replica, self.peers)
         self.nodes = KnownNodes(self.replica, config.liveness)
         self._joining = Joining(self.directory, self.replica, self.peers)
         startup = self._make_startup(cluster, rejoin)
@@ -405,7 +406,7 @@ class ServerNode:
             run_query=reads.run_any_query,
             instance_of=lambda host, instance: self.nodes.store.services.rows.get((host, instance)),
             apply=writes.apply,
-            require_agreed_clock=partial(require_agreed_clock, replica, self.peers),
+            require_agreed_clock=self.clocks.require_agreed_clock,
             domains=(config.dns_domain, config.dns.alt_domain),
         )
         handlers = OperatorHandlers(
@@ -475,7 +476,7 @@ class ServerNode:
             self.replica,
             authority,
             config.liveness,
-            require_agreed_clock=partial(require_agreed_clock, self.replica, self.peers),
+            require_agreed_clock=self.clocks.require_agreed_clock,
             is_secondary=core.is_secondary,
             first_token=initial_management_token(
                 config, host_id_of_file(self._files.cert(self._member.name)), self._member.name, secrets.seal
@@ -524,7 +525,7 @@ class ServerNode:
             self.reports,
             access,
             self.audit_log.events,
-            clock=clock,
+            median_time=self.clocks.median_s,
             limits=self.limits,
             defaults=self._access_defaults,
             checks_version=self.external.version,
@@ -543,6 +544,7 @@ class ServerNode:
         repair = KeyRepair(lambda: self.nodes.store, self.backend.apply, keys)
         return {
             ServerJob.LOAD_MONITOR: components.make_load_monitor(core).run,
+            ServerJob.SERVER_CLOCKS: partial(self.clocks.run, clock),
             ServerJob.LEAF_TTL: partial(apply_leaf_ttl, authority, config.leaf_ttl_s, node.data_dir),
             ServerJob.RAFT_ADDRESS: partial(periodic.keep_address_current, self._member, self.replica, handlers),
             ServerJob.ACME_ORDERS: partial(orders.run, self.replica.watches),

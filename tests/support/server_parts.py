@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from functools import cache
 from types import SimpleNamespace
 from typing import Any
@@ -9,7 +10,6 @@ from typing import Any
 from node.backend.protocol.access_settings import AccessDefaults
 from node.observability.audit_log.actors import Actors
 from node.observability.audit_log.events import Events
-from node.security.tls.node_warnings import HostClock
 from node.server.backend.admission import Admission
 from node.server.backend.writes import ServerWrites
 from node.server.rpc.methods import ServerRpc
@@ -48,7 +48,7 @@ def server_rpc(*parts: Any) -> ServerRpc:
     return ServerRpc(
         *parts,
         Events(actors(), None),
-        clock=HostClock(),
+        median_time=time.time,
         defaults=lambda: AccessDefaults(True, "", ""),
         checks_version=lambda node: "",
         is_overloaded=lambda: False,

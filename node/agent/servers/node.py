@@ -111,7 +111,7 @@ class ClientNode:
         if reply.secured and not self._is_secured:
             self._is_secured = True
             self._tasks.spawn(asyncio.to_thread(write_private, self._files.secured, b""))
-        if reply.now:  # 0 from servers of older releases
+        if reply.now:
             self.clock.compare(reply.now, sent_s, received_s)
 
     async def start(self) -> None:

@@ -266,7 +266,7 @@ class HeartbeatReply(_Body, frozen=True):
     beat_every_s: float = 0.0
     cluster_id: str = ""
     now: float = 0.0
-    """The server's wall clock, seconds since the epoch."""
+    """The median of the servers' clocks, in seconds since the epoch; 0 if it is not known."""
     trust: str = ""
     """Version of the trusted node CAs; empty if the servers issue no node certificates."""
     external: str = ""

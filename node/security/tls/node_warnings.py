@@ -18,29 +18,35 @@ class HostClock:
 
     def __init__(self, node: str = "") -> None:
         self.node = node
-        self.offset_s = 0.0
-        """Positive: this host's clock is ahead."""
         self.warning = ""
+        self._reported_s = 0.0
+        """The offset in the warning, which is rewritten only after a jump."""
 
     def compare(self, server_s: float, sent_s: float, received_s: float) -> None:
-        """Record a server's time, from a call that started and finished at these local times."""
-        self.offset_s = (sent_s + received_s) / 2 - server_s
-        skewed = abs(self.offset_s) > OFFSET_S_MAX
-        if skewed and not self.warning:
-            direction = "ahead of" if self.offset_s > 0 else "behind"
-            self.warning = (
-                f"the clock of {self.node} is {abs(self.offset_s):.0f} s {direction} the servers': other hosts will "
-                "reject the certificates of its services, and it will reject theirs; synchronize its clock with NTP"
+        """Record the servers' median time, from a call that started and finished at these local times."""
+        offset_s = (sent_s + received_s) / 2 - server_s
+        if abs(offset_s) <= OFFSET_S_MAX:
+            self._report("")
+        elif abs(offset_s - self._reported_s) > OFFSET_S_MAX:
+            direction = "ahead of" if offset_s > 0 else "behind"
+            self._report(
+                f"the clock of {self.node} is {abs(offset_s):.0f} s {direction} the servers': other hosts will "
+                "reject the certificates of its services, and it will reject theirs; synchronize its clock with NTP",
+                offset_s,
             )
-            log.warning("%s", self.warning)
-        elif not skewed and self.warning:
-            self.warning = ""
-            log.info("the clock of %s agrees with the servers' again", self.node)
 
-    def reset(self) -> None:
-        """Forget the last comparison. The leader makes none: the others compare their clocks with its own."""
-        self.offset_s = 0.0
-        self.warning = ""
+    def dispute(self, difference: str) -> None:
+        """Record that the servers' clocks have no median."""
+        if not self.warning:
+            self._report(f"{difference}, and no majority of the servers shows which is right; check each with `date`")
+
+    def _report(self, warning: str, offset_s: float = 0.0) -> None:
+        if warning:
+            log.warning("%s", warning)
+        elif self.warning:
+            log.info("the clock of %s agrees with the servers' again", self.node)
+        self.warning = warning
+        self._reported_s = offset_s
 
 
 class NodeWarnings:

@@ -43,7 +43,6 @@ from node.errors import BadRequest, NodeError, Refused
 from node.jobs import ServerJob
 from node.observability.audit_log.events import Events
 from node.security.tls.contexts import Peer
-from node.security.tls.node_warnings import HostClock
 from node.server.acl_management.batch_writes import writes_node_ca
 from node.server.backend.backend import ServerBackend
 from node.server.backend.leader_route import translate
@@ -96,7 +95,7 @@ class ServerRpc:
         access: RpcAuthorizer | None,
         events: Events,
         *,
-        clock: HostClock,
+        median_time: Callable[[], float],
         defaults: Callable[[], AccessDefaults],
         checks_version: Callable[[str], str],
         is_overloaded: Callable[[], bool],
@@ -114,7 +113,7 @@ class ServerRpc:
         self._duties = duties
         self._reports = reports
         self._access = access
-        self._clock = clock
+        self._median_time = median_time
         self._defaults = defaults
         self._events = events
         self._queries = QueryRpc(backend, access, limits)
@@ -369,7 +368,7 @@ class ServerRpc:
                 servers,
                 interval_s,
                 status.cluster_id,
-                time.time(),
+                self._median_time(),
                 self._reports.trust(),
                 acl_default_policy=self._defaults().acl_policy,
                 default_intention_policy=self._defaults().intention_policy,
@@ -382,7 +381,7 @@ class ServerRpc:
         return self._packed_reply
 
     def heartbeats(self, call: Call) -> bytes:
-        """Record heartbeats forwarded by another server."""
+        """Record heartbeats forwarded by another server; respond with this server's own time."""
         if call.peer.role != SERVER:
             raise BadRequest("only a server may forward heartbeats")
         self._duties.record_heartbeats(decode(call.body, list[str]))
@@ -424,7 +423,6 @@ class ServerRpc:
             overloaded = self._is_overloaded()
             report = self._reports.next_report(asyncio.get_running_loop().time())
             if self._backend.replica.is_leader:
-                self._clock.reset()
                 self._duties.record_heartbeats(nodes)
                 if overloaded:
                     self._duties.record_overload()
@@ -434,11 +432,8 @@ class ServerRpc:
             leader = self._backend.replica.leader
             try:
                 connection = await self._backend.route.connection(1.0)
-                sent_s = time.time()
-                leader_s = msgspec.msgpack.decode(await connection.call(wire.HEARTBEATS, encode(nodes), 1.0))
+                await connection.call(wire.HEARTBEATS, encode(nodes), 1.0)
                 self._failed_forwards.clear()
-                if isinstance(leader_s, float):  # a leader of an older release responds with `true`
-                    self._clock.compare(leader_s, sent_s, time.time())
                 if overloaded:
                     await connection.call(wire.SERVER_OVERLOADED, encode(True), 1.0)
                 if report is not None:
