@@ -1,7 +1,3 @@
-import pytest
-
-
-@pytest.mark.mesh(explore=True)
 def test_an_order_is_charged_once(mesh):
     payments = mesh.service("payments", "python payments.py")
     shop = mesh.service("shop", "python shop.py", upstreams=[payments])

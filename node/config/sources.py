@@ -7,26 +7,30 @@ from pathlib import Path
 from typing import Any, Literal, get_origin
 
 from node.config.declarations import SETTINGS, SHARED, full_key
-from node.config.file import EMPTY, config_text, load_tables, node_sections, parse_config, parse_tables
+from node.config.file import EMPTY, config_text, load_tables, node_sections, parse_tables, read_tables
+from node.config.local_cluster import node_tables
 from node.config.resolve import Configuration, Rank, Source, flattened, resolve
 from node.config.toml_text import BadToml, parse_toml
 from node.errors import BadRequest
 from node.host.directory import Author, HostDirectory
 
 JOIN = "copied at the join"
+PLACEMENT = "lictor cluster up"
 _FIXED = ("cluster.data_dir", "cluster.tls_dir", "node.data_dir", "node.role", "node.join")
 """These decide which state and keys belong to a node, so only its file may have them."""
 
 
-def read_cluster_file(path: Path, name: str, renamed: Mapping[str, str] = EMPTY) -> Configuration:
-    """Return a node's configuration by its file alone. Raises ConfigErrors."""
+def read_cluster_file(
+    path: Path, name: str, renamed: Mapping[str, str] = EMPTY, placement: Path | None = None
+) -> Configuration:
+    """Return a node's configuration by its file, and by the ``placement`` of a local cluster. Raises NodeError."""
     text = config_text(path)
-    parse_config(text, path, renamed).node(name)
-    tables = parse_tables(text, path)
-    sections = dict(node_sections(tables["nodes"]))
-    if name not in sections:
-        sections = {renamed.get(section, section): table for section, table in sections.items()}
-    values = flattened(tables | {"nodes": sections, "node": sections[name]})
+    written = parse_tables(text, path)
+    tables = node_tables(written, placement) if placement else written
+    read_tables(tables, path, renamed).node(name)
+    values = _values(tables, name, renamed)
+    as_written = _values({table: written.get(table, {}) for table in tables}, name, renamed)
+    placed = {key: value for key, value in values.items() if as_written.get(key) != value}
 
     record = HostDirectory(path.parent).copied
     copied = flattened(load_tables(record)) if record.exists() else {}
@@ -34,7 +38,14 @@ def read_cluster_file(path: Path, name: str, renamed: Mapping[str, str] = EMPTY)
     chosen = {key: value for key, value in values.items() if key not in learned}
     copies = frozenset(SHARED if Author.of(text) is Author.JOIN and not copied else ())
     sources = Source(Rank.LEARNED, JOIN, learned), Source(Rank.CHOSEN, str(path.absolute()), chosen, copies=copies)
-    return resolve(sources, name, path, renamed)
+    return resolve((*sources, Source(Rank.CHOSEN, PLACEMENT, placed)), name, path, renamed)
+
+
+def _values(tables: dict[str, Any], name: str, renamed: Mapping[str, str]) -> dict[str, Any]:
+    sections = dict(node_sections(tables["nodes"]))
+    if name not in sections:
+        sections = {renamed.get(section, section): table for section, table in sections.items()}
+    return flattened(tables | {"nodes": sections, "node": sections.get(name, {})})
 
 
 def assignments(texts: Iterable[str]) -> Source:

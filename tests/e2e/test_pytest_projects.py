@@ -48,11 +48,11 @@ def assert_passes(project: Path, text: str) -> None:
 @pytest.mark.slow
 def test_the_readmes_test_finds_the_retry_bug(tmp_path):
     readme = (ROOT / "README.md").read_text()
-    (text,) = re.findall(r"```python\n(@pytest.*?)```", readme, re.DOTALL)
-    assert f"import pytest\n\n\n{text}" == (ORDERS / "test_orders.py").read_text()
+    (text,) = re.findall(r"```python\n(def test.*?)```", readme, re.DOTALL)
+    assert text == (ORDERS / "test_orders.py").read_text()
     assert text in (ROOT / "docs/tasks/explore-faults.md").read_text()
     (result,) = re.findall(r"\d+ of \d+ runs failed: .*", readme)
-    report = run_pytest(tmp_path, f"import pytest\n{text}", ORDERS).stdout
+    report = run_pytest(tmp_path, text, ORDERS).stdout
     assert f"AssertionError: {result}\n" in report, report
     assert "shop-1 | charging order" in report
     assert "POST /charges #1" in (tmp_path / "scratch/mesh0/exploration-1.html").read_text()
@@ -62,7 +62,7 @@ def test_the_readmes_test_finds_the_retry_bug(tmp_path):
 def test_the_fixed_shop_passes(tmp_path):
     fixed = shutil.copytree(ORDERS, tmp_path / "examples/orders")
     subprocess.run(["git", "apply", "examples/orders/fix.patch"], cwd=tmp_path, check=True)
-    text = (ORDERS / "test_orders.py").read_text().replace("explore=True", "explore=True, servers=1, clients=0")
+    text = "import pytest\n@pytest.mark.mesh(servers=1, clients=0)\n" + (ORDERS / "test_orders.py").read_text()
     done = run_pytest(tmp_path / "project", text, fixed)
     assert done.returncode == 0, done.stdout
     assert "9 of 9 runs passed\nDependencies:\n  shop -> payments  tolerated: it is called again" in done.stdout

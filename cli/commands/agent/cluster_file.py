@@ -62,7 +62,8 @@ def run_from_file(args: Args, file: str, overrides: Source) -> int:
     _reject_flags(args, (*_IDENTITY_FLAGS, "token-file", "data-dir", "rpc-port"), f"{file} decides that")
     if not args.given("node"):
         raise UsageError("lictor agent: -node is missing: specify which node in the file to run")
-    return _run(Path(file), args.text("node"), _Additions(args, file), [overrides])
+    placement = Path(args.text("placement")) if args.given("placement") else None
+    return _run(Path(file), args.text("node"), _Additions(args, file), [overrides], placement)
 
 
 def run_with_token(args: Args, overrides: Source) -> int:
@@ -77,8 +78,9 @@ def run_with_token(args: Args, overrides: Source) -> int:
     return _run(directory.config, name, _Additions(args), sources)
 
 
-def _run(file: Path, name: str, additions: _Additions, overrides: list[Source]) -> int:
-    installation = ClusterFile(file, name, load_config_of(file, name).renamed, overrides, additions.read)
+def _run(file: Path, name: str, additions: _Additions, overrides: list[Source], placement: Path | None = None) -> int:
+    renamed = {} if placement else load_config_of(file, name).renamed
+    installation = ClusterFile(file, name, renamed, overrides, additions.read, placement)
     config = installation.local.cluster
     with json_log(enabled=config.log.json), ExitStack() as stack:
         if config.is_local and not config.tls_dir.exists() and HostDirectory(file.parent).author() is not Author.JOIN:

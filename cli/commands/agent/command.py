@@ -20,6 +20,7 @@ FLAGS = (
     Flag("hcl", "inline Consul configuration, which overrides files and flags; may be repeated", "TEXT",
          many=True),
     SET_FLAG,
+    Flag("placement", "set by lictor cluster up: its record of the ports and directory for cluster.toml", "FILE"),
     Flag("dev", "run a single server that persists nothing, for development and tests", switch=True),
     Flag("token-file", "file with a join token; needed only the first time the host joins", "FILE"),
     Flag("join-only", "load Consul's files, join the cluster and exit, without opening a port", switch=True),
@@ -63,6 +64,8 @@ def _run(args: Args) -> int:
         raise UsageError("lictor agent: -join-only is for an agent that only Consul's flags and files describe")
     if files:
         return cluster_file.run_from_file(args, files[0], overrides)
+    if args.given("placement"):
+        raise UsageError("lictor agent: -placement needs -config with a cluster.toml")
     if cluster_file.joins_with_token(args):
         return cluster_file.run_with_token(args, overrides)
     from cli.commands.agent.consul import run_consul  # imported late: it brings the CLI's API client

@@ -178,9 +178,9 @@ def _generate_files(layout: Layout, args: Args) -> None:
 def _use_config_file(layout: Layout, args: Args, options: Options) -> None:
     """Use the user's file for a temporary cluster, unless the run would fail or touch existing data."""
     from cli.local.cluster.layout import Plan
-    from cli.local.cluster.placement import Placement
     from cli.local.cluster.ports import free_block
     from cli.local.cluster.user_config import adopt
+    from node.config.local_cluster import Placement
 
     file = Path(args.text("config"))
     offset = args.value("port-offset") if args.given("port-offset") else 0

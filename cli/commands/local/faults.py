@@ -8,7 +8,9 @@ from cli.commands.local.selection import (
     DIR_AND_TOKEN_FLAGS,
     TOKEN_FLAGS,
     cluster_dir_flag,
+    dir_argument_of,
     federation_of,
+    layout_of,
     supervisor_of,
     targets_of,
 )
@@ -65,7 +67,7 @@ def resume(args: Args) -> None:
         return
     federation = federation_of(args)
     supervisors = list(federation.supervisors.values()) if federation else [supervisor_of(args)]
-    paused = [(supervisor, name) for supervisor in supervisors for name in _paused_processes(supervisor)]
+    paused = [(supervisor, name) for supervisor in supervisors for name in _processes_in(PAUSED, supervisor)]
     for supervisor, name in paused:
         supervisor.resume(name)
         echo(f"Resumed {full_name((supervisor, name)) if federation else name}")
@@ -73,9 +75,9 @@ def resume(args: Args) -> None:
         echo("Nothing is paused.")
 
 
-def _paused_processes(supervisor: Supervisor) -> list[str]:
-    workloads = [workload.name for workload in supervisor.layout.workloads]
-    return [name for name in (*supervisor.names, *workloads) if supervisor.state(name) == PAUSED]
+def _processes_in(state: str, supervisor: Supervisor) -> list[str]:
+    workloads = [workload.name for workload in supervisor.layout.workloads if workload.process_name == workload.name]
+    return [name for name in (*supervisor.names, *workloads) if supervisor.state(name) == state]
 
 
 @commands.add("cluster partition", *DIR_AND_TOKEN_FLAGS, arguments="NAME…", example="leader")
@@ -104,11 +106,21 @@ def partition(args: Args) -> None:
 def heal(args: Args) -> None:
     """Undo every partition, and every fault between services."""
     federation = federation_of(args)
-    for supervisor in federation.supervisors.values() if federation else [supervisor_of(args)]:
+    supervisors = list(federation.supervisors.values()) if federation else [supervisor_of(args)]
+    for supervisor in supervisors:
         supervisor.heal()
         for cleared in () if args.boolean("nodes") else CallFaults(supervisor).clear_all():
             echo(f"Cleared {cleared}")
-    echo("Healed: all nodes can reach each other" + ("; links return within a few seconds" if federation else ""))
+    remaining = []
+    for state, word, verb in ((DEAD, "down", "start"), (PAUSED, "paused", "resume")):
+        targets = [(supervisor, name) for supervisor in supervisors for name in _processes_in(state, supervisor)]
+        if names := [full_name(target) if federation else target[1] for target in targets]:
+            command = f"lictor cluster {verb} {' '.join(names)}{dir_argument_of(layout_of(args))}"
+            remaining.append(f"Still {word}: {', '.join(names)}. Next: {command}")
+    links = "; links return within a few seconds" if federation else ""
+    echo(f"Healed: {'the running' if remaining else 'all'} nodes can reach each other{links}")
+    for line in remaining:
+        echo(line)
 
 
 def _percent(text: str) -> float:

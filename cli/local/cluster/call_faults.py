@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from functools import cached_property
 from typing import Any
 
 import msgspec
 
+from cli.api.client import Api
 from cli.errors import CliError, Rejected, UsageError
 from cli.local.cluster.ownership import claim
 from cli.local.cluster.settling import settle
 from cli.local.cluster.supervisor import Supervisor
 from cli.local.cluster.workloads import SERVICE, Workload
+from cli.terminal.output import note
 from node.host.files import write_private
 from raftstate.model.proxy.request_tests import BLACKHOLE
 
@@ -81,13 +84,49 @@ def _rule(fault: CallFault, service: str) -> dict[str, Any]:
     return {key: value for key, value in rule.items() if value}
 
 
+def _registered(api: Api, nodes: Sequence[str]) -> Iterator[Workload]:
+    """Yield the instances on these nodes that have a sidecar in the catalog."""
+    for node in nodes:
+        catalog = api.catalog.node(node).fetch()
+        for row in catalog["Services"].values() if catalog else ():
+            if row.get("Kind") == "connect-proxy":
+                proxy = row["Proxy"]
+                service = proxy["DestinationServiceName"]
+                arguments = ("-transparent",) if proxy.get("Mode") == "transparent" else ()
+                upstreams = ANY if proxy.get("Upstreams") else ""
+                name = proxy.get("DestinationServiceID") or service
+                yield Workload(name, SERVICE, service, node, arguments, upstreams=upstreams)
+
+
 class CallFaults:
     """One cluster's faults. A change returns once the sidecars apply it, or raises UserFacingError."""
 
     def __init__(self, cluster: Supervisor) -> None:
         self._cluster = cluster
         self._file = cluster.layout.faults
-        self._instances = [workload for workload in cluster.layout.workloads if workload.role == SERVICE]
+
+    @cached_property
+    def _api(self) -> Api:
+        nodes = self._cluster.connected_nodes()
+        if not nodes:
+            raise CliError(
+                "faults between services can only change while the servers have a quorum: restore it first"
+            )
+        return self._cluster.api(nodes[0], _API_WAIT_S)
+
+    @cached_property
+    def _undeclared(self) -> list[Workload]:
+        """The instances whose sidecars the user has started."""
+        declared = {item.name for item in self._cluster.layout.workloads}
+        return [item for item in _registered(self._api, self._cluster.names) if item.name not in declared]
+
+    @property
+    def _workloads(self) -> list[Workload]:
+        return [*self._cluster.layout.workloads, *self._undeclared]
+
+    @property
+    def _instances(self) -> list[Workload]:
+        return [item for item in self._workloads if item.role == SERVICE]
 
     def current(self) -> list[CallFault]:
         """Return the faults that are in effect."""
@@ -98,21 +137,23 @@ class CallFaults:
         connected = self._cluster.connected_nodes()
         for fault in faults:
             self._validate(fault)
-            callers = [item for item in self._cluster.layout.workloads if _selects(fault.source, item)]
+            callers = [item for item in self._workloads if _selects(fault.source, item)]
             if ANY not in (fault.source, fault.destination) and not any(item.makes_calls for item in callers):
                 raise UsageError(
                     f"{fault.source} has no upstreams, so no call would be affected. Name the caller first"
                 )
             for item in self._instances:
-                if connected and item.node not in connected and _selects(fault.destination, item):
+                if item.node not in connected and _selects(fault.destination, item):
                     raise CliError(f"{item.name} cannot get the fault while its agent {item.node} is down or cut off")
         by_pair = {(fault.source, fault.destination): fault for fault in (*self.current(), *faults)}
         self._replace(list(by_pair.values()))
 
     def clear(self, source: str, destination: str) -> None:
         """Remove the fault with this source and destination, if there is one."""
-        self._validate(CallFault(source, destination))
-        self._replace([item for item in self.current() if (item.source, item.destination) != (source, destination)])
+        others = [item for item in self.current() if (item.source, item.destination) != (source, destination)]
+        if others == self.current():
+            self._validate(CallFault(source, destination))
+        self._replace(others)
 
     def clear_all(self) -> list[CallFault]:
         """Remove every fault, and return them."""
@@ -121,10 +162,10 @@ class CallFaults:
         return faults
 
     def _validate(self, fault: CallFault) -> None:
-        for name, workloads in ((fault.source, self._cluster.layout.workloads), (fault.destination, self._instances)):
+        for name, workloads in ((fault.source, self._workloads), (fault.destination, self._instances)):
             services = sorted({item.service for item in workloads})
             if not any(_selects(name, item) for item in workloads):
-                known = ", ".join(services) or "none: declare them in a file for lictor cluster up -config"
+                known = ", ".join(services) or "no sidecars. Start them with lictor connect"
                 raise UsageError(f"{name!r} is not a service or an instance of this cluster, which has {known}")
             if fault.is_http and name not in (ANY, *services):
                 raise UsageError(f"{name} is an instance, but a status, a percentage or a path needs services")
@@ -138,15 +179,22 @@ class CallFaults:
             raise
         claim(self._cluster.layout, [self._file])
         write_private(self._file, msgspec.json.encode(faults))
-        settle(self._cluster, health=False)
+        changed = {fault.destination for fault in set(previous) ^ set(faults)}
+        affected = [item for item in self._undeclared if any(_selects(name, item) for name in changed)]
+        settle(self._cluster, health=False, undeclared=list(self._confirming(affected)))
+
+    def _confirming(self, instances: Sequence[Workload]) -> Iterator[Workload]:
+        """Yield the instances whose sidecars report what they apply, and warn of the others."""
+        connected = self._cluster.connected_nodes()
+        for item in instances:
+            agent = self._cluster.api(item.node, _API_WAIT_S).agent
+            if item.node in connected and agent.applied_config(item.name).find():
+                yield item
+            else:
+                note(f"Warning: the sidecar of {item.name} has not confirmed the change. See: lictor sidecars")
 
     def _write_entries(self, faults: Sequence[CallFault]) -> None:
-        nodes = self._cluster.connected_nodes()
-        if not nodes:
-            raise CliError(
-                "faults between services can only change while the servers have a quorum: restore it first"
-            )
-        api = self._cluster.api(nodes[0], _API_WAIT_S)
+        api = self._api
         entries = entries_of(faults, self._instances)
         stored = {entry["Name"]: entry for entry in api.config.entries(_KIND).fetch()}
         ours = {name for name, entry in stored.items() if entry.get("Meta") == _META}

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 
 from cli.api.local_nodes import ADDRESSES_FILE, PARTITION_FILE
 from cli.errors import CliError, UsageError
-from cli.local.cluster.placement import Placement, Tables
 from cli.local.cluster.processes import Process
 from cli.local.cluster.record import Record, read_record
 from cli.local.cluster.workloads import Workload
+from node.config.local_cluster import Placement, Tables
 from node.errors import NodeError
 
 if TYPE_CHECKING:
@@ -68,11 +68,6 @@ class Layout:
     @property
     def placement(self) -> Placement:
         return record.placement if (record := self.record) else Placement()
-
-    @property
-    def node_config(self) -> Path:
-        """The file that the nodes read if the placement changes their settings."""
-        return self.directory / "run" / "placed-nodes.toml"
 
     @property
     def addresses(self) -> Path:
@@ -212,7 +207,7 @@ class Plan:
     def toml(self) -> str:
         """Return the text of ``cluster.toml``."""
         lines = [
-            f"{GENERATED} The sample at the repository's root explains every key.",
+            f"{GENERATED} docs/reference/settings.md explains every key.",
             "",
             "[cluster]",
             f'datacenter = "{self.datacenter}"',

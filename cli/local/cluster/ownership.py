@@ -47,7 +47,7 @@ def node_paths(layout: Layout, config: ClusterConfig) -> Iterator[Path]:
 
     tls = TlsFiles(config.tls_dir)
     yield from (tls.ca, tls.ca_key, tls.cluster_key, tls.secured)
-    yield from (layout.partition, layout.addresses, layout.node_config)
+    yield from (layout.partition, layout.addresses)
     for name, node in config.nodes.items():
         yield from (node.data_dir, tls.cert(name), tls.key(name), tls.members(name))
         yield from process_paths(layout, [name])

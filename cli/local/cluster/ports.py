@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from cli.errors import CliError
 from cli.local.cluster.layout import HOST, Plan
-from cli.local.cluster.placement import BLOCK_PORTS
+from node.config.local_cluster import BLOCK_PORTS
 from node.host.free_ports import is_free
 from raftstate.model.values.address import host_port
 

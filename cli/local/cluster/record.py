@@ -7,8 +7,8 @@ from pathlib import Path
 import msgspec
 
 from cli.errors import CliError
-from cli.local.cluster.placement import Placement
 from cli.local.cluster.workloads import Workload
+from node.config.local_cluster import Placement
 
 
 class Record(msgspec.Struct, frozen=True):

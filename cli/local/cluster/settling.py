@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -22,14 +22,20 @@ _POLL_S = 0.05
 _API_WAIT_S = 10.0
 
 
-def settle(cluster: Supervisor, timeout_s: float = READY_TIMEOUT_S, *, health: bool = True) -> None:
+def settle(
+    cluster: Supervisor,
+    timeout_s: float = READY_TIMEOUT_S,
+    *,
+    health: bool = True,
+    undeclared: Sequence[Workload] = (),
+) -> None:
     """Wait for each sidecar that runs, and whose agent can reach a quorum. Raises UserFacingError.
 
-    With ``health``, each running app must also be healthy for its callers.
+    With ``health``, each running app must also be healthy for its callers. ``undeclared`` are further instances.
     """
     for _ in polls(timeout_s, _POLL_S, what="the sidecars to apply their configuration"):
         try:
-            pending = next(_pending(cluster, health), "")
+            pending = next(_pending(cluster, health, undeclared), "")
         except UserFacingError as error:
             pending = str(error)
         if not pending:
@@ -37,7 +43,7 @@ def settle(cluster: Supervisor, timeout_s: float = READY_TIMEOUT_S, *, health: b
     raise CliError(f"the mesh has not settled after {timeout_s:g} s: {pending}. See: lictor status")
 
 
-def _pending(cluster: Supervisor, health: bool) -> Iterator[str]:
+def _pending(cluster: Supervisor, health: bool, undeclared: Sequence[Workload]) -> Iterator[str]:
     """Yield what is not in effect yet."""
     from raftstate.entries.kinds.request_tests import REQUEST_TESTS, TestsEntry, tests_of
 
@@ -46,6 +52,7 @@ def _pending(cluster: Supervisor, health: bool) -> Iterator[str]:
         return
     yield from (f"{node} knows no leader" for node in nodes if not cluster.has_leader(node))
     instances = [item for item in cluster.layout.workloads if item.node in nodes and _has_sidecar(cluster, item)]
+    instances += undeclared
     if not instances:
         return
     api = cluster.api(nodes[0], _API_WAIT_S)

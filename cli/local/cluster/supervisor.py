@@ -15,12 +15,11 @@ from typing import TYPE_CHECKING
 from cli.api.client import Api
 from cli.api.local_nodes import DEFAULT_DIR
 from cli.errors import CliError, NoAgent, Rejected, UsageError, UserFacingError
-from cli.local.cluster.layout import Layout, tables_of
+from cli.local.cluster.layout import Layout
 from cli.local.cluster.ownership import claim, node_paths
-from cli.local.cluster.placement import node_tables
 from cli.local.cluster.ports import require_free_ports
 from cli.local.cluster.processes import DEAD, PAUSED, RUNNING, Process, descendants, kill_all, spawn, stop_all
-from node.config.toml_text import toml_of
+from node.config.local_cluster import Placement
 from node.host.files import update_private
 from node.host.installation import LICTOR
 from node.waiting import polls
@@ -144,25 +143,19 @@ class Supervisor:
         require_free_ports(self.config.nodes[name] for name in dead_nodes)
         claim(self.layout, node_paths(self.layout, self.config))
         ensure_local_pki(self.config)
-        file = self._write_node_files()
+        self._publish_addresses()
+        is_placed = self.layout.placement != Placement()
+        placement = ["-placement", str(self.layout.record_file.absolute())] if is_placed else []
         for name in dead_nodes:
             self.layout.pending_block(name).unlink(missing_ok=True)
-            arguments = ["agent", "-config", str(file.absolute()), "-node", name]
+            arguments = ["agent", "-config", str(self.layout.config.absolute()), "-node", name, *placement]
             spawn(arguments, self.layout.log(name), self.layout.pid(name), (*prefix, *self.program))
         return dead_nodes
 
-    def _write_node_files(self) -> Path:
-        """Publish the nodes' addresses for other commands, and return the file that the nodes are to read."""
-        layout = self.layout
+    def _publish_addresses(self) -> None:
+        """Write the nodes' addresses for other commands."""
         addresses = {name: self.http_addr(name) for name in sorted(self.names, key=lambda name: name in self.servers)}
-        update_private(layout.addresses, json.dumps(addresses).encode())
-        base = layout.config.absolute().parent
-        written = tables_of(layout.config)
-        placed = node_tables(layout.placement.apply(written, layout.directory.absolute()), base)
-        if placed == node_tables(written, base):
-            return layout.config
-        update_private(layout.node_config, toml_of(placed).encode())
-        return layout.node_config
+        update_private(self.layout.addresses, json.dumps(addresses).encode())
 
     def connected_nodes(self) -> list[str]:
         """Return the running nodes that can reach a majority of the servers, servers first."""

@@ -11,7 +11,7 @@ import msgspec
 
 from cli.errors import UsageError
 from cli.local.cluster.app_launcher import launch_command, placeholders
-from cli.local.cluster.placement import Placement
+from node.config.local_cluster import Placement
 from node.processes.sidecar.upstreams import UpstreamSpec, merge, parse_upstreams
 from proxy.transparent.settings import parse_pass
 from raftstate.model.values.clusters import qualified_name

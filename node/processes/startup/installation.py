@@ -86,6 +86,7 @@ class ClusterFile(Installation):
         renamed: Mapping[str, str] = EMPTY,
         overrides: Sequence[Source] = (),
         overlay: Callable[[Configuration], Overlay | None] = _no_overlay,
+        placement: Path | None = None,
     ) -> None:
         """``renamed``: see `ClusterConfig`. The ``overlay`` overrides the file, and ``overrides`` both."""
         self._path = path
@@ -93,9 +94,10 @@ class ClusterFile(Installation):
         self._renamed = renamed
         self._overrides = overrides
         self._overlay = overlay
+        self._placement = placement
 
     def load(self) -> Configuration:
-        file = read_cluster_file(self._path, self._name, self._renamed)
+        file = read_cluster_file(self._path, self._name, self._renamed, self._placement)
         configuration = file.with_sources(*self._overrides)
         overlay = self._overlay(configuration)
         if overlay is not None:

@@ -8,7 +8,7 @@ from contextlib import nullcontext
 import pytest
 
 from pytest_lictor.mesh import Mesh
-from pytest_lictor.plugin import EXPLORATION_SECTION
+from pytest_lictor.plugin import EXPLORATION_SECTION, uses_mesh
 
 
 class Hooks:
@@ -32,7 +32,7 @@ class Hooks:
                 terminal.flush()
 
     def _running_meshes(self, item: pytest.Item) -> list[Mesh]:
-        if "start_mesh" not in getattr(item, "fixturenames", ()):
+        if not uses_mesh(item):
             return []
         return [mesh for mesh in self._meshes if mesh.is_running]
 

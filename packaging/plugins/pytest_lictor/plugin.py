@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import platform
-from collections.abc import Callable, Iterator
+import re
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
@@ -13,11 +14,12 @@ if TYPE_CHECKING:
     from pytest_lictor.mesh import Mesh
 
 EXPLORATION_SECTION = "mesh exploration"
+_RELAY_USE = re.compile(rb"\.(explore|inject)\(")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
-        "markers", "mesh(config=None, servers=3, clients=1, explore=False): how to start the test's Lictor mesh"
+        "markers", "mesh(config=None, servers=3, clients=1, explore=None): how to start the test's Lictor mesh"
     )
 
 
@@ -32,7 +34,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 @pytest.fixture(scope="session")
 def start_mesh(
-    pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory
+    request: pytest.FixtureRequest, pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Callable[..., Mesh]]:
     """A function that starts a Lictor mesh, which runs until it is closed or the session ends."""
     if platform.system() != "Linux":
@@ -47,9 +49,11 @@ def start_mesh(
     hooks = Hooks(pytestconfig)
     pytestconfig.pluginmanager.register(hooks)
 
-    def start(config: str | None = None, **options: Any) -> Mesh:
+    def start(config: str | None = None, *, explore: bool | None = None, **options: Any) -> Mesh:
+        if explore is None:
+            explore = _needs_relay(item for item in request.session.items if uses_mesh(item))
         options.setdefault("cwd", pytestconfig.rootpath)
-        started = Mesh(tmp_path_factory.mktemp("mesh"), config, **options)
+        started = Mesh(tmp_path_factory.mktemp("mesh"), config, explore=explore, **options)
         hooks.add(started)
         return stack.enter_context(started)
 
@@ -72,5 +76,18 @@ def shared_mesh(request: pytest.FixtureRequest, start_mesh: Callable[..., Mesh])
 
 
 def _start_marked(request: pytest.FixtureRequest, start: Callable[..., Mesh]) -> Mesh:
-    marker = request.node.get_closest_marker("mesh")
-    return start(*marker.args, **marker.kwargs) if marker else start()
+    marker = request.node.get_closest_marker("mesh", pytest.mark.mesh.mark)
+    options = {"explore": _needs_relay([request.node]), **marker.kwargs}
+    return start(*marker.args, **options)
+
+
+def uses_mesh(item: pytest.Item) -> bool:
+    return "start_mesh" in getattr(item, "fixturenames", ())
+
+
+def _needs_relay(tests: Iterable[pytest.Item | pytest.Module]) -> bool:
+    """Whether the files of these tests call ``explore`` or ``inject``.
+
+    This must be known before a fixture starts an app. Other tests get no relay, which would slow their calls.
+    """
+    return any(_RELAY_USE.search(file.read_bytes()) for file in {test.path for test in tests})

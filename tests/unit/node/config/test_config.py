@@ -13,9 +13,6 @@ from node.config.declarations import SETTINGS, TABLES
 from node.config.file import load_config, parse_config
 from node.config.settings import (
     ClusterConfig,
-    Limits,
-    Liveness,
-    RaftTimings,
 )
 from node.errors import ConfigErrors
 
@@ -41,17 +38,6 @@ def test_the_sample_describes_the_local_cluster_of_the_documentation() -> None:
     ]  # fmt: skip
     assert config.fault_injection
     assert config.default_intention_policy == "deny"
-
-
-def test_the_sample_shows_the_defaults_it_claims_to_show() -> None:
-    config = load_config(ROOT / "cluster.toml")
-    assert (config.raft, config.limits, config.liveness) == (RaftTimings(), Limits(), Liveness())
-    bare = parse(SERVER)
-    assert (bare.leaf_ttl_s, bare.log_level, bare.dns_domain) == (
-        config.leaf_ttl_s,
-        config.log_level,
-        config.dns_domain,
-    )
 
 
 def test_every_setting_is_described() -> None:

@@ -14,11 +14,10 @@ from cli.api.local_nodes import process_stat, resolve_address
 from cli.errors import UserFacingError
 from cli.local.cluster.layout import Layout, Plan
 from cli.local.cluster.processes import Process
-from cli.local.cluster.supervisor import Supervisor
 from cli.local.cluster.user_config import adopt, new_placement
 from cli.main import main
-from node.config.file import load_config
 from node.host.directory import HostDirectory
+from node.processes.startup.installation import ClusterFile
 
 FILE = Path("cluster.toml")
 SERVICES = '[services.api]\ncommand = "serve"\nport = 8080\nreplicas = 2\n[services.db]\nport = 5432\n'
@@ -61,9 +60,19 @@ def test_automatic_ports_survive_an_edit():
 def test_nodes_read_the_same_settings_as_the_supervisor():
     text = '[federation]\nkey_file = "wan.key"\n[nodes.a.b]\nrole = "server"\nmeta = { log_dir = "x" }'
     layout = place("a", text, auto_ports=True)
-    Supervisor(layout).start([])
-    ours, theirs = layout.load(), load_config(layout.node_config)
+    ours, theirs = layout.load(), ClusterFile(FILE, "a.b", placement=layout.record_file).load().cluster
     assert (theirs.nodes, theirs.federation, theirs.tls_dir) == (ours.nodes, ours.federation, ours.tls_dir)
+
+
+def test_a_reload_reads_the_edited_file_and_keeps_the_placement(tmp_path):
+    layout = place("a", SERVICES, 100)
+    installation = ClusterFile(FILE, "client-1", placement=layout.record_file)
+    assert installation.load().cluster.log_level == "info"
+    FILE.write_text(SERVICES + '[cluster]\nlog_level = "debug"')
+    loaded = installation.load()
+    assert (loaded.cluster.log_level, loaded.node.http_port) == ("debug", 8600)
+    assert loaded.source_of("cluster.log_level").origin == str(tmp_path / FILE)
+    assert loaded.source_of("node.http_port").origin == "lictor cluster up"
 
 
 def test_existing_data_is_used_only_without_another_directory(tmp_path):

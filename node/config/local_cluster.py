@@ -1,4 +1,4 @@
-"""Adapts the user's ``cluster.toml`` to one local cluster: default nodes, its own directory and ports. Pure.
+"""Adapts the user's ``cluster.toml`` to one local cluster: default nodes, its own directory and ports.
 
 This works on the file's tables before they are validated, and leaves invalid values for that validation.
 """
@@ -12,13 +12,13 @@ from typing import Any
 
 import msgspec
 
-from cli.errors import CliError
+from node.errors import NodeError
+from node.host.files import read_json_file
 
 BLOCK_PORTS = 250
 """How many consecutive ports a cluster with automatic ports has."""
 TOKEN_FILE = "management.token"  # noqa: S105 - a name
 _WORKLOAD_TABLES = ("services", "gateways", "mesh")
-_PATH_KEYS = ("_file", "_dir", "http_socket", "acme_dns_hook")
 _NODE_PORTS = {"http_port": 8500, "dns_port": 8600}
 _SERVER_PORTS = {"rpc_port": 8300}
 
@@ -46,11 +46,11 @@ class Placement(msgspec.Struct, omit_defaults=True):
         return bool(self.port_offset or self.port_block)
 
     def automatic_port(self, use: str, count: int = 1) -> int:
-        """Return the first of ``count`` ports, and assign them if necessary. Raises UserFacingError."""
+        """Return the first of ``count`` ports, and assign them if necessary. Raises NodeError."""
         if use not in self.ports or self.ports[use][1] < count:
             first = max(map(sum, self.ports.values()), default=self.port_block)
             if first + count > self.port_block + BLOCK_PORTS:
-                raise CliError(f"{use}: a cluster has at most {BLOCK_PORTS} automatic ports. Use fewer replicas")
+                raise NodeError(f"{use}: a cluster has at most {BLOCK_PORTS} automatic ports. Use fewer replicas")
             self.ports[use] = (first, count)
         return self.ports[use][0]
 
@@ -123,12 +123,14 @@ def _nodes(table: object) -> Iterator[tuple[str, Tables]]:
             yield from ((f"{name}.{rest}", node) for rest, node in _nodes(item))
 
 
-def node_tables(tables: Tables, base: Path) -> Tables:
-    """Return the tables that nodes read, with their relative paths resolved from ``base``."""
-    result = {name: deepcopy(table) for name, table in tables.items() if name not in _WORKLOAD_TABLES}
-    result.setdefault("cluster", {}).setdefault("data_dir", "lictor-data")
-    for _, table in (*_subtables(result), *_nodes(result.get("nodes"))):
-        for key, value in table.items():
-            if key.endswith(_PATH_KEYS) and value and isinstance(value, str):
-                table[key] = str(base / value)
-    return result
+class _Record(msgspec.Struct):
+    placement: Placement
+
+
+def node_tables(file: Tables, record_file: Path) -> Tables:
+    """Return the tables that nodes read, placed as ``lictor cluster up`` has recorded. Raises NodeError."""
+    record = read_json_file(record_file, _Record)
+    if record is None:
+        raise NodeError(f"cannot read {record_file}. Start the node with: lictor cluster up -config FILE")
+    tables = record.placement.apply(file, record_file.absolute().parent)
+    return {name: table for name, table in tables.items() if name not in _WORKLOAD_TABLES}
