@@ -22,6 +22,7 @@ from node.agent.proxy_config.cache.tokens import SidecarTokens
 from node.agent.proxy_config.feed import SidecarFeed
 from node.agent.proxy_config.key_sets import KeySets
 from node.agent.proxy_config.leaf import LeafManager
+from node.agent.proxy_config.loops import apps_at_listener
 from node.agent.registrations import NotRegistered, Registrations
 from node.agent.renaming import NodeRenamer
 from node.agent.store import AgentStore
@@ -265,6 +266,7 @@ class LocalAgent:
             return app.row if app is not None else None
 
         state.app = latest_app
+        state.apps_at_listener = lambda upstream: apps_at_listener(self.local, row.id, upstream)
         return SidecarFeed(state, self.options, views, self.leaves, self.key_sets)
 
     async def _register_sidecar(self, definition: ServiceDefinition, origin: SidecarOrigin) -> None:

@@ -62,6 +62,11 @@ class SidecarOrigin(msgspec.Struct, frozen=True):
         """Whether the registration is owned by someone other than the sidecar's process."""
         return self.declared or self.overridden or not self.digest
 
+    @property
+    def is_isolated(self) -> bool:
+        """Whether its ports, or those of its app, may be in another network namespace than the agent's."""
+        return self.namespaced or self.remote
+
 
 NO_ORIGIN = SidecarOrigin()
 
@@ -147,9 +152,7 @@ class LocalState:
         if (before := self.services.get(service_id)) is not None:
             self._release_ports(before.row)
         row = self.with_app_ports(definition.to_row(self.node, self._datacenter))
-        ranks = self.claims.put(
-            row, port_ranks or {}, is_isolated=origin.namespaced or origin.remote, is_job=_is_job(row, origin)
-        )
+        ranks = self.claims.put(row, port_ranks or {}, is_isolated=origin.is_isolated, is_job=_is_job(row, origin))
         has_finished = before.has_finished if before is not None else None
         self.services[service_id] = LocalService(
             definition, row, token, origin, port_ranks=ranks, has_finished=has_finished

@@ -158,18 +158,22 @@ class Callers:
         now: float,
         instance: str = "",
         unanswered: Mapping[str, int] = NO_COUNTS,
+        open_bytes: Mapping[PairStats, int] = {},
     ) -> tuple[CallerCounts, ...]:
         """Return the counts of every caller.
 
         ``protocol`` and ``instance`` describe the app. ``pairs`` has each caller's connection counters.
         ``unanswered`` counts, for each caller, the requests that the app is still processing although the caller has
-        given up.
+        given up. ``open_bytes`` has the bytes that ``pairs`` will count when their connections end.
         """
         connections = dict(pairs)
         for source in list({**connections, **self._errors})[:CALLERS_MAX]:
             errors = self._errors.get(source) or _CallerErrors()
             requests, abandoned = http.get(source), unanswered.get(source, 0)
             counts = self._count(destination, protocol, source, connections.get(source), requests, abandoned, now)
+            if counts.protocol == "tcp" and (pair := connections.get(source)) is not None:
+                tcp_bytes = pair.bytes_in + pair.bytes_out + open_bytes.get(pair, 0)
+                counts = msgspec.structs.replace(counts, tcp_bytes=tcp_bytes)
             if counts.calls or counts.refusals:
                 failures = _failure_counts(requests) if requests is not None else Counter[_Failure]()
                 failures[_INCOMPLETE] += abandoned  # HttpCounters counts these only once they have ended
@@ -287,6 +291,7 @@ def _sum(first: CallerCounts, second: CallerCounts) -> CallerCounts:
         errors=first.errors + second.errors,
         refusals=first.refusals + second.refusals,
         active=first.active + second.active,
+        tcp_bytes=first.tcp_bytes + second.tcp_bytes,
         latency=tuple(a + b for a, b in zip(first.latency, second.latency, strict=True))
         if first.latency and second.latency
         else first.latency or second.latency,

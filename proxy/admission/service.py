@@ -202,9 +202,12 @@ class AppService:
     def report(self, other_ports: Iterable[AppService] = ()) -> tuple[CallerCounts, ...]:
         """Return the counts of calls by calling service."""
         abandoned: dict[str, int] = {}
+        open_bytes: dict[PairStats, int] = {}
         for service in (self, *other_ports):
             service._count_abandoned(abandoned)
-        return self.traffic.report(abandoned)
+            for app in service.app_connections:
+                open_bytes[app.stats] = open_bytes.get(app.stats, 0) + app.received + app.sent
+        return self.traffic.report(abandoned, open_bytes)
 
     def _count_abandoned(self, abandoned: dict[str, int]) -> None:
         since = time.monotonic() - ABANDONED_S  # some callers half-close right after sending a request

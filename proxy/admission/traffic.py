@@ -120,8 +120,12 @@ class InboundTraffic:
         for source, counters in self.requests.items():
             yield from counters.failures.streaks(counters.outcomes, time.time(), INBOUND, source, self._service)
 
-    def report(self, abandoned: Mapping[str, int]) -> tuple[CallerCounts, ...]:
-        """Return the counts by calling service. ``abandoned`` counts requests in flight whose caller has given up."""
+    def report(self, abandoned: Mapping[str, int], open_bytes: Mapping[PairStats, int]) -> tuple[CallerCounts, ...]:
+        """Return the counts by calling service.
+
+        ``abandoned`` counts requests in flight whose caller has given up. ``open_bytes`` is what the connections
+        that are still open have carried.
+        """
         me = self._config.self
         if me is None:
             return ()
@@ -134,4 +138,4 @@ class InboundTraffic:
         protocol = next((port.protocol for port in me.ports if port.protocol in HTTP_PROTOCOLS), me.protocol)
         if self._has_only_stray_requests(protocol, now):  # its calls are connections
             requests, abandoned = {}, {}
-        return self.callers.report(me.service, protocol, pairs, requests, now, me.service_id, abandoned)
+        return self.callers.report(me.service, protocol, pairs, requests, now, me.service_id, abandoned, open_bytes)

@@ -40,7 +40,7 @@ class AppChannel(SocketChannel):
         """Called if neither the caller's first bytes nor the app's response to them are HTTP."""
         self.dialed = ""
         """See :attr:`proxy.http.client.Client.dialed`."""
-        self._stats = stats
+        self.stats = stats
         self._open_channels = open_channels
         self._owner = owner
         self._waiter = waiter
@@ -96,8 +96,8 @@ class AppChannel(SocketChannel):
         if self.http_counter is not None:
             self.http_counter.ended()
         self._open_channels.discard(self)
-        self._stats.bytes_in += self.received
-        self._stats.bytes_out += self.sent
+        self.stats.bytes_in += self.received
+        self.stats.bytes_out += self.sent
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_exception(ConnectionAbortedError("the sidecar abandoned the connection"))
         self._release()

@@ -244,6 +244,8 @@ def _failed(all_counts: Iterable[CallerCounts]) -> int:
 
 def _compatible(counts: CallerCounts, watch: Watch) -> CallerCounts:
     """Return the counts without the fields that the agent would reject because it runs an older release."""
+    if not watch.tcp_bytes:
+        counts = msgspec.structs.replace(counts, tcp_bytes=0)
     if not watch.figures:
         counts = msgspec.structs.replace(counts, fine_latency=NO_LATENCY)
     if not watch.call_outcomes:

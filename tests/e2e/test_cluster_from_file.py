@@ -206,7 +206,9 @@ def test_a_chaos_run_reports_the_calls_that_a_fault_fails(project):
     assert "Still running and healthy" in report
     calls = json.loads((project.directory / "chaos-1/history.json").read_text())["calls"]
     assert not max(calls, key=lambda call: call["begin_s"])["error"], "calls continue until they have recovered"
-    assert "Calls web -&gt; api" in (project.directory / "chaos-1/timeline.html").read_text()
+    assert report.index("calls failed, and") < report.index("Lictor's servers")
+    page = (project.directory / "chaos-1/timeline.html").read_text()
+    assert page.index("<td>kill-app api-1") < page.index("Calls web -&gt; api") < page.index("linearizable")
 
 
 def test_a_chaos_run_uses_the_file_and_leaves_no_data(project):

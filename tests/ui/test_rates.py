@@ -109,3 +109,13 @@ async def test_a_rare_denied_caller_keeps_its_button_and_leaves_the_service_heal
     await expect(button).to_have_css("background-color", "rgb(58, 85, 201)")
     await page.get_by_role("link", name="Show in the mesh").click()
     await expect(page.get_by_role("button", name="api, passing")).to_be_visible()
+
+
+async def test_a_connection_pool_shows_its_connections_and_bytes(empty: Node, page: Page) -> None:
+    await register(empty, [instance(name, 1) for name in ("api", "db")])
+    pool = meshes.pair("api", "db", 0.0, 0.0) | {"Protocol": "tcp", "Active": 8, "TCPBytesPerSecond": 42_000}
+    backend_of(empty).traffic = meshes.traffic([pool])
+    await page.goto("/ui/services")
+    await expect(row(page, "db")).to_contain_text("8 conns, 42.0 KB/s")
+    await page.goto("/ui/mesh")
+    await expect(page.locator(".edge .rate tspan")).to_have_text(["8 conns", "42.0 KB/s"])

@@ -183,6 +183,18 @@ def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, re
             _warn_of_overrides(result)
 
 
+def _verdict(result: IntentionCheck) -> Styled:
+    """Return the result of a check. It is one word if it holds for every call, and for Consul's scripts."""
+    word, colour = ("Allowed", "green") if result["Allowed"] else ("Denied", "red")
+    if called_as_consul():
+        return Styled(word, colour)
+    if result.get("ByRequest"):
+        return Styled(f"{word} except for the HTTP requests that the intention permits", "yellow")
+    if any(item["Allowed"] != result["Allowed"] for item in result.get("Overrides") or ()):
+        return Styled(f"{word} except for some instances", "yellow")
+    return Styled(word, colour)
+
+
 def _warn_of_overrides(result: IntentionCheck) -> None:
     """Name the intentions that contradict the result of a check for some instances."""
     for item in result.get("Overrides") or ():
@@ -420,7 +432,7 @@ def check(args: Args) -> int:
     result = Api.of(args).intentions.check(source, destination, port).fetch()
     if print_if_json(args, result):
         return 0 if result["Allowed"] else 1
-    echo(Styled("Allowed", "green") if result["Allowed"] else Styled("Denied", "red"))
+    echo(_verdict(result))
     if result.get("Reason"):
         note(with_display_names(result["Reason"]))
     _warn_of_overrides(result)

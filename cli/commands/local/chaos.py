@@ -6,11 +6,12 @@ import asyncio
 import itertools
 import shutil
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from cli.errors import CliError, UsageError
-from cli.local.chaos.history import READ, SLOW_S
+from cli.local.chaos.history import READ, SLOW_S, History
 from cli.local.cluster.ports import port_offset
 from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
 from cli.terminal.output import echo
@@ -238,37 +239,51 @@ def _run_and_check(args: Args, topology: Topology, options: Options, out: Path) 
     import msgspec
 
     from cli.local.chaos import report as text
-    from cli.local.chaos.call_report import call_lines, unrecovered_routes
+    from cli.local.chaos.call_report import call_lines
+    from cli.local.chaos.page import page
     from cli.local.chaos.runner import run as run_chaos
-    from cli.local.chaos.timeline import draw, page
-    from cli.local.cluster.mesh import Mesh
+    from cli.local.chaos.timeline import draw
 
     report = asyncio.run(run_chaos(topology, _with_services(args, topology, options), echo))
+    history = report.history
     slow_s = args.seconds("slow", SLOW_S)
-    lines = text.lines(report) + call_lines(report.history, slow_s)
-    failed_calls = sum(bool(call.error) for call in report.history.calls)
-    too_many_failed = failed_calls > args.number("max-failed", failed_calls)
-    if too_many_failed:
-        lines.append(f"FAILED: {failed_calls} calls failed, and -max-failed is {args.number('max-failed')}.")
-    unrecovered = unrecovered_routes(report.history)
-    lines += [f"FAILED: {route} did not recover from the last fault." for route in unrecovered]
-    clusters = topology.clusters.values()
-    failing = [status for cluster in clusters for status in Mesh(cluster, echo).unhealthy(RECOVERY_S)]
-    lines += [f"FAILED: {status.name} is {status.state}, and its health is {status.health}." for status in failing]
-    workloads = [workload for cluster in clusters for workload in cluster.layout.workloads]
-    if workloads and not (failing or unrecovered):
+    workloads = [workload for cluster in topology.clusters.values() for workload in cluster.layout.workloads]
+    lines = call_lines(history, slow_s)
+    failures = list(_unrecovered(topology, history))
+    if workloads and not failures:
         lines.append(f"Still running and healthy: {', '.join(workload.name for workload in workloads)}.")
+    failures += _missed_counts(args, topology, history)
+    servers = text.lines(report)
+    lines += ["", "Lictor's servers:"] if lines else []
+    lines += servers + failures
+    if not report.passed:
+        failures.append("FAILED: see the report on Lictor's servers.")
     (out / "report.txt").write_text("\n".join(lines) + "\n")
-    svg = draw(report.history, [*topology.servers, *(item.name for item in workloads if item.command)], slow_s)
+    svg = draw(history, [*(item.name for item in workloads if item.command), *topology.servers], slow_s)
     (out / "timeline.svg").write_text(svg)
-    (out / "timeline.html").write_text(page(svg, "\n".join(lines)))
-    (out / "history.json").write_bytes(msgspec.json.format(msgspec.json.encode(report.history)))
+    (out / "timeline.html").write_text(page(history, slow_s, svg, servers, failures), encoding="utf-8")
+    (out / "history.json").write_bytes(msgspec.json.format(msgspec.json.encode(history)))
     echo("\n".join(lines))
     echo(f"Timeline: {out / 'timeline.html'}   history: {out / 'history.json'}")
-    acknowledged_writes = [op for op in report.history.operations if op.kind != READ and op.completed]
+    return 1 if failures else 0
+
+
+def _unrecovered(topology: Topology, history: History) -> Iterator[str]:
+    from cli.local.chaos.call_report import unrecovered_routes
+    from cli.local.cluster.mesh import Mesh
+
+    for route in unrecovered_routes(history):
+        yield f"FAILED: {route} did not recover from the last fault."
+    for cluster in topology.clusters.values():
+        for status in Mesh(cluster, echo).unhealthy(RECOVERY_S):
+            yield f"FAILED: {status.name} is {status.state}, and its health is {status.health}."
+
+
+def _missed_counts(args: Args, topology: Topology, history: History) -> Iterator[str]:
+    failed_calls = sum(bool(call.error) for call in history.calls)
+    if failed_calls > args.number("max-failed", failed_calls):
+        yield f"FAILED: {failed_calls} calls failed, and -max-failed is {args.number('max-failed')}."
+    acknowledged_writes = [op for op in history.operations if op.kind != READ and op.completed]
     if not any(op.is_remote or not topology.federation for op in acknowledged_writes):
-        echo(
-            f"FAILED: no {'remote ' if topology.federation else ''}write was acknowledged, so the run proves nothing."
-        )
-        return 1
-    return 0 if report.passed and not (failing or unrecovered or too_many_failed) else 1
+        kind = "remote write" if topology.federation else "write"
+        yield f"FAILED: no {kind} was acknowledged, so the run proves nothing."

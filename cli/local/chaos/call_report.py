@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from typing import NamedTuple
 
 from cli.local.chaos.history import Fault, History, MeshCall
 
@@ -22,19 +23,46 @@ def unrecovered_routes(history: History) -> list[str]:
     return sorted({call.route for call in successes} - recovered)
 
 
+class CallRow(NamedTuple):
+    """The calls that one fault may have affected."""
+
+    begin_s: float
+    fault: str
+    calls: int
+    failed: int
+    slow: int
+    errors: list[str]
+
+
+def call_rows(history: History, slow_s: float) -> list[CallRow]:
+    """Return a row for the time before the first fault, and one for each fault."""
+    by_fault: dict[Fault | None, list[MeshCall]] = {fault: [] for fault in (None, *history.faults)}
+    for call in history.calls:
+        by_fault[_last_fault(history, call)].append(call)
+    rows = []
+    for fault, calls in by_fault.items():
+        errors = Counter(f"{call.route}: {call.error}" for call in calls if call.error)
+        texts = [f"{count}x {text}" for text, count in errors.most_common()]
+        slow = sum(call.is_slow(slow_s) for call in calls)
+        name = f"{fault.kind} {', '.join(fault.nodes)}" if fault else "none yet"
+        rows.append(CallRow(fault.begin_s if fault else 0, name, len(calls), errors.total(), slow, texts))
+    return rows
+
+
+def call_totals(history: History, slow_s: float) -> str:
+    """Return the headline of a run with calls."""
+    failed = sum(bool(call.error) for call in history.calls)
+    slow = sum(call.is_slow(slow_s) for call in history.calls)
+    return f"{failed} of {len(history.calls)} calls failed, and {slow} took over {slow_s:g} s"
+
+
 def call_lines(history: History, slow_s: float) -> list[str]:
     """Return a table with a row for each fault, followed by its errors; empty if no calls were sent."""
     if not history.calls:
         return []
-    by_fault: dict[Fault | None, list[MeshCall]] = {fault: [] for fault in (None, *history.faults)}
-    for call in history.calls:
-        by_fault[_last_fault(history, call)].append(call)
     routes = sorted({call.route + ("" if call.is_timed else " (connect only)") for call in history.calls})
-    lines = [f"Calls: {', '.join(routes)}. Slow means over {slow_s:g} s.", "     Time  Calls  Failed   Slow  Fault"]
-    for fault, calls in by_fault.items():
-        errors = Counter(f"{call.route}: {call.error}" for call in calls if call.error)
-        slow = sum(call.is_slow(slow_s) for call in calls)
-        name = f"{fault.kind} {', '.join(fault.nodes)}" if fault else "none yet"
-        lines.append(f"{fault.begin_s if fault else 0:7.1f} s {len(calls):6} {errors.total():7} {slow:6}  {name}")
-        lines += [f"{'':35}{count}x {text}" for text, count in errors.most_common()]
+    lines = [f"Calls: {', '.join(routes)}. {call_totals(history, slow_s)}.", "     Time  Calls  Failed   Slow  Fault"]
+    for row in call_rows(history, slow_s):
+        lines.append(f"{row.begin_s:7.1f} s {row.calls:6} {row.failed:7} {row.slow:6}  {row.fault}")
+        lines += [f"{'':35}{text}" for text in row.errors]
     return lines

@@ -13,6 +13,7 @@ from cli.local.chaos.history import SLOW_S, History
 WIDTH = 1180
 LEFT = 110
 RIGHT = 20
+HEAD_H = 46
 LANE_H = 28
 CHART_H = 130
 FAULT_Y = 3
@@ -75,18 +76,19 @@ class _Canvas:
 def draw(history: History, nodes: list[str], slow_s: float = SLOW_S) -> str:
     """Return the timeline as an SVG document.
 
-    Each node has a lane with its faults and, below them, its terms as leader. Two charts follow: the operations per
-    interval (completed, or with an unknown outcome), and the slowest response of each interval.
+    The apps' calls come first. Each node has a lane with its faults and its terms as leader. Two charts follow: the
+    operations per interval (completed, or with an unknown outcome), and the slowest response of each interval.
     """
     canvas = _Canvas(history.duration_s)
-    top = 46.0
+    top = _draw_calls(canvas, history, HEAD_H, slow_s)
     canvas.text(LEFT, 20, f"Chaos run, seed {history.seed}: {len(history.operations)} operations", size=15)
     _draw_legend(canvas, history)
     for row, node in enumerate(nodes):
         y = top + row * LANE_H
         canvas.text(LEFT - 8, y + 18, node, anchor="end")
         canvas.parts.append(
-            f'<rect x="{LEFT}" y="{y + 2:.1f}" width="{WIDTH - LEFT - RIGHT}" height="{LANE_H - 4}" fill="#eef1f3"/>'
+            f'<rect x="{LEFT}" y="{y + 2:.1f}" width="{WIDTH - LEFT - RIGHT}" height="{LANE_H - 4}" '
+            'style="fill: var(--sunken, #eef1f3)"/>'
         )
     for fault in history.faults:
         for node in fault.nodes:
@@ -102,20 +104,12 @@ def draw(history: History, nodes: list[str], slow_s: float = SLOW_S) -> str:
             y = top + nodes.index(span.leader) * LANE_H + LEAD_Y
             colour = TERM_COLOURS[span.term % len(TERM_COLOURS)]
             canvas.box(span.since_s, end_s, y, LEAD_H, colour, f"{span.leader} leads term {span.term}")
-    bottom = _draw_calls(canvas, history, top + len(nodes) * LANE_H, slow_s)
-    bottom = _draw_operations(canvas, history, bottom + 20)
+    bottom = _draw_operations(canvas, history, top + len(nodes) * LANE_H + 20)
     _draw_axis(canvas, history.duration_s, top, bottom)
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{bottom + 30:.0f}" '
-        f'font-family="sans-serif"><rect width="100%" height="100%" fill="white"/>{"".join(canvas.parts)}</svg>\n'
-    )
-
-
-def page(svg: str, report: str) -> str:
-    """Return one HTML document with the timeline and the report."""
-    return (
-        '<!doctype html>\n<html lang="en"><meta charset="utf-8"><title>Lictor chaos run</title>\n'
-        f"{svg}<pre>{escape(report)}</pre></html>\n"
+        f'viewBox="0 0 {WIDTH} {bottom + 30:.0f}" font-family="system-ui, sans-serif" fill="currentColor">'
+        f'<rect width="100%" height="100%" style="fill: var(--surface, white)"/>{"".join(canvas.parts)}</svg>\n'
     )
 
 
@@ -190,6 +184,6 @@ def _draw_axis(canvas: _Canvas, duration_s: float, top: float, bottom: float) ->
     step = next((s for s in (1, 2, 5, 10, 30, 60, 300) if duration_s / s <= 20), 600)
     tick_s = 0
     while tick_s <= duration_s:
-        canvas.line(tick_s, top, bottom, "#d5d8dc")
+        canvas.line(tick_s, top, bottom, "#818b9c55")
         canvas.text(canvas.x(tick_s), bottom + 16, f"{tick_s} s", anchor="middle", size=11)
         tick_s += step

@@ -88,6 +88,8 @@ class ProxyState(msgspec.Struct):
     """Whether the app has its own network namespace. This implies transparent mode and ``Expose.Checks``."""
     app: Callable[[], ServiceInstance | None] = lambda: None
     """Returns the app's own registration."""
+    apps_at_listener: Callable[[SidecarUpstream], Sequence[str]] = lambda upstream: ()
+    """Returns the instances whose apps are registered at the address of an upstream's listener."""
     authorizer: Callable[[], Authorizer] = lambda: ALLOW_ALL
     """Returns the current permissions of its ACL token."""
 

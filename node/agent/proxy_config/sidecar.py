@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping
 from typing import Any
 
@@ -11,6 +12,7 @@ from node.agent.proxy_config.builder import ConfigBuilder, KindPart
 from node.agent.proxy_config.external_authz import local_upstreams, mesh_upstreams
 from node.agent.proxy_config.intended_upstreams import IntendedUpstreamsFeed
 from node.agent.proxy_config.leaf import LeafEntry
+from node.agent.proxy_config.loops import without_loops
 from node.agent.proxy_config.older_proxies import without_named_ports, without_port_numbers
 from node.agent.proxy_config.preloading import PreloadingFeed
 from node.agent.proxy_config.transparent import TransparentFeed
@@ -28,6 +30,8 @@ from raftstate.model.values.address import LOOPBACK
 from raftstate.model.values.pod_identity import is_pod_identity
 from raftstate.model.values.pods import NAMESPACE_META, POD_UID_META
 
+log = logging.getLogger("lictor.agent")
+
 
 class SidecarBuilder(ConfigBuilder):
     """Builds the configuration of an app's sidecar."""
@@ -37,6 +41,7 @@ class SidecarBuilder(ConfigBuilder):
     def __post_init__(self) -> None:
         super().__post_init__()
         self._pod_ports: View | None = None
+        self._loop_warnings: dict[str, str] = {}
         self.transparent = self._new_transparent_feed()
         if not self.proxy.capabilities.is_envoy:
             self.transparent.want(self._views.on_demand)
@@ -97,7 +102,16 @@ class SidecarBuilder(ConfigBuilder):
         if self.cannot_authorize:
             servers = ()
         feeds = self._declared_upstreams() + self._authz_servers.update(mesh_upstreams(servers), port)
-        return [*self._configure(feeds, partial), *local_upstreams(servers)]
+        return [*map(self._without_loops, self._configure(feeds, partial)), *local_upstreams(servers)]
+
+    def _without_loops(self, upstream: SidecarUpstream | None) -> SidecarUpstream | None:
+        if upstream is None or not (apps := self.proxy.apps_at_listener(upstream)):
+            return upstream
+        upstream, warning = without_loops(upstream, self._options.node, apps)
+        if warning and warning != self._loop_warnings.get(upstream.name):
+            log.warning("upstream %s of %s: %s", upstream.name, self.proxy.row.id, warning)
+        self._loop_warnings[upstream.name] = warning
+        return upstream
 
     def _uses_remote_source(self, config: Mapping[str, Any]) -> bool:
         if setting := config.get(CALLER_ADDRESS_KEY):

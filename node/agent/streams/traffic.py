@@ -62,6 +62,7 @@ class TrafficReports:
             failing_targets=True,
             call_outcomes=True,
             figures=True,
+            tcp_bytes=True,
         )
 
     def watch(self, watch: Watch) -> None:

@@ -1181,6 +1181,7 @@ class PairTraffic(TypedDict, total=False):
     RefusalsPerSecond: float
     RefusedBy: Refusal
     Source: str
+    TCPBytesPerSecond: int
 
 
 class PeeringSummary(TypedDict, total=False):

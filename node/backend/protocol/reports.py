@@ -97,6 +97,7 @@ class PairTraffic(_Row, frozen=True):
     those from before the agent's start. None from agents of releases up to 0.4.0."""
     fine_latency: Histogram = NO_LATENCY
     """The requests of ``latency`` in fine buckets, except those that releases up to 0.6.0 have counted."""
+    tcp_bytes_per_s: int = 0
 
 
 class RouteTraffic(_Row, frozen=True):

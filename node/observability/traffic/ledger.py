@@ -58,10 +58,10 @@ class _Part(msgspec.Struct):
         while len(samples) > 2 and samples[1][0] <= now - WINDOW_S:
             samples.popleft()
 
-    def rates(self) -> tuple[float, float, float]:
-        """Return calls, errors and rejections per second."""
+    def rates(self) -> tuple[float, float, float, float]:
+        """Return calls, errors, rejections and TCP bytes per second."""
         if len(self.samples) < 2:
-            return 0.0, 0.0, 0.0
+            return 0.0, 0.0, 0.0, 0.0
         (first_at, first) = self.samples[0]
         (next_at, after) = self.samples[1]
         last_at, last = self.samples[-1]
@@ -75,7 +75,7 @@ class _Part(msgspec.Struct):
             high = getattr(after, name)
             return max(0.0, float(getattr(last, name) - (low + (high - low) * fraction)) / elapsed_s)
 
-        return rate("calls"), rate("errors"), rate("refusals")
+        return rate("calls"), rate("errors"), rate("refusals"), rate("tcp_bytes")
 
     def latency(self) -> tuple[int, ...]:
         """Return the latency histogram for the window."""
@@ -295,6 +295,7 @@ def _row(
         calls_per_s=round(sum(rate[0] for rate in rates), 3),
         errors_per_s=round(sum(rate[1] for rate in rates), 3),
         refusals_per_s=round(sum(rate[2] for rate in rates), 3),
+        tcp_bytes_per_s=round(sum(rate[3] for rate in rates)),
         latency=tuple(map(sum, zip(*latencies, strict=True))),
         fine_latency=summed_latency(part.fine_latency() for part in parts),
         requests=requests,

@@ -171,6 +171,7 @@ def _pair(rows: Sequence[PairTraffic]) -> dict[str, Any]:
         "CallsPerSecond": round(sum(row.calls_per_s for row in rows), 3),
         "ErrorsPerSecond": current_rate(errors_per_s, last_failed_row.last_error, last_call),
         "RefusalsPerSecond": current_rate(refusals_per_s, last_rejected_row.last_refusal, last_call),
+        "TCPBytesPerSecond": sum(row.tcp_bytes_per_s for row in rows),
         "Active": sum(row.active for row in rows),
         **_percentiles(rows),
         "Calls": sum(row.calls for row in rows),

@@ -373,6 +373,7 @@ def _without_live_data(report: AgentTraffic) -> AgentTraffic:
             calls_per_s=0.0,
             errors_per_s=0.0,
             refusals_per_s=0.0,
+            tcp_bytes_per_s=0,
             latency=(),
             fine_latency=NO_LATENCY,
             recent_calls=0,

@@ -576,6 +576,8 @@ class Watch(Wire, frozen=True, omit_defaults=True):
     """Whether the agent accepts fine latency buckets and `SidecarTraffic.breakdown`, which 0.6.0 rejects."""
     breakdowns: tuple[str, ...] = ()
     """The services whose calls are reported by instance and route, and not only by subset."""
+    tcp_bytes: bool = False
+    """Whether the agent accepts `CallerCounts.tcp_bytes`, which 0.7.0 rejects."""
 
 
 class TrustedGateway(Wire, frozen=True, omit_defaults=True):

@@ -158,6 +158,8 @@ class CallerCounts(Wire, frozen=True, omit_defaults=True):
     """The structured cause of ``refused_by``. Sent only if the agent sets ``Watch.reason_codes``."""
     fine_latency: Histogram = NO_LATENCY
     """The requests of ``latency`` in fine buckets. Sent only if the agent sets ``Watch.figures``."""
+    tcp_bytes: int = 0
+    """For plain TCP, the bytes in both directions. Sent only if the agent sets ``Watch.tcp_bytes``."""
 
 
 class EjectedInstance(Wire, frozen=True, omit_defaults=True):

@@ -332,6 +332,8 @@ async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
     decision = policy.decide_l4(caller, service, instance)
     # Reason is a Lictor extension, worded as in the sidecar's log.
     body: IntentionCheck = {"Allowed": decision.allowed, "Reason": decision.reason}
+    if policy.decide(caller, service, instance).permissions:
+        body["ByRequest"] = True
     if overrides := instance_overrides(policy, intentions, caller, service, instance):
         body["Overrides"] = [_override_row(item) for item in overrides]
     return query_response(result, body)

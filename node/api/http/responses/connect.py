@@ -134,4 +134,5 @@ class IntentionCheck(TypedDict):
 
     Allowed: bool
     Reason: str
+    ByRequest: NotRequired[bool]
     Overrides: NotRequired[list[IntentionOverride]]

@@ -27,6 +27,7 @@ class PairTraffic(TypedDict):
     CallsPerSecond: float
     ErrorsPerSecond: float
     RefusalsPerSecond: float
+    TCPBytesPerSecond: int
     Active: int
     P50Ms: float
     P99Ms: float

@@ -1,5 +1,5 @@
 // Statistics for one or more pairs of services, and the colour that represents them.
-import { ms, rate, share } from "../parts/format.js";
+import { ms, plural, rate, share, size } from "../parts/format.js";
 import { isGateway } from "../parts/kinds.js";
 import { onStatus } from "../status.js";
 
@@ -10,12 +10,13 @@ const REPORT_DELAY_MS = 15000;
 
 /** Sum the statistics of pairs. Latencies take the maximum. */
 export function total(pairs) {
-  const sum = (name) => pairs.reduce((found, pair) => found + pair[name], 0);
+  const sum = (name) => pairs.reduce((found, pair) => found + (pair[name] ?? 0), 0);
   const maximum = (name) => Math.max(0, ...pairs.map((pair) => pair[name]));
   const [calls, errors, refusals] = ["CallsPerSecond", "ErrorsPerSecond", "RefusalsPerSecond"].map(sum);
   const measuredCalls = pairs.filter(isMeasured).reduce((found, pair) => found + pair.CallsPerSecond, 0);
   const undelivered = pairs.filter(isUndelivered).reduce((found, pair) => found + pair.RefusalsPerSecond, 0);
   const attempts = measuredCalls + undelivered;
+  const isTcp = pairs.every((pair) => pair.Protocol === "tcp");
   return {
     calls,
     refusals,
@@ -23,6 +24,8 @@ export function total(pairs) {
     failureShare: attempts ? (errors + undelivered) / attempts : 0,
     measured: attempts > 0 || !calls,
     active: sum("Active"),
+    connections: isTcp ? sum("Active") : 0,
+    bytes: isTcp ? sum("TCPBytesPerSecond") : 0,
     totalCalls: sum("Calls"),
     p50: maximum("P50Ms"),
     p99: maximum("P99Ms"),
@@ -50,6 +53,19 @@ export const errorStatus = (figures) => (figures?.failureShare >= ERRORS_FAIL ? 
 
 export const ERROR_CLASSES = { critical: "bad-text", warning: "warn-text" };
 export const ERROR_LABELS = { critical: "Calls failing", warning: "Some calls failing" };
+
+/** Format a data rate. */
+export const byteRate = (bytes) => `${bytes < 1000 ? `${bytes} B` : size(bytes)}/s`;
+
+/** Return the parts that describe a load. A busy pool of TCP connections makes no new calls, so its rate says nothing. */
+export function loadParts({ calls, connections, bytes }) {
+  return [connections > calls ? plural(connections, "conn") : `${rate(calls)}/s`, bytes > 0 && byteRate(bytes)].filter(Boolean);
+}
+
+export const formatLoad = (figures) => loadParts(figures).join(", ");
+
+/** Format a cell of a "Calls/s" column. */
+export const rateCell = (figures) => (figures.connections > figures.calls ? formatLoad(figures) : rate(figures.calls));
 
 /** Format a latency with at most two significant digits below 100 ms. */
 export const shortMs = (value) => ms(value >= 10 ? Math.round(value) : value);
@@ -105,6 +121,8 @@ export function tone({ blocked, refused, audited, failureShare, calls, active })
 /** Describe statistics for screen readers. */
 export function describeFigures(figures) {
   const phrases = [`${rate(figures.calls)} calls per second`];
+  if (figures.connections) phrases.push(plural(figures.connections, "open connection"));
+  if (figures.bytes) phrases.push(`${size(figures.bytes)} per second`);
   if (figures.errorShare) phrases.push(`${share(figures.errorShare)} errors`);
   if (figures.refusals) phrases.push(`${rate(figures.refusals)} rejected per second`);
   else if (figures.refused) phrases.push("rejected");

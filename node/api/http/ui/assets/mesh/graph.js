@@ -6,9 +6,9 @@
 import { fill, h, s, set } from "../dom.js";
 import { shownName } from "../parts/accounts.js";
 import { icon } from "../parts/icon.js";
-import { rate, share } from "../parts/format.js";
+import { share } from "../parts/format.js";
 import { EXTERNAL, isGateway, KIND_NAMES } from "../parts/kinds.js";
-import { errorStatus, shortMs } from "./figures.js";
+import { errorStatus, loadParts, shortMs } from "./figures.js";
 import { fit } from "./fit.js";
 import { arrange, LARGE, NARROW, NARROW_VERTICAL, SMALL } from "./layout.js";
 import { line } from "./line.js";
@@ -34,11 +34,12 @@ const margin = (card) => (card.narrow ? 12 : 28);
 const cardSize = ({ width, height, vertical }) => (vertical ? { width: height, height: width } : { width, height });
 
 /** Return the lines of an edge's label: its rate, p99 latency and error rate. */
-function labelOf({ blocked, calls, p99, failureShare }, card) {
-  if (blocked || !calls) return blocked ? ["rejected"] : [];
-  const volume = [`${rate(calls)}/s`, p99 > 0 && shortMs(p99)].filter(Boolean);
+function labelOf(figures, card) {
+  const { blocked, calls, connections, p99, failureShare } = figures;
+  if (blocked || !(calls || connections)) return blocked ? ["rejected"] : [];
+  const volume = [...loadParts(figures), p99 > 0 && shortMs(p99)].filter(Boolean);
   const errors = failureShare ? [share(failureShare), "errors"] : [];
-  return (card === LARGE ? [volume.join(", "), errors.join(" ")] : [...volume, ...errors]).filter(Boolean);
+  return (card === LARGE && !figures.bytes ? [volume.join(", "), errors.join(" ")] : [...volume, ...errors]).filter(Boolean);
 }
 
 /** Return a layout's bounds on the screen, including the margin. */

@@ -9,7 +9,7 @@ import { icon } from "../parts/icon.js";
 import { isGateway, kindLabel, serviceLink } from "../parts/kinds.js";
 import { allowButton } from "./allow.js";
 import { isGroup } from "./compose.js";
-import { formatErrorRate, isAudited, isBlocked, isRejected, NOT_REPORTED, tone, total } from "./figures.js";
+import { byteRate, formatErrorRate, formatLoad, isAudited, isBlocked, isRejected, NOT_REPORTED, tone, total } from "./figures.js";
 
 const NEIGHBOURS_MAX = 40;
 
@@ -42,10 +42,11 @@ export function pairPanel(pair, samples) {
       { class: "figures" },
       refused && figure("Rejected", `${rate(figures.refusals)}/s`, "bad"),
       (figures.calls > 0 || !refused) && [
-        figure("Calls", `${rate(figures.calls)}/s`),
+        figure(figures.connections ? "New connections" : "Calls", `${rate(figures.calls)}/s`),
         figure("Errors", formatErrorRate(figures), tone({ ...figures, blocked: false, refused: false, audited: false })),
         figures.p99 > 0 && [figure("p50", ms(figures.p50)), figure("p99", ms(figures.p99))],
         figure("Active", count(pair.Active)),
+        figures.bytes > 0 && figure("Data", byteRate(figures.bytes)),
       ],
     ),
     chart(samples),
@@ -73,7 +74,7 @@ export function nodePanel(node, pairs, status, { select, focus, focused }) {
           "ul",
           { class: "sides" },
           rows.slice(0, NEIGHBOURS_MAX).map((pair) =>
-            h("li", {}, h("button", { class: `link ${tone(total([pair]))}`, type: "button", dir: "auto", onclick: () => select(`${pair.Source}\n${pair.Destination}`) }, isGroup(node.id) ? pairName(pair) : pair[name]), h("span", {}, isBlocked(pair) ? "rejected" : `${rate(pair.CallsPerSecond)}/s`)),
+            h("li", {}, h("button", { class: `link ${tone(total([pair]))}`, type: "button", dir: "auto", onclick: () => select(`${pair.Source}\n${pair.Destination}`) }, isGroup(node.id) ? pairName(pair) : pair[name]), h("span", {}, isBlocked(pair) ? "rejected" : formatLoad(total([pair])))),
           ),
         )
       : h("p", { class: "faint" }, emptyText),
@@ -91,7 +92,7 @@ export function nodePanel(node, pairs, status, { select, focus, focused }) {
 /** Several pairs between two groups. */
 export const edgePanel = (edge, select) => [
   h("h2", {}, plural(edge.pairs.length, "pair")),
-  h("ul", { class: "sides" }, edge.pairs.map((pair) => h("li", {}, h("button", { class: `link pair ${tone(total([pair]))}`, type: "button", onclick: () => select(`${pair.Source}\n${pair.Destination}`) }, pairName(pair)), h("span", {}, isBlocked(pair) ? "rejected" : `${rate(pair.CallsPerSecond)}/s`)))),
+  h("ul", { class: "sides" }, edge.pairs.map((pair) => h("li", {}, h("button", { class: `link pair ${tone(total([pair]))}`, type: "button", onclick: () => select(`${pair.Source}\n${pair.Destination}`) }, pairName(pair)), h("span", {}, isBlocked(pair) ? "rejected" : formatLoad(total([pair])))))),
 ];
 
 /** A stacked area chart of the last few minutes: served calls, and rejected calls in red. */

@@ -4,7 +4,7 @@ import { inDatacenter } from "../datacenters/selected.js";
 import { fill, h, uid } from "../dom.js";
 import { busiest, compose, isGroup, withoutDeparted } from "../mesh/compose.js";
 import { cards } from "../mesh/cards.js";
-import { affectsHealth, errorStatus, formatErrorRate, isAudited, isOutage, isRejected, describeFigures, shortMs, tone, total, totalsByService, unreportedServices } from "../mesh/figures.js";
+import { affectsHealth, errorStatus, formatErrorRate, formatLoad, loadParts, rateCell, isAudited, isOutage, isRejected, describeFigures, shortMs, tone, total, totalsByService, unreportedServices } from "../mesh/figures.js";
 import { graph } from "../mesh/graph.js";
 import { idleLists } from "../mesh/idle.js";
 import { edgePanel, nodePanel, pairName, pairPanel } from "../mesh/panel.js";
@@ -53,7 +53,7 @@ export async function show(page) {
     label: "Calls",
     columns: [
       { title: "From and to", cell: (row) => [pairName(row), row.kinds.map(kindLabel)], sort: (row) => row.Source },
-      { title: "Calls/s", cell: (row) => rate(row.CallsPerSecond), sort: (row) => -row.CallsPerSecond, end: true },
+      { title: "Calls/s", cell: (row) => rateCell(total([row])), sort: (row) => -row.CallsPerSecond, end: true },
       { title: "Errors", cell: (row) => formatErrorRate(total([row])), sort: (row) => -total([row]).failureShare, end: true },
       { title: "Rejected/s", cell: (row) => h("span", { class: isRejected(row) ? "bad-text" : null }, rate(row.RefusalsPerSecond)), sort: (row) => -row.RefusalsPerSecond, end: true },
       { title: "p50", cell: (row) => (row.P50Ms ? ms(row.P50Ms) : "–"), sort: (row) => -row.P50Ms, end: true, wide: true },
@@ -154,14 +154,14 @@ export async function show(page) {
     const name = group ? node.name || "others" : node.name;
     const size = group ? plural(node.members.length, "service") : "";
     const kind = group ? undefined : kinds.get(node.name);
-    const calling = sent.refused && !sent.calls ? "rejected" : `makes ${rate(sent.calls)}/s`;
+    const calling = sent.refused && !sent.calls ? "rejected" : `makes ${loadParts(sent)[0]}`;
     const unreported = node.members.some((member) => shown.unreported.has(member));
     const isUnknown = unreported && !served.calls;
-    const rateText = isUnknown && !sent.calls ? "not reported" : inbound.length && !isUnknown ? `${rate(served.calls)}/s` : outbound.length ? calling : "no calls";
+    const rateText = isUnknown && !sent.calls ? "not reported" : inbound.length && !isUnknown ? formatLoad(served) : outbound.length ? calling : "no calls";
     const line = group ? `${size}, ${rateText}` : served.p99 ? `${rateText}, p99 ${shortMs(served.p99)}` : rateText;
     return {
       ...node, status, line, kind, unreported, title: name,
-      shortLine: size || rateText.replace("makes ", ""),
+      shortLine: size || rateText.replace("makes ", "").split(", ")[0],
       tone: level === 0 || byErrors === "critical" ? "bad" : level < 3 || byErrors === "warning" ? "warn" : "still",
       ariaLabel: `${name}, ${kind ? `${KIND_NAMES[kind]}, ` : ""}${size || status}; ${isUnknown ? "incoming calls are not reported" : `serves ${describeFigures(served)}`}`,
     };

@@ -8,7 +8,7 @@ import { allowButton } from "../mesh/allow.js";
 import { cards } from "../mesh/cards.js";
 import { chainPicture } from "../mesh/chain.js";
 import { findingEvents } from "../mesh/events.js";
-import { COUNTED_BY_CALLERS, ERROR_LABELS, errorStatus, isOutage, isRejected, NOT_REPORTED, tone, total, unreportedServices } from "../mesh/figures.js";
+import { COUNTED_BY_CALLERS, ERROR_LABELS, errorStatus, formatLoad, isOutage, isRejected, NOT_REPORTED, tone, total, unreportedServices } from "../mesh/figures.js";
 import { shownName } from "../parts/accounts.js";
 import { badge, health, worst } from "../parts/badge.js";
 import { ago, ms, plural, rate, share, shellQuote } from "../parts/format.js";
@@ -123,7 +123,7 @@ function callRow(pair, name, kind) {
   const figures = total([pair]);
   const numbers = figures.blocked
     ? badge("Rejected", "bad")
-    : [`${rate(figures.calls)}/s`, figures.refusals > 0 && `${rate(figures.refusals)}/s rejected`, figures.errorShare > 0 && `${share(figures.errorShare)} errors`, figures.p99 > 0 && `p99 ${ms(figures.p99)}`].filter(Boolean).join(", ");
+    : [formatLoad(figures), figures.refusals > 0 && `${rate(figures.refusals)}/s rejected`, figures.errorShare > 0 && `${share(figures.errorShare)} errors`, figures.p99 > 0 && `p99 ${ms(figures.p99)}`].filter(Boolean).join(", ");
   const to = `/ui/mesh?${new URLSearchParams({ pick: `${pair.Source}\n${pair.Destination}` })}`;
   return h("li", {}, h("a", { class: `link ${tone(figures)}`, href: to, dir: "auto" }, name, kind && [" ", kindLabel(kind)]), h("span", {}, numbers), isRejected(pair) && [h("p", { class: "why" }, pair.RefusedBy.Text), allowButton(pair)]);
 }

@@ -1,10 +1,10 @@
 // The service list, with health, rate, errors and latency.
 import { h } from "../dom.js";
 import { TRAFFIC_DENIED } from "../datacenters/selected.js";
-import { ERROR_CLASSES, ERROR_LABELS, errorStatus, formatErrorRate, isOutage, shortMs, totalsByService, unreportedServices } from "../mesh/figures.js";
+import { ERROR_CLASSES, ERROR_LABELS, errorStatus, formatErrorRate, isOutage, rateCell, shortMs, totalsByService, unreportedServices } from "../mesh/figures.js";
 import { shownName } from "../parts/accounts.js";
 import { health, tag } from "../parts/badge.js";
-import { count, rate } from "../parts/format.js";
+import { count } from "../parts/format.js";
 import { EXTERNAL, followKinds, isGateway, kindLabel, serviceLink } from "../parts/kinds.js";
 import { empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
@@ -46,7 +46,7 @@ export async function show(page) {
     columns: [
       { title: "Service", cell: (row) => [shownName(row.Name), kindLabel(row.Kind)], sort: (row) => row.Name },
       { title: "Health", cell: (row) => health(status(row), statusText(row)), sort: (row) => RANK[status(row)] },
-      { title: "Calls/s", cell: (row) => (hasCalls(row) ? rate(row.Figures.calls) : faint(row.Unreported ? "not reported" : "–")), sort: (row) => -(row.Figures?.calls ?? 0), end: true, wide: true, short: true },
+      { title: "Calls/s", cell: (row) => (hasCalls(row) || row.Figures?.connections ? rateCell(row.Figures) : faint(row.Unreported ? "not reported" : "–")), sort: (row) => -(row.Figures?.calls ?? 0), end: true, wide: true, short: true },
       { title: "Errors", cell: errorCell, sort: (row) => -(row.Figures?.failureShare ?? 0), end: true, wide: true, short: true },
       { title: "p99", cell: (row) => (row.Figures?.p99 ? shortMs(row.Figures.p99) : faint()), sort: (row) => -(row.Figures?.p99 ?? 0), end: true, wide: true, short: true },
       { title: "Instances", cell: (row) => count(row.InstanceCount), sort: (row) => row.InstanceCount, end: true, wide: true },
