@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 import importlib
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from cli.errors import UsageError
 from cli.terminal.flags import (
+    HELP,
+    HELP_WORDS,
     Command,
     Commands,
+    HelpRequested,
+    suggest,
 )
 from cli.terminal.output import called_as_consul
 
@@ -133,3 +139,19 @@ def load(word: str) -> dict[str, Command]:
         module = CONSUL_MODULES.get(word, module)
     commands: Commands = importlib.import_module(f"cli.commands.{module}").commands
     return {name: command for name, command in commands.items() if name.partition(" ")[0] == word}
+
+
+def find(commands: Mapping[str, Command], word: str, argv: Sequence[str]) -> tuple[str, list[str]]:
+    """Return the full name of the command that the arguments select, and the remaining arguments."""
+    for count in (2, 1, 0):
+        name = " ".join([word, *argv[:count]])
+        if len(argv) >= count and name in commands:
+            return name, list(argv[count:])
+    if not argv or argv[0] in HELP_WORDS:
+        raise HelpRequested
+    subcommand = " ".join(part for part in argv[:2] if not part.startswith("-"))
+    names = [name.partition(" ")[2] for name in commands]
+    if (len(argv) == 1 or argv[1] in HELP) and any(name.startswith(f"{argv[0]} ") for name in names):
+        raise HelpRequested
+    hint = suggest(subcommand, names) or f" Available commands: {', '.join(names)}."
+    raise UsageError(f"lictor {word}: unknown command {subcommand or argv[0]!r}.{hint}")

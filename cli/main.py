@@ -10,11 +10,11 @@ import gc
 import os
 import re
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 from cli.api.local_nodes import DEFAULT_DIR
-from cli.command_table import GROUPS, TOP_LEVEL_COMMANDS, load
+from cli.command_table import GROUPS, TOP_LEVEL_COMMANDS, find, load
 from cli.compiled import stale_warning
 from cli.errors import (
     EXIT_CODES,
@@ -28,7 +28,7 @@ from cli.errors import (
     exit_code_of,
 )
 from cli.terminal.flags import (
-    HELP,
+    HELP_WORDS,
     Args,
     Command,
     HelpRequested,
@@ -38,20 +38,20 @@ from cli.terminal.flags import (
     suggest,
     usage,
 )
-from cli.terminal.output import called_as_consul, echo, note, warning_printer
+from cli.terminal.output import called_as_consul, echo, note, one_line, warning_printer
 from cli.terminal.standard_streams import StdoutError, discard_stdout, prepare_streams
 from cli.terminal.unsupported import command_reason
+from node.api.client.errors import NoResponse
 from raftstate.model.reason_codes import TOKEN_NOT_FOUND, UNKNOWN_KIND
 from raftstate.model.values.input_warnings import WarningsTo
-
-HELP_WORDS = (*HELP, "help")
-"""Arguments that request help when given instead of a command."""
 
 PROXIES = ("connect", "gateway")
 """The commands that run a proxy."""
 LINUX_ONLY = ("agent", "chaos", "cluster", "demo", "exec", "gateway", "setup")
 """The commands that would fail halfway on another system. Others fail at the first function that it lacks."""
 NEEDS_LINUX = "this command needs Linux. On Windows, run it in WSL 2; on macOS, in a Linux VM or container"
+RECORDED = ("agent", "snapshot", *PROXIES)
+"""The commands that may record their runs."""
 TRACEBACK = "LICTOR_TRACEBACK"
 """Set this variable to print the traceback of an unexpected error."""
 FIRST_COMMANDS = {
@@ -126,22 +126,6 @@ _SUGGESTED_COMMAND = re.compile(r"(?<!^)\blictor (?!catalog datacenters)[a-z](?!
 """A command within an error message that does not name its datacenter."""
 
 
-def find(commands: Mapping[str, Command], word: str, argv: Sequence[str]) -> tuple[str, list[str]]:
-    """Return the full name of the command that the arguments select, and the remaining arguments."""
-    for count in (2, 1, 0):
-        name = " ".join([word, *argv[:count]])
-        if len(argv) >= count and name in commands:
-            return name, list(argv[count:])
-    if not argv or argv[0] in HELP_WORDS:
-        raise HelpRequested
-    subcommand = " ".join(part for part in argv[:2] if not part.startswith("-"))
-    names = [name.partition(" ")[2] for name in commands]
-    if (len(argv) == 1 or argv[1] in HELP) and any(name.startswith(f"{argv[0]} ") for name in names):
-        raise HelpRequested
-    hint = suggest(subcommand, names) or f" Available commands: {', '.join(names)}."
-    raise UsageError(f"lictor {word}: unknown command {subcommand or argv[0]!r}.{hint}")
-
-
 def run(argv: Sequence[str]) -> int:
     """Run one command line. Returns the exit code; raises UserFacingError."""
     if not argv or argv[0] in HELP_WORDS:
@@ -186,6 +170,8 @@ def run(argv: Sequence[str]) -> int:
     try:
         return _run_command(command, args)
     except UserFacingError as error:
+        if isinstance(error, NoAgent | NoResponse) and word in ("status", "why"):
+            error.args = (_with_agent_failure(error, args),)
         datacenter = "" if isinstance(error, NoAgent) else args.text("datacenter")
         if datacenter and _SUGGESTED_COMMAND.search(str(error)):
             advice = f"This is about datacenter {datacenter}: add -datacenter {datacenter} to the suggested command"
@@ -226,6 +212,28 @@ def _run_command(command: Command, args: Args) -> int:
         raise
 
 
+def _run_recorded(argv: Sequence[str]) -> int:
+    """Like `run`, and record how the process ends."""
+    from node.host.process_state.records import RECORDER
+
+    RECORDER.enable()
+    try:
+        return run(argv)
+    except Exception as error:
+        RECORDER.end(str(error) if isinstance(error, UserFacingError) else _internal_error_message(error))
+        raise
+    finally:
+        RECORDER.end()
+
+
+def _with_agent_failure(error: UserFacingError, args: Args) -> str:
+    from cli.api.stopped_agent import agent_failure  # a slow import
+
+    if (finding := agent_failure(args)) is None:
+        return str(error)
+    return f"cannot reach an agent: {one_line(finding.text)}\nTo fix it: {finding.remedy}"
+
+
 def _spare_collections() -> None:
     """Keep the garbage collector from visiting modules over and over while they load, and again at exit.
 
@@ -240,12 +248,13 @@ def main(argv: Sequence[str] | None = None) -> int:
     prepare_streams()
     if (stale := stale_warning()) is not None:
         note(f"Warning: {stale}")
+    is_recorded = argv is None and any(word in RECORDED for word in sys.argv[1:2])
     if argv is None:
         argv = sys.argv[1:]
         _spare_collections()
     try:
         with WarningsTo(warning_printer()):
-            code = run(argv)
+            code = _run_recorded(argv) if is_recorded else run(argv)
         sys.stdout.flush()
         return code
     except UserFacingError as error:

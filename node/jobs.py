@@ -38,6 +38,7 @@ class ServerJob(Job):
     KEY_REPAIR = "key-repair", Scope.PROCESS
     SECURING = "securing", Scope.PROCESS
     EXPULSION = "expulsion", Scope.PROCESS
+    OWN_EXPULSION = "own-expulsion", Scope.PROCESS
     LEAF_TTL = "leaf-ttl", Scope.PROCESS
     EXTERNAL_CA = "external-ca", Scope.PROCESS
     ACME_ORDERS = "acme-orders", Scope.PROCESS
@@ -80,6 +81,8 @@ class AgentJob(Job):
     API_CERTIFICATE = "api-certificate", Scope.PROCESS
     DNS_FORWARDING = "dns-forwarding", Scope.PROCESS
     NODE_WARNINGS = "node-warnings", Scope.PROCESS
+    PROCESS_MONITOR = "process-monitor", Scope.PROCESS
+    PACKET_LOSS = "packet-loss", Scope.PROCESS
     TOKEN_WARNINGS = "token-warnings", Scope.PROCESS
     DENIED_REQUEST_REPORTS = "denied-request-reports", Scope.PROCESS
     KEY_READ_REPORTS = "key-read-reports", Scope.PROCESS

@@ -96,6 +96,12 @@ def resolve_token(args: Args) -> str:
     return _validate_token(token, f"the token in {path}") if token else ""
 
 
+def token_file_of(args: Args) -> str:
+    """Return the file from which `resolve_token` gets a token; empty if there is none."""
+    is_literal = not args.given("token-file") and setting(args, "token").strip()
+    return _token_file(args) if not is_literal and resolve_token(args) else ""
+
+
 def given_token(args: Args) -> str:
     """Like `resolve_token`, but never one of this host's own tokens, which are only for its agent."""
     return resolve_token(args) if setting(args, "token") or setting(args, "token-file") else ""

@@ -227,6 +227,8 @@ def argument_count_range(synopsis: str) -> tuple[int, int | None]:
 
 
 HELP = ("-h", "-help", "--help", "--h")
+HELP_WORDS = (*HELP, "help")
+"""Arguments that request help when given instead of a command."""
 
 
 class HelpRequested(Exception):

@@ -14,11 +14,26 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "the leader {{ $labels.node }} has been unable to commit for <duration>, and is waiting for <servers>. Writes fail; mesh traffic is not affected", action: "lictor status shows the details; check the disks and logs of <servers>, and that their network carries large packets (MTU)"}
+      - alert: LictorFindingNodeExpelled
+        expr: 'lictor_finding{code="node-expelled", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.node }} was expelled, or another host has taken over its name, so the cluster continues without it", action: "lictor status shows the details; on {{ $labels.node }}: systemctl disable --now lictor-agent; or, to join as a new host with a new token: lictor setup join -rejoin -token-file FILE"}
+      - alert: LictorFindingNodeCutOff
+        expr: 'lictor_finding{code="node-cut-off", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "the cluster has a leader according to <servers>, but {{ $labels.node }} has no contact with it, so requests through {{ $labels.node }} fail", action: "lictor status shows the details; check that {{ $labels.node }} and the servers can connect to each other's RPC port. If {{ $labels.node }} is a server that was removed from Raft, restart its agent to add it again"}
+      - alert: LictorFindingNodeRejected
+        expr: 'lictor_finding{code="node-rejected", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.node }} reaches <servers>, but one side rejects the other's certificate, so requests through {{ $labels.node }} fail", action: "lictor status shows the details; compare the hosts' clocks, and read the cause in the servers' logs; see docs/tasks/node-certificates.md"}
       - alert: LictorFindingQuorumLost
         expr: 'lictor_finding{code="quorum-lost", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "<reason>. Writes will fail until a majority of the servers is running; mesh traffic is not affected", action: "lictor status shows the details; on each of them: systemctl start lictor-agent; if their disks are lost: lictor operator raft recover -help"}
+        annotations: {summary: "<reason>. Writes will fail until a majority of the servers is running; mesh traffic is not affected", action: "lictor status shows the details; on each of them: systemctl start lictor-agent; if they are running, check the network and the firewall between this host and their RPC port; if their disks are lost: lictor operator raft recover -help"}
       - alert: LictorFindingTwoLeaders
         expr: 'lictor_finding{code="two-leaders", severity="problem"}'
         for: 1m
@@ -38,17 +53,17 @@ groups:
         expr: 'lictor_finding{code="server-down", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "server {{ $labels.node }} is down; the cluster is still available, and needs <quorum> of <servers> servers for quorum", action: "lictor status shows the details; on {{ $labels.node }}: systemctl start lictor-agent"}
+        annotations: {summary: "server {{ $labels.node }} is down; the cluster is still available, and needs <quorum> of <servers> servers for quorum", action: "lictor status shows the details; on {{ $labels.node }}: systemctl start lictor-agent; if it does not stay up, `lictor status` there shows why; if it is running, check its log and port 8300; if it has been replaced or will not return, revoke its credentials: lictor expel {{ $labels.node }}"}
       - alert: LictorFindingServerRemoved
         expr: 'lictor_finding{code="server-removed", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "server {{ $labels.node }} is down and is not a Raft peer, so it does not count toward the quorum", action: "lictor status shows the details; if it has been replaced, revoke its credentials: lictor expel {{ $labels.node }}; if it is gone, or belongs to the cluster whose snapshot was restored here: lictor force-leave {{ $labels.node }}; otherwise, on {{ $labels.node }}: systemctl start lictor-agent"}
+        annotations: {summary: "server {{ $labels.node }} is down and is not a Raft peer, so it does not count toward the quorum", action: "lictor status shows the details; if it has been replaced or will not return, revoke its credentials: lictor expel {{ $labels.node }}; if it is gone, or belongs to the cluster whose snapshot was restored here: lictor force-leave {{ $labels.node }}; otherwise, on {{ $labels.node }}: systemctl start lictor-agent"}
       - alert: LictorFindingAgentDown
         expr: 'lictor_finding{code="agent-down", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "the agent on {{ $labels.node }} is not responding, so its services are marked critical: <output>", action: "lictor status shows the details; on {{ $labels.node }}: systemctl start lictor-agent; if it is running, check its log and port 8300"}
+        annotations: {summary: "the agent on {{ $labels.node }} is not responding, so its services are marked critical: <output>", action: "lictor status shows the details; on {{ $labels.node }}: systemctl start lictor-agent; if it does not stay up, `lictor status` there shows why; if it is running, check its log and port 8300; if it has been replaced or will not return, revoke its credentials: lictor expel {{ $labels.node }}"}
       - alert: LictorFindingClockSkew
         expr: 'lictor_finding{code="clock-skew", severity="problem"}'
         for: 1m
@@ -343,7 +358,7 @@ groups:
         expr: 'lictor_finding{code="gateway-not-running", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "the gateway {{ $labels.service }} is not running: no instance of it is registered", action: "lictor status shows the details; on its host: lictor gateway {{ $labels.service }}"}
+        annotations: {summary: "the gateway {{ $labels.service }} is not running: <output>", action: "lictor status shows the details; on its host: lictor gateway {{ $labels.service }}"}
       - alert: LictorFindingGatewayWithoutEntry
         expr: 'lictor_finding{code="gateway-without-entry", severity="problem"}'
         for: 1m
@@ -654,6 +669,16 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "<share> of the requests to http-route <route> at listener <listener> of the gateway {{ $labels.service }} are failing", action: "lictor status shows the details; watch the failing requests: lictor tap {{ $labels.service }} -status 5xx"}
+      - alert: LictorFindingStartFailed
+        expr: 'lictor_finding{code="start-failed", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "<process> on {{ $labels.node }} fails to start<state>: <error>", action: "lictor status shows the details; on {{ $labels.node }}: fix that error, then run: systemctl restart <unit>; for its log: journalctl -u <unit>"}
+      - alert: LictorFindingCrashLoop
+        expr: 'lictor_finding{code="crash-loop", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "<process> on {{ $labels.node }} has crashed <count> times in the last <window><state>; the last time: <error>", action: "lictor status shows the details; on {{ $labels.node }}: look for the cause in journalctl -u <unit>, and for a lack of memory in journalctl -k. Once it is fixed, this resets the count: systemctl restart <unit>"}
       - alert: LictorFindingJobFailing
         expr: 'lictor_finding{code="job-failing", severity="problem"}'
         for: 1m

@@ -13,18 +13,21 @@ import itertools
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 import msgspec
 
 from node.agent.app_probes import probe_apps
 from node.agent.connectivity_probes import run_probes
 from node.agent.local import LocalState, worst
+from node.agent.packet_loss import PacketLoss
+from node.agent.process_monitor import ProcessMonitor
 from node.agent.proxy_config.leaf import LeafManager
 from node.agent.streams.probes import SidecarProbes
 from node.agent.streams.traffic import REPORT_INTERVAL_S, TrafficReports
 from node.backend.interface import Backend
 from node.backend.protocol.access_settings import AccessDefaults
+from node.backend.protocol.consensus_rpcs import ProbedServer
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.reports import (
     CALLS_MAX,
@@ -82,6 +85,9 @@ class MeshReports:
         self.denied_lookups = FailingTargets()
         """What ACLs hide from this agent's DNS servers."""
         self.token_users: Callable[[], Iterable[TokenUser]] = tuple
+        self.processes = ProcessMonitor(self._report_now)
+        self.packet_loss = PacketLoss()
+        self.probe_servers: Callable[[], Awaitable[Sequence[ProbedServer]]] | None = None
         traffic.on_calls = self._queue_calls
         traffic.on_failure = self._report_now
 
@@ -104,6 +110,8 @@ class MeshReports:
         response = await call_operator(self._backend, Report(to_msgpack(self.report())))
         instructions = msgspec.convert(response, ReportInstructions)
         self._watched = instructions.every_s < REPORT_INTERVAL_S
+        if self._watched:
+            self.processes.refresh()
         self._traffic.watch(Watch(instructions.every_s, instructions.taps, breakdowns=instructions.breakdowns))
         for request in instructions.probes:
             self._tasks.spawn(self._probe(request))
@@ -163,9 +171,10 @@ class MeshReports:
         """Return the next report."""
         pairs = self._traffic.pairs(time.time())
         egress = self._traffic.egress(time.time())
+        sidecars = tuple(self._sidecars())
         return AgentTraffic(
             pairs,
-            tuple(self._sidecars()),
+            sidecars,
             self._since,
             egress,
             self.access_defaults,
@@ -176,6 +185,8 @@ class MeshReports:
             trusts_network=trusts_network(),
             failing_jobs=self._tasks.jobs.failing(),
             subset_totals=self._traffic.subset_totals.rows(),
+            processes=self.processes.report(sidecars),
+            lossy_links=self.packet_loss.report(),
         )
 
     def _sidecars(self) -> list[SidecarState]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 import os
+import shutil
 from collections.abc import Collection
 from pathlib import Path
 
@@ -17,7 +18,7 @@ from node.config.file import load_config
 from node.config.settings import ClusterConfig, NodeConfig
 from node.errors import NodeError
 from node.host.data_dir import DataDir
-from node.host.directory import HostDirectory
+from node.host.directory import HostDirectory, StateDirectory
 from node.host.files import sync_directory, write_private
 
 log = logging.getLogger("lictor.node")
@@ -80,7 +81,7 @@ def _holds_state(folder: Path) -> bool:
 
 def _names(directory: Path) -> list[str]:
     try:
-        return sorted(os.listdir(directory))
+        return sorted(set(os.listdir(directory)) - {"lost+found"})  # at a mount point, and only root may enter it
     except (FileNotFoundError, NotADirectoryError):
         return []
 
@@ -144,6 +145,7 @@ def _move(old: Path, target: Path) -> None:
             store_certified_name(old, old.name)  # written first, so that a crash cannot lose the name
         for name in _LOCK_FILES:
             (target / name).unlink(missing_ok=True)
+        shutil.rmtree(StateDirectory(target).process_records, ignore_errors=True)
         if target.exists():
             target.rmdir()
         old.rename(target)
@@ -180,7 +182,7 @@ def reject_foreign_data(directory: Path, name: str) -> None:
     reject_consul_directory(directory, name)
     files = HostDirectory(directory)
     own = (*files.identity, files.servers, files.initial_token, files.join_addresses)
-    expected = {"lost+found", "join.token", *(path.name for path in own)}
+    expected = {"join.token", *(path.name for path in own)}
     if unexpected := [item for item in _names(directory) if item not in expected]:
         listing = ", ".join(unexpected[:8])
         log.warning("node %s: starting with empty state in %s, which also contains: %s", name, directory, listing)

@@ -8,6 +8,11 @@ from pathlib import Path
 
 DATA_DIR = Path("/var/lib/lictor")
 """The one that the package's units use."""
+RECORDS_NAME = "lictor-processes"
+UNIT_RECORDS = Path("/run", RECORDS_NAME)
+"""Where those units record their runs. It is in memory, and so works when the disk is the cause of a failure."""
+RECORD_VARIABLE = "LICTOR_PROCESS_RECORD"
+"""With it, a supervisor names the folder for a process's records."""
 
 
 class Author(StrEnum):
@@ -45,6 +50,7 @@ class HostDirectory:
         self.api_address = path / "http-addr"
         """The API's TCP address, which ``lictor setup`` writes."""
         self.socket = path / "agent.sock"
+        self.process_records = path / "run" / RECORDS_NAME
 
     @property
     def identity(self) -> tuple[Path, ...]:
@@ -73,6 +79,8 @@ class StateDirectory:
         self.agent_tokens = path / "agent" / "acl-tokens.json"
         self.configured = path / "agent" / "configured.json"
         """What the configuration has registered."""
+        self.process_records = path / RECORDS_NAME
+        """Unless a supervisor names another directory."""
         self.known_servers = path / "servers.json"
         self.cluster_settings = path / "cluster-settings.json"
         """The cluster's settings, for a start without servers."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import re
 from collections.abc import Mapping
 from pathlib import Path
@@ -51,3 +52,8 @@ def read_token(directory: Path, name: str) -> str:
     """Return a token's secret; empty if the host does not have it. Raises OSError."""
     file = token_path(directory, name)
     return file.read_text().strip() if file.is_file() else ""
+
+
+def instances_with_tokens(directory: Path) -> list[str]:
+    """Return the instances that ``lictor services add`` has given a sidecar of their own; none without access."""
+    return sorted(glob.glob("*", root_dir=HostDirectory(directory).tokens / instance_token("")))

@@ -9,6 +9,8 @@ from __future__ import annotations
 import os
 import socket
 
+from node.host.process_state.records import RECORDER
+
 FIRST_FD = 3
 """First descriptor that a service manager passes."""
 
@@ -28,7 +30,8 @@ def notify(*lines: str, sock: socket.socket | None = None) -> None:
 
 
 def notify_ready() -> None:
-    """Tell the service manager that this process is ready."""
+    """Tell the service manager that this process is ready, and record that."""
+    RECORDER.ready()
     notify("READY=1")
 
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
 
-from node.host.directory import DATA_DIR
+from node.host.directory import DATA_DIR, RECORD_VARIABLE, HostDirectory
 from node.host.errors import HostError
 from node.host.installation import LICTOR
 from node.host.systemctl import run_systemctl
@@ -111,13 +111,14 @@ class Background:
             if not _try_lock(pid_file):
                 return
             inherited = {key: value for key, value in os.environ.items() if "_HTTP_TOKEN" not in key}
+            records = HostDirectory(self._directory.absolute()).process_records / unit.name.removesuffix(".service")
             process = subprocess.Popen(
                 [*LICTOR, *unit.arguments],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
                 cwd=self._directory,
-                env={**inherited, **unit.environment},
+                env={**inherited, **unit.environment, RECORD_VARIABLE: str(records)},
                 pass_fds=(pid_file.fileno(),),
                 start_new_session=True,
                 **User.of_directory(self._directory).process_options(),

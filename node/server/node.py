@@ -381,6 +381,7 @@ class ServerNode:
         config = self.config
         replica = self.replica
         route = LeaderRoute(replica, self.peers, unreachable=self.transport.unreachable)
+        self.on_expulsion = route.set_exclusion
         reads = StoreReads(replica.machine, replica.watches, lambda: replica.applied_index)
         self.level = FeatureLevel(
             replica,
@@ -588,11 +589,18 @@ class ServerNode:
             accept_raft=self._accept_raft,
             blocked=self.faults.blocks,
             is_banned=self.expulsion.is_banned,
+            has_leader=lambda: self.replica.leader is not None,
             is_restore_pending=self._files.restore_pending.exists,
             cluster_id=lambda: self.replica.cluster_id,
             joining=self._join_endpoint(),
             link_endpoint=self._link_endpoint,
         )
+
+    def server_sockets(self) -> dict[str, Any]:
+        """Return the socket on which this server sends Raft messages to each other one, by node name."""
+        sockets = self.transport.sockets()
+        names = self.nodes.server_names() if sockets and self.replica.started else {}
+        return {names.get(server, server): sock for server, sock in sockets.items()}
 
     def _link_endpoint(self, origin: str) -> LinkEndpoint:
         return (self.peering if origin.startswith(PEERING_ORIGIN) else self.federation).endpoint(origin)

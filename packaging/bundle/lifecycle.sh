@@ -22,7 +22,7 @@ after_install() {
 before_removal() {
     $home/bin/lictor setup dns -remove >/dev/null || true
     control_units stop 'lictor-*' || true
-    rm -rf $home/snapshots /run/lictor-credentials
+    rm -rf $home/snapshots /run/lictor-credentials /run/lictor-processes
 }
 
 # 0.6.0 made the agent systemd-resolved's global server, which also gets ordinary names.

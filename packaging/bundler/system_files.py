@@ -26,6 +26,8 @@ def build(tree: Path, usr: Path, work: Path) -> None:
     }
     for target, source in sources.items():
         copy(source, usr / target)
+    for name in ("rules.yml", "findings.yml", "prometheus-hosts.yml", "grafana-dashboard.json"):
+        copy(ROOT / "examples/monitoring" / name, usr / "share/lictor/monitoring" / name)
     for unit in PACKAGING.glob("systemd/lictor-*"):
         copy(unit, usr / "lib/systemd/system" / unit.name)
     for drop_in in PACKAGING.glob("systemd/*.service.d/*"):

@@ -94,6 +94,11 @@ class Sender(asyncio.Protocol):
         self.address = transport.get_extra_info("peername")
         _set_socket_options(self._transport)
 
+    @property
+    def raw_socket(self) -> Any:
+        """Its socket; None once it is closed."""
+        return self._transport.get_extra_info("socket") if self._transport is not None else None
+
     def send(self, frame: bytes) -> bool:
         """Queue a frame; False if the queue is full or the link is gone."""
         if (

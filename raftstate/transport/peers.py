@@ -116,6 +116,10 @@ class TlsPeerTransport:
         """The peers whose inbound link is up."""
         return set(self._receivers)
 
+    def sockets(self) -> dict[str, Any]:
+        """Return the socket of each outbound link that is up."""
+        return {peer: item.sender.raw_socket for peer, item in self._dialers.items() if item.sender is not None}
+
     def unreachable(self, for_s: float) -> set[str]:
         """Return the peers that have been unreachable for at least `for_s` seconds."""
         cutoff = asyncio.get_running_loop().time() - for_s

@@ -89,12 +89,12 @@ def test_reload_starts_the_checks_of_external_nodes(lictor: Mesh) -> None:
     lictor.api().put("/v1/catalog/deregister", {"Node": "saas"})
 
 
-def test_check_examines_a_host_that_has_a_warning(lictor: Mesh) -> None:
+def test_check_and_status_give_the_same_advice(lictor: Mesh) -> None:
     warning = {"CheckID": "_node_warning:disk", "Name": "disk", "Status": "warning", "Output": "the disk is full"}
     lictor.api().put("/v1/catalog/register", {"Node": "db-1", "Address": "127.0.0.1", "Check": warning})
-    words, before = advised(of_status(lictor), "check"), declared(lictor)
-    assert "disk" in lictor.lictor(*words, may_fail=True).stdout.lower()
-    assert declared(lictor) == before
+    remedy = "on db-1: free up disk space"
+    assert wait_until(lambda: remedy in of_status(lictor)(), PATIENCE_S)
+    assert remedy in lictor.lictor("check", may_fail=True).stdout
     lictor.api().put("/v1/catalog/deregister", {"Node": "db-1"})
 
 

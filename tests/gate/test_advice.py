@@ -43,6 +43,7 @@ IN_OTHER_FILES = {
     Advice("instances.REDIRECTION_MISSING", "connect redirect-traffic"): "tests/hosts/test_permissive.py",
     Advice("instances.REDIRECTION_INCOMPLETE", "connect redirect-traffic"): "tests/hosts/test_permissive.py",
     Advice("cluster._EXPEL", "expel"): "tests/e2e/test_setup.py",
+    Advice("cluster.NODE_EXPELLED", "setup join"): "tests/e2e/test_setup.py",
     Advice("cluster.SERVER_NOT_VOTING", "operator autopilot health"): "tests/e2e/test_raft_operators.py",
 }
 """Commands that need another kind of cluster, with the file that runs them."""

@@ -6,10 +6,12 @@ import asyncio
 import re
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from playwright.async_api import Browser, Page, expect
 
+from node.backend.protocol.consensus_rpcs import ProbedServer, ServerState
 from tests.support.acl import ROOT, guarded
 from tests.support.http_api import Node
 from tests.support.promises import PATIENCE_S
@@ -39,6 +41,21 @@ async def test_calls_that_reach_no_instance_count_toward_the_error_rate(shop: No
     backend_of(shop).traffic = meshes.traffic(pairs)
     await page.goto("/ui/mesh")
     await expect(page.locator("dt:text-is('Errors') + dd")).to_have_text(re.compile(r"75\s%"))
+
+
+async def test_without_a_quorum_the_cluster_page_shows_which_servers_are_up(shop: Node, page: Page) -> None:
+    shop.agent.mesh_reports.probe_servers = AsyncMock(
+        return_value=[
+            ProbedServer("server-1", "10.0.0.1:8300", ServerState.UP),
+            ProbedServer("server-2", "10.0.0.2:8300", ServerState.UNREACHABLE, "connection refused"),
+            ProbedServer("server-3", "10.0.0.3:8300", ServerState.UNREACHABLE, "it did not respond"),
+        ]
+    )
+    backend_of(shop).lost = "2 of 3 servers are down: server-2, server-3"
+    await page.route("**/v1/operator/autopilot/state*", lambda _: None)  # waits for a leader
+    await page.goto("/ui/cluster")
+    await expect(page.locator(".standing")).to_contain_text("Bring back 1 more server")
+    await expect(page.locator(".servers .card")).to_contain_text(["Up", "connection refused", "Unreachable"])
 
 
 async def test_a_later_loss_of_quorum_is_reported(shop: Node, page: Page) -> None:

@@ -10,6 +10,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from cli.commands.agent.output import json_log
+from cli.commands.agent.unit_options import rejection
 from cli.commands.agent.watching import Watching
 from cli.errors import CliError, UsageError
 from cli.terminal.agent_flags import FLAG_KEYS
@@ -93,7 +94,7 @@ def _run(file: Path, name: str, additions: _Additions, overrides: list[Source], 
             from cli.commands.agent.consul import process_settings
 
             stack.enter_context(process_settings(additions.args(installation.local), installation.definitions))
-        return run_agent(installation, Hooks(Watching(installation).update))
+        return run_agent(installation, Hooks(Watching(installation).update, check_command=rejection))
 
 
 def _join(args: Args, name: str, overrides: list[Source]) -> None:

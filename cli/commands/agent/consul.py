@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from cli.commands.agent.auto_reload import auto_reload
 from cli.commands.agent.output import json_log, log_stream
+from cli.commands.agent.unit_options import rejection
 from cli.commands.agent.watches import parse_watches
 from cli.commands.agent.watching import Watching
 from cli.errors import CliError, UsageError, UserFacingError
@@ -138,7 +139,8 @@ def _run(agent: ConsulAgent, directory: Path, reread: Callable[[], ConsulAgent],
 
     installation = ConsulStart(agent, directory, reread, [overrides])
     installation.prepare()
-    return run_agent(installation, Hooks(Watching(installation).update, READY if called_as_consul() else ""))
+    ready_line = READY if called_as_consul() else ""
+    return run_agent(installation, Hooks(Watching(installation).update, ready_line, check_command=rejection))
 
 
 def read_overlay(args: Args, base: Configuration) -> Overlay:

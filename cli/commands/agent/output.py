@@ -10,6 +10,7 @@ from typing import Any
 
 from cli.errors import EXIT_FAILED, PermanentError, UserFacingError, exit_code_of
 from cli.terminal.output import called_as_consul
+from node.host.process_state.records import RECORDER
 from proxy.logs.formats import use_json
 from raftstate.model.values.input_warnings import WarningsTo
 
@@ -37,5 +38,6 @@ def json_log(*, enabled: bool) -> Iterator[None]:
             yield
         except (UserFacingError, NodeError) as error:
             log.critical("%s", error)
+            RECORDER.end(str(error))
             cause = PermanentError(str(error)) if isinstance(error, ClonedHost) else error
             sys.exit(EXIT_FAILED if isinstance(cause, NodeError) or called_as_consul() else exit_code_of(cause))

@@ -1,4 +1,7 @@
-"""Cluster checks. Each function evaluates one HTTP API response and does no I/O."""
+"""Cluster checks. Each function evaluates one HTTP API response and does no I/O.
+
+They count and measure. Causes and remedies come from the diagnosis; see `cli.commands.check.diagnosis`.
+"""
 
 from __future__ import annotations
 
@@ -7,13 +10,14 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from cli.api.member_versions import EARLY_RELEASES, UNKNOWN, by_version, display_version, mixed_versions
-from cli.commands.check.finding import FAILED, OK, WARNING, Finding, pluralize
+from cli.commands.check.finding import FAILED, OK, SKIPPED, WARNING, Finding, pluralize
 from cli.terminal.output import name_list
 from raftstate.model.rows.catalog import NODE_WARNING
 from raftstate.model.rows.new_defaults import undecided
 from raftstate.model.values.address import host_port
 
 if TYPE_CHECKING:
+    from cli.commands.observe.overview import Status
     from node.api.client.results import (
         AgentSelf,
         AutopilotHealth,
@@ -52,16 +56,10 @@ def members(rows: Sequence[MemberRow], replaced: Collection[str] = ()) -> Iterat
     down = [row["Name"] for row in rows if row["Status"] != ALIVE]
     missing = [name for name in down if name not in replaced]
     if missing:
-        yield Finding(
-            "agents",
-            FAILED,
-            f"{len(missing)} of {len(rows)} agents are missing: {name_list(missing)}",
-            "start them, or check their logs and their access to port 8300 on the servers; to remove one "
-            "permanently: lictor force-leave NODE",
-        )
+        yield Finding("agents", FAILED, f"{len(missing)} of {len(rows)} agents are missing: {name_list(missing)}")
     elif down:
         text = f"these servers are down, and no longer vote: {name_list(down)}"
-        yield Finding("agents", WARNING, text, "if they are gone, revoke their credentials: lictor expel NODE")
+        yield Finding("agents", WARNING, text)
     else:
         yield Finding("agents", OK, f"{pluralize(len(rows), 'agent')}, all alive")
     yield _versions(rows)
@@ -83,18 +81,9 @@ def warnings(checks: Sequence[Check]) -> Iterator[Finding]:
     for row in node_warnings:
         # Clock skew already breaks calls; the other problems will only break them later.
         status = FAILED if row["CheckID"] == f"{NODE_WARNING}clock" else WARNING
-        hint = _HINTS.get(row["CheckID"].removeprefix(NODE_WARNING), f"see the log of {row['Node']}")
-        yield Finding("nodes", status, f"{row['Node']}: {row['Output']}", hint)
+        yield Finding("nodes", status, f"{row['Node']}: {row['Output']}")
     if not node_warnings:
         yield Finding("nodes", OK, "no agent warns about its clock, its disk or certificate expiry")
-
-
-_HINTS = {
-    "clock": "run an NTP client on that host",
-    "certificate": "docs/tasks/node-certificates.md",
-    "dns-forwarding": "docs/tasks/host-dns.md",
-    "disk": "free up disk space on that host; a server stops when its disk is full",
-}
 
 
 def raft(health: AutopilotHealth) -> Iterator[Finding]:
@@ -104,16 +93,9 @@ def raft(health: AutopilotHealth) -> Iterator[Finding]:
     for server in servers:
         if not server["Healthy"]:
             text = f"server {server['Name']} is down or far behind; its last contact was {server['LastContact']} ago"
-            yield Finding(
-                "raft",
-                FAILED,
-                text,
-                f"check the log of {server['Name']}, its disk, and port 8300 between the servers",
-            )
+            yield Finding("raft", FAILED, text)
     if not leader:
-        yield Finding(
-            "raft", FAILED, "there is no leader", "start the missing servers: docs/tasks/operations.md#lost-quorum"
-        )
+        yield Finding("raft", FAILED, "there is no leader")
         return
     tolerance = health["FailureTolerance"]
     text = f"{leader} leads {pluralize(len(servers), 'server')}; failure tolerance {tolerance}"
@@ -152,9 +134,7 @@ def sidecars(traffic: MeshTraffic, now: datetime.datetime) -> Iterator[Finding]:
         expires = row["CertificateExpires"]
         if not row["Ready"]:
             text = f"the sidecar of {where} is not ready: {row['Trouble'] or 'no reason reported'}"
-            yield Finding(
-                "sidecars", FAILED, text, "start it: lictor connect, or systemctl status 'lictor-sidecar@*'"
-            )
+            yield Finding("sidecars", FAILED, text)
         elif expires and datetime.datetime.fromisoformat(expires) < now:
             text = f"the certificate of {where} has expired"
             yield Finding("sidecars", FAILED, text, f"see the log of the agent of {row['Node']}, which renews it")
@@ -168,6 +148,15 @@ def sidecars(traffic: MeshTraffic, now: datetime.datetime) -> Iterator[Finding]:
         )
 
 
+def processes(status: Status) -> Iterator[Finding]:
+    """Evaluate whether ``/v1/mesh/status`` could have found a problem with a process."""
+    troubles = status.get("Troubles", ())
+    if "Error" in status:
+        yield Finding("processes", SKIPPED, status["Error"])
+    elif not any(problem["Cause"] in ("quorum", "sidecar") for problem in troubles):
+        yield Finding("processes", OK, "no agent reports a crash loop, a failed start or a disabled unit")
+
+
 def incoming(rows: Sequence[PortProbe]) -> Iterator[Finding]:
     """Evaluate ``/v1/mesh/ports``: whether other hosts can reach the sidecars of the agent's host."""
     closed_ports: dict[tuple[str, str], list[str]] = {}
@@ -175,9 +164,8 @@ def incoming(rows: Sequence[PortProbe]) -> Iterator[Finding]:
         if row["Cause"]:
             closed_ports.setdefault((row["Address"], row["Text"]), []).append(row["From"])
     for (address, text), nodes in closed_ports.items():
-        hint = (
-            f"open TCP port {address.rpartition(':')[2]} on this host to the other hosts; sidecars use 20000 and up"
-        )
+        port = address.rpartition(":")[2]
+        hint = f"if its sidecar is running, open TCP port {port} to the other hosts; sidecars use 20000 and up"
         yield Finding(
             "sidecar ports", FAILED, f"{name_list(sorted(set(nodes)))} cannot reach {address}: {text}", hint
         )

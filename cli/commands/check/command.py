@@ -12,18 +12,23 @@ from typing import TYPE_CHECKING, TypeVar
 from cli.api.client import API_FLAGS, Api
 from cli.api.connection import setting
 from cli.api.host_defaults import default_token_file
+from cli.api.stopped_agent import agent_failure
 from cli.commands.check import cluster, host
+from cli.commands.check.diagnosis import diagnosed
 from cli.commands.check.finding import FAILED, OK, SKIPPED, WARNING, Finding
 from cli.commands.check.transparent import transparent_proxy
-from cli.errors import EXIT_FAILED, EXIT_NO_AGENT, NoAgent, NoLeader, Rejected, UsageError, UserFacingError
+from cli.commands.observe.overview import mesh_status
+from cli.errors import EXIT_FAILED, EXIT_NO_AGENT, NoAgent, Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import Styled, echo, one_line, print_json
+from node.api.client.errors import NoResponse
 from node.api.client.subject import Read
 from node.config.file import load_config
 from node.config.node_name import short_hostname
 from node.config.placement import load_placed
 from node.config.settings import ANY_ADDRESS, ClusterConfig, NodeConfig
 from node.config.state_ownership import load_config_of
+from node.host.directory import StateDirectory
 from node.host.pipes import rereadable
 from node.version import LICTOR_VERSION
 from raftstate.clock import utc_now
@@ -69,7 +74,7 @@ def check(args: Args) -> int:
     findings = []
     agent_reachable = True
     report = (lambda _: None) if args.boolean("json") else _print_finding
-    for finding in _run_checks(api, config, node):
+    for finding in _run_checks(args, api, config, node):
         findings.append(finding)
         report(finding)
         agent_reachable = agent_reachable and finding.name != NO_AGENT
@@ -122,7 +127,7 @@ def _print_finding(finding: Finding) -> None:
         echo(" " * 22, one_line(finding.hint))
 
 
-def _run_checks(api: Api, config: ClusterConfig | None, node: NodeConfig | None) -> Iterator[Finding]:
+def _run_checks(args: Args, api: Api, config: ClusterConfig | None, node: NodeConfig | None) -> Iterator[Finding]:
     if config is not None:
         yield from host.cluster_file(config)
     is_running = False
@@ -130,7 +135,10 @@ def _run_checks(api: Api, config: ClusterConfig | None, node: NodeConfig | None)
         agent_self = api.agent.info().fetch()
     except NoAgent as error:
         agent_self = None
-        yield Finding(NO_AGENT, SKIPPED, f"{error}", "this is expected before installation")
+        yield _explained(Finding(NO_AGENT, SKIPPED, str(error), "this is expected before installation"), args, node)
+    except NoResponse as error:
+        agent_self = None
+        yield _explained(Finding("agent", FAILED, str(error)), args, node)
     except UserFacingError as error:
         agent_self = None
         text = str(error)
@@ -158,6 +166,14 @@ def _run_checks(api: Api, config: ClusterConfig | None, node: NodeConfig | None)
             address = node.dns_address if node is not None else LOOPBACK
             has_acls = agent_self["DebugConfig"].get("ACLsEnabled", False)
             yield check_dns(port, ANY_ADDRESS.get(address, address), has_acls=has_acls)
+
+
+def _explained(finding: Finding, args: Args, node: NodeConfig | None) -> Finding:
+    """Replace the error of a request with why this host's agent does not respond, if that is known."""
+    directories = [StateDirectory(node.data_dir).process_records] if node is not None else []
+    if (failure := agent_failure(args, *directories)) is None:
+        return finding
+    return Finding(finding.name, FAILED if finding.status == FAILED else WARNING, failure.text, failure.remedy)
 
 
 def _is_host_token(api: Api) -> bool:
@@ -227,12 +243,18 @@ def _check_cluster(api: Api, agent_self: AgentSelf, *, is_local: bool) -> Iterat
     def defaults(in_effect: list[str]) -> Iterable[Finding]:
         return cluster.defaults(in_effect, api.config.entries("mesh").fetch() or ())
 
-    yield from _query("agents", api.agent.members(), agents)
-    yield from _query("nodes", api.health.checks("warning"), cluster.warnings)
-    yield from _query("raft", api.raft.health(), cluster.raft, accepted=(429,))
-    yield from _query("authority", api.ca.roots(), lambda response: [cluster.roots(response, now)])
-    yield from _query("defaults", api.operator.new_defaults(), defaults)
-    yield from _query("sidecars", api.mesh.traffic(), partial(cluster.sidecars, now=now))
+    status = mesh_status(api)
+    checks = {
+        "agents": _query("agents", api.agent.members(), agents),
+        "nodes": _query("nodes", api.health.checks("warning"), cluster.warnings),
+        "raft": _query("raft", api.raft.health(), cluster.raft, accepted=(429,)),
+        "authority": _query("authority", api.ca.roots(), lambda response: [cluster.roots(response, now)]),
+        "defaults": _query("defaults", api.operator.new_defaults(), defaults),
+        "sidecars": _query("sidecars", api.mesh.traffic(), partial(cluster.sidecars, now=now)),
+        "processes": cluster.processes(status),
+    }
+    for name, measured in checks.items():
+        yield from diagnosed(name, measured, status.get("Troubles", ()))
     if not is_local:
         return
     name = agent_self["DebugConfig"]["NodeName"]
@@ -253,13 +275,6 @@ def _query(
     """Query the agent and evaluate the response. A rejected request is a finding too."""
     try:
         yield from evaluate(read.fetch(accepted=accepted))
-    except NoLeader as error:
-        yield Finding(
-            name,
-            FAILED,
-            str(error),
-            "make sure that a majority of the servers is running: docs/tasks/operations.md#lost-quorum",
-        )
     except Rejected as error:
         hint = "pass a token with read access: -token-file FILE" if error.status == 403 else ""
         yield Finding(name, SKIPPED, str(error), hint)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from cli.api.client import API_FLAGS, Api
+from cli.api.connection import token_file_of
 from cli.api.named_ports import ports_flag, warn_about_upstream_ports
 from cli.commands.connect import envoy, expose, shared
 from cli.commands.connect import proxy as proxy_command
@@ -25,8 +26,10 @@ from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, port
 from cli.terminal.output import echo, note
 from node.api.client.client import ApiClient
+from node.host.process_state.status import SHARED_PROXY, SIDECAR
 from node.processes.sidecar.app_checks import APP_CHECK, app_check, register_check
 from node.processes.sidecar.public_address import public_address
+from node.processes.sidecar.record import record_start
 from node.processes.sidecar.registered import as_proxy_service, fetch_registration, fetch_sidecar, preserved_fields
 from node.processes.sidecar.service import ProxyService
 from node.processes.sidecar.startup import fetch_startup
@@ -322,6 +325,10 @@ def _plan(args: Args, api: ApiClient, *, is_shared: bool = False) -> SidecarPlan
                 entry = declared
                 app_port = declared.port or app_port
         _warn_removed_upstreams(row, upstreams)
+    if is_shared:
+        record_start(startup, SHARED_PROXY)
+    else:
+        record_start(startup, SIDECAR + instance, token_file_of(args))
     warn_about_upstream_ports(api, [spec.registration(0) for spec in upstreams])
 
     if namespace is not None and not startup.supports_namespaces:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from cli.api.client import API_FLAGS, Api
-from cli.api.connection import GATEWAY_NAME
+from cli.api.connection import GATEWAY_NAME, token_file_of
 from cli.commands.connect.forward_proxy import FORWARD_PROXY_FLAGS, forward_proxy_from_args
 from cli.commands.connect.gateway_bootstrap import read_bootstrap, render_bootstrap
 from cli.commands.connect.host_token import with_host_token
@@ -26,7 +26,9 @@ from cli.errors import CliError, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag, port
 from cli.terminal.output import echo, note
 from node.api.client.client import ApiClient
+from node.host.process_state.status import GATEWAY
 from node.processes.sidecar.app_checks import register_check
+from node.processes.sidecar.record import record_start
 from node.processes.sidecar.registered import fetch_registration, fetch_sidecar, preserved_fields
 from node.processes.sidecar.startup import fetch_startup, is_temporary, note_cached, with_short_timeout
 from proxy.logs.serving_output import serving_output
@@ -163,6 +165,7 @@ def run_gateway(
             raise CliError(f"the agent has no gateway {instance}: register it first, or add -register")
         name = str(registration["Service"])
     startup = fetch_startup(api, name, instance)
+    record_start(startup, GATEWAY + instance, token_file_of(args))
     kind = kind or _resolve_kind(api, name, startup.gateway_kind or (registration or {}).get("Kind", ""))
     if kind != KIND_TERMINATING_GATEWAY:
         args.reject(FORWARD_PROXY_FLAGS, f"only for terminating gateways, and {name} is of kind {kind}")

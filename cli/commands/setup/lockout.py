@@ -4,24 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
-from contextlib import closing
 from pathlib import Path
 
 from cli.commands.setup.services import SHARED_DIRECTORY, sidecar_units
 from cli.terminal.output import note
 from node.agent.servers.clone_guard import reject_known_copy
 from node.agent.servers.known_servers import KnownServers
-from node.backend.rpc.client import dial
+from node.backend.protocol.consensus_rpcs import ServerState
 from node.backend.rpc.join import server_addresses
+from node.backend.rpc.server_probe import probe_context, probe_server
 from node.config.settings import ClusterConfig, NodeConfig
 from node.config.state_ownership import states_in
-from node.errors import NodeError, TimedOut, UnknownMethod, UntrustedServer
+from node.errors import PkiError
 from node.host.directory import HostDirectory, StateDirectory
 from node.host.join_addresses import read_join_addresses
 from node.host.units import AGENT_UNIT, BACKUP_UNIT, LockedOut, Supervisor, Unit
 from node.host.users import as_owner
-from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context
+from node.security.tls.contexts import TlsFiles
 from node.server.membership.remembered_members import last_known_servers
+from raftstate.model.values.address import host_port
 
 REJECTED = (
     "the servers reject this host's certificate. It was probably expelled, or another host has taken over its name: "
@@ -48,10 +49,18 @@ def reject_if_locked_out(config: ClusterConfig, node: NodeConfig, directory: Pat
     """Raise LockedOut if at least one server is reachable, and this host cannot use any of them."""
     files = TlsFiles(HostDirectory(directory).tls)
     with as_owner(directory):
-        addresses = server_addresses(_known_servers(config, node, directory) - {node.rpc_endpoint})
-        causes = {asyncio.run(_probe(address, files, node.name, config.datacenter)) for address in addresses}
-    if causes - {None} and "" not in causes:
-        raise LockedOut(REJECTED if REJECTED in causes else OTHER_CA)
+        addresses = _known_servers(config, node, directory) - {node.rpc_endpoint}
+        try:
+            context = probe_context(files, node.name)
+        except PkiError:  # the agent reports that
+            return
+    probes = (
+        probe_server("", host_port(*item), context, config.datacenter, PROBE_S)
+        for item in server_addresses(addresses)
+    )
+    states = {asyncio.run(probe).state for probe in probes} - {ServerState.UNREACHABLE}
+    if states and states.isdisjoint((ServerState.UP, ServerState.HAS_LEADER)):
+        raise LockedOut(OTHER_CA if states == {ServerState.UNTRUSTED} else REJECTED)
 
 
 def _known_servers(config: ClusterConfig, node: NodeConfig, directory: Path) -> set[str]:
@@ -61,22 +70,6 @@ def _known_servers(config: ClusterConfig, node: NodeConfig, directory: Path) -> 
     for state in states_in(HostDirectory(directory).states):
         addresses.update(KnownServers({}, StateDirectory(state).known_servers).learned.values())
     return addresses
-
-
-async def _probe(address: tuple[str, int], files: TlsFiles, node: str, datacenter: str) -> str | None:
-    """Return why this host cannot use a server; empty if it can, and None if the server cannot be reached."""
-    try:
-        connection = await dial(address, client_context(files, node, ALPN_RPC), datacenter, timeout_s=PROBE_S)
-    except UntrustedServer:
-        return OTHER_CA
-    except NodeError:
-        return None
-    with closing(connection):
-        try:
-            await connection.call("probe", b"", PROBE_S)
-        except NodeError as error:
-            return "" if isinstance(error, UnknownMethod | TimedOut) else REJECTED
-    return ""
 
 
 def reset(supervisor: Supervisor, directory: Path) -> None:

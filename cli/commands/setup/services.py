@@ -22,7 +22,15 @@ from cli.terminal.output import echo, note
 from node.api.client.issued_tokens import create_host_token
 from node.host.directory import HostDirectory
 from node.host.files import update_private
-from node.host.host_tokens import MANAGEMENT, file_name_problem, instance_token, read_token, service_token, token_path
+from node.host.host_tokens import (
+    MANAGEMENT,
+    file_name_problem,
+    instance_token,
+    instances_with_tokens,
+    read_token,
+    service_token,
+    token_path,
+)
 from node.host.units import StartFailed, Systemd, Unit, await_ready, is_started, sidecar_unit_name, supervisor_of
 from node.host.users import as_owner
 from raftstate.model.reason_codes import ACLS_DISABLED, PERMISSION_DENIED
@@ -294,7 +302,7 @@ def _deletes_tokens(api: Api) -> bool:
 def sidecar_units(directory: Path) -> dict[str, Unit]:
     """Return the sidecars of the instances that were added on this host, by instance."""
     with as_owner(directory):
-        instances = sorted(path.name for path in HostDirectory(directory).tokens.glob("instance/*"))
+        instances = instances_with_tokens(directory)
         shared = sorted(path.name for path in (directory / SHARED_DIRECTORY).glob("*"))
     units = {instance: _unit(directory, instance) for instance in instances}
     return units | dict.fromkeys(shared, _shared_unit(directory))

@@ -35,6 +35,7 @@ from cli.terminal.output import called_as_consul, echo, note, print_json, print_
 from cli.terminal.progress import Progress
 from node.api.client.client import ROUTES
 from node.host.pipes import rereadable
+from node.host.process_state.records import RECORDER
 from proxy.logs.serving_output import serving_output
 from raftstate.model.reason_codes import UNSUPPORTED
 
@@ -189,6 +190,7 @@ def agent(args: Args) -> None:
     stopped = threading.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: stopped.set())
+    RECORDER.ready()
     while not stopped.is_set():
         wait_s = min(interval_s, RETRY_S)
         try:

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Callable
+from typing import Any
 
 from node.agent.servers.access_settings import AccessSettings
 from node.agent.servers.backend import RpcBackend
@@ -118,6 +119,11 @@ class ClientNode:
         """Start connecting to a server, without waiting."""
         self.link.start()
         self._tasks.start_job(AgentJob.NODE_CERTIFICATE, self.renewal.run)
+
+    def server_sockets(self) -> dict[str, Any]:
+        """Return the socket of the connection to the current server, by its name."""
+        connection = self.backend.link.open_connection()
+        return {} if connection is None else {connection.peer.node: connection.raw_socket}
 
     def reload(self, config: ClusterConfig) -> None:
         """Apply a changed configuration."""

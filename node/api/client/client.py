@@ -25,6 +25,7 @@ from node.api.client.errors import (
     Busy,
     NoAgent,
     NoLeader,
+    NoResponse,
     OutcomeUnknown,
     Rejected,
     TimedOut,
@@ -303,7 +304,7 @@ class ApiClient(Subjects):
 
     def _connection_lost_error(self, method: str, reason: str) -> ApiError:
         if method == "GET" and self.is_reachable():
-            return NoLeader(
+            return NoResponse(
                 f"the agent at {self.address} is running, but got no response from the cluster in time ({reason}). "
                 "See: lictor members -stale; lictor cluster status"
             )

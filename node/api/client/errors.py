@@ -36,6 +36,10 @@ class NoLeader(ApiError):
     """The cluster elected no leader before the command's deadline."""
 
 
+class NoResponse(NoLeader):
+    """The agent's port is open, but a read got no response. The port may also be held by systemd."""
+
+
 class OutcomeUnknown(ApiError):
     """A write may or may not have been applied."""
 

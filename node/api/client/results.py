@@ -907,6 +907,14 @@ class Leaf(TypedDict, total=False):
     ModifyIndex: int
 
 
+class LinkLoss(TypedDict, total=False):
+    """`node.observability.traffic.snapshot.LinkLoss`."""
+
+    Node: str
+    Server: str
+    Loss: float
+
+
 class LinkRow(TypedDict, total=False):
     """`node.api.http.responses.acl.LinkRow`."""
 
@@ -986,6 +994,7 @@ class MeshStatus(TypedDict, total=False):
     Notes: list[str]
     Objects: list[ObjectState]
     Peerings: list[PeeringSummary]
+    ProbedServers: list[ProbedServer]
     Restricted: bool
     Servers: int
     Services: int
@@ -1006,7 +1015,9 @@ class MeshTraffic(TypedDict, total=False):
     FailingJobs: list[FailingJob]
     KubernetesServices: list[Figures]
     Latencies: list[ServiceLatency]
+    LossyLinks: list[LinkLoss]
     Pairs: list[PairTraffic]
+    Processes: list[NodeProcessStatus]
     Sidecars: list[ProxyState]
     Silent: list[str]
     TrustingNodes: list[str]
@@ -1100,6 +1111,13 @@ class NodeIdentity(TypedDict, total=False):
 
     NodeName: str
     Datacenter: str
+
+
+class NodeProcessStatus(TypedDict, total=False):
+    """`node.observability.traffic.snapshot.NodeProcessStatus`."""
+
+    Node: str
+    Process: ProcessStatus
 
 
 class NodeRow(TypedDict, total=False):
@@ -1294,6 +1312,15 @@ class PreparedQueryRow(TypedDict, total=False):
     ModifyIndex: int
 
 
+class ProbedServer(TypedDict, total=False):
+    """`node.backend.protocol.consensus_rpcs.ProbedServer`."""
+
+    Node: str
+    Address: str
+    State: str
+    Error: str
+
+
 class Problem(TypedDict, total=False):
     """`node.observability.diagnosis.findings.Problem`."""
 
@@ -1310,6 +1337,23 @@ class Problem(TypedDict, total=False):
     Code: str
     Severity: str
     FailingCalls: list[FailingCalls]
+
+
+class ProcessStatus(TypedDict, total=False):
+    """`node.host.process_state.status.ProcessStatus`."""
+
+    Name: str
+    IsRunning: bool
+    StartFailed: bool
+    Error: str
+    Exit: str
+    Crashes: int
+    CrashedRecently: bool
+    NextStartError: str
+    UnitState: str
+    IsExpected: bool
+    Disabled: str
+    Service: str
 
 
 class ProviderRef(TypedDict, total=False):
@@ -1713,6 +1757,7 @@ class SidecarStartup(TypedDict, total=False):
     ProxyDefaults: dict[str, Any] | None
     SupportsNamespaces: bool
     DefaultEntries: list[dict[str, Any]] | None
+    ProcessRecords: str
 
 
 class StartedCanary(TypedDict, total=False):

@@ -102,7 +102,7 @@ def load_secret(path: str, *, chars_min: int = SECRET_CHARS_MIN) -> str:
     return secret
 
 
-def _management_secret(config: ClusterConfig) -> str:
+def management_secret(config: ClusterConfig) -> str:
     """Return the initial management token. It may be short in a loopback-only cluster, or on a trusted network."""
     return load_secret(
         config.acl_token_file, chars_min=1 if config.is_local or trusts_network() else SECRET_CHARS_MIN
@@ -396,7 +396,7 @@ def create_token_resolver(config: ClusterConfig, backend: Backend) -> TokenResol
         backend,
         datacenter=config.datacenter,
         default_allow=config.acl_default_policy == "allow",
-        management_secret=_management_secret(config) if config.acl_token_file else "",
+        management_secret=management_secret(config) if config.acl_token_file else "",
     )
 
 
@@ -406,7 +406,7 @@ def initial_management_token(
     """Return the initial management token if the configuration specifies its file. Raises PkiError."""
     if not (config.acl_enabled and config.acl_token_file):
         return None
-    secret = _management_secret(config)
+    secret = management_secret(config)
     accessor_id = str(uuid.uuid4())
     description = "Initial Management Token"
     if Path(config.acl_token_file) == token_path(

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from enum import StrEnum
+
 from node.backend.protocol.declarations import (
     OPERATOR_READ,
     OPERATOR_WRITE,
@@ -46,6 +48,31 @@ class RepairRecord(Wire, frozen=True):
     node: str
     damage: str
     time: float
+
+
+BANNED = "was expelled, or another host has taken over its name"
+
+
+class ServerState(StrEnum):
+    """How a server responds to a node's probe."""
+
+    HAS_LEADER = "has-leader"
+    UP = "up"
+    BANS = "bans"
+    """The node is `BANNED`."""
+    REJECTS = "rejects"
+    """It closes the connection for another reason."""
+    UNTRUSTED = "untrusted"
+    UNREACHABLE = "unreachable"
+
+
+class ProbedServer(Wire, frozen=True):
+    """A server as a node without a leader sees it."""
+
+    node: str
+    address: str
+    state: ServerState
+    error: str = ""
 
 
 class Consensus(Wire, frozen=True):

@@ -21,6 +21,7 @@ from node.backend.protocol.declarations import (
     Spec,
 )
 from node.errors import BadRequest
+from node.host.process_state.status import PROCESSES_MAX, ProcessStatus
 from raftstate.acl import READ, WRITE
 from raftstate.model.proxy.breakdown import ROWS_MAX, BreakdownRow
 from raftstate.model.proxy.external import ExternalState
@@ -200,6 +201,14 @@ class TokenUser(_Row, frozen=True):
     """The instance's service."""
 
 
+class LossyLink(_Row, frozen=True):
+    """A node's link to a server that keeps losing packets."""
+
+    server: str
+    loss: float
+    """The share of its segments that were retransmitted."""
+
+
 class AgentTraffic(_Row, frozen=True):
     """One agent's report."""
 
@@ -223,6 +232,8 @@ class AgentTraffic(_Row, frozen=True):
     """The cluster's settings for which this agent has another value."""
     subset_totals: tuple[BreakdownRow, ...] = ()
     """The calls of its proxies to each named subset, from ``since`` on."""
+    processes: tuple[ProcessStatus, ...] = ()
+    lossy_links: tuple[LossyLink, ...] = ()
 
 
 class AgentProbeRequest(_Row, frozen=True):
@@ -397,6 +408,8 @@ def read_report(data: Any) -> AgentTraffic:
         denied_lookups=report.denied_lookups[:TARGETS_MAX],
         failing_jobs=report.failing_jobs[:FAILING_JOBS_MAX],
         subset_totals=report.subset_totals[:ROWS_MAX],
+        processes=report.processes[:PROCESSES_MAX],
+        lossy_links=report.lossy_links[:TARGETS_MAX],
     )
 
 

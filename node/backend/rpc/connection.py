@@ -247,9 +247,14 @@ class FrameConnection(asyncio.Protocol):
         finally:
             self._pings.pop(ping_id, None)
 
+    @property
+    def raw_socket(self) -> Any:
+        """Its socket; None once it is closed."""
+        return self._transport.get_extra_info("socket") if self._transport is not None else None
+
     def allow_long_pauses(self) -> None:
         """Stop the kernel from closing the connection when the peer does not read. The caller must detect stalls."""
-        sock = self._transport.get_extra_info("socket") if self._transport is not None else None
+        sock = self.raw_socket
         if sock is not None and hasattr(socket, "TCP_USER_TIMEOUT"):
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 0)
 

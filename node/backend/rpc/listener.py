@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from node.backend.protocol.consensus_rpcs import BANNED, ServerState
 from node.backend.rpc.admission import HandshakeQueue, Lane, Ticket
 from node.backend.rpc.client import EarlyData
 from node.backend.rpc.mass_disconnects import ConnectionLosses
@@ -24,6 +25,7 @@ from node.errors import OlderRelease, PkiError
 from node.security.tls.contexts import (
     ALPN_JOIN,
     ALPN_PEER,
+    ALPN_PROBE,
     ALPN_RAFT,
     ALPN_RPC,
     ALPN_RPC_PACED,
@@ -55,7 +57,6 @@ QUEUE_RETRY_S = 0.05
 HANDSHAKE_S_MIN = 0.5
 """The minimum handshake timeout, however long the connection was queued."""
 
-BANNED = "was expelled, or another host has taken over its name"
 JOINING_MAX = 32
 JOINING_BYTES_MAX = 64 * 1024
 JOINING_TIMEOUT_S = 20.0
@@ -112,6 +113,7 @@ class _PendingConnection(msgspec.Struct, eq=False):
     """Loop time at which the handshake must be complete."""
     joins: bool = False
     """Whether this is a join request, which has no certificate."""
+    is_probe: bool = False
     link: LinkEndpoint | None = None
     """Set if it claims to come from another cluster's server."""
 
@@ -139,6 +141,7 @@ class Listener:
         accept_raft: RaftAccept | None = None,
         blocked: Callable[[str], bool] = lambda node: False,
         is_banned: Callable[[Peer], bool] = lambda peer: False,
+        has_leader: Callable[[], bool] = lambda: False,
         is_restore_pending: Callable[[], bool] = lambda: False,
         cluster_id: Callable[[], str] = lambda: "",
         joining: JoinEndpoint | None = None,
@@ -154,6 +157,7 @@ class Listener:
         self._divert = divert
         self._cluster_id = cluster_id
         self._is_banned = is_banned
+        self._has_leader = has_leader
         self._is_restore_pending = is_restore_pending
         self.context = context
         """Replaced when the certificate is renewed; applies to new handshakes."""
@@ -339,6 +343,7 @@ class Listener:
                 self._log_rejection(pending.address, str(error), recurring=True)
                 return
         pending.joins = self.joining is not None and ALPN_JOIN in protocols
+        pending.is_probe = ALPN_PROBE in protocols
         lane = Lane.AGENT if {ALPN_RAFT, ALPN_PEER}.isdisjoint(protocols) else Lane.PEER
         reason = self._limit_reached() if lane is Lane.AGENT else ""
         if reason := reason or self._queue.offer(pending, lane, asyncio.get_running_loop().time()):
@@ -426,6 +431,8 @@ class Listener:
             ssl_object = transport.get_extra_info("ssl_object")
             if pending.link is not None:
                 early.hand_over(transport, pending.link.accept(ssl_object))
+            elif pending.is_probe:
+                self._answer_probe(peer_of(ssl_object, self._datacenter), transport)
             else:
                 self._serve(peer_of(ssl_object, self._datacenter), transport, early)
         except PkiError as error:
@@ -454,6 +461,16 @@ class Listener:
         self._joins.add(connection)
         asyncio.get_running_loop().call_later(JOINING_TIMEOUT_S, connection.abort)
         early.hand_over(transport, connection)
+
+    def _answer_probe(self, peer: Peer, transport: Any) -> None:
+        if self._is_banned(peer):
+            state = ServerState.BANS
+        elif self._blocked(peer.node):
+            state = ServerState.UNREACHABLE
+        else:
+            state = ServerState.HAS_LEADER if self._has_leader() else ServerState.UP
+        transport.write(state.encode())
+        transport.close()
 
     def _serve(self, peer: Peer, transport: Any, early: EarlyData) -> None:
         protocol = transport.get_extra_info("ssl_object").selected_alpn_protocol()

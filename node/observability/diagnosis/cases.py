@@ -23,6 +23,8 @@ class Case(StrEnum):
     NETNS = "netns"
     NAT = "nat"
     DIALER = "dialer"
+    NO_UNIT = "no-unit"
+    MASKED = "masked"
 
     # What the subject is
     AGENT = "agent"
@@ -30,6 +32,9 @@ class Case(StrEnum):
     NODE = "node"
     PROXY = "proxy"
     FILE = "file"
+    DISK = "disk"
+    CERTIFICATE = "certificate"
+    DNS_FORWARDING = "dns-forwarding"
     VAULT = "vault"
     HOSTNAME = "hostname"
     ADDRESS = "address"

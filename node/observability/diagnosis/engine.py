@@ -35,6 +35,7 @@ from node.observability.diagnosis.rules import (  # noqa: F401 - they register
     jobs,
     load,
     ports,
+    processes,
     streaks,
     targets,
 )  # fmt: skip

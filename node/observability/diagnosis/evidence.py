@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from node.backend.protocol.audit_log_rpcs import ServerStatus
 from node.backend.protocol.ca_rpcs import ExternalCaStatus
-from node.backend.protocol.consensus_rpcs import Consensus
+from node.backend.protocol.consensus_rpcs import Consensus, ProbedServer
 from node.backend.protocol.key_rpcs import ProtectionStatus
 from node.backend.protocol.load_rpcs import Load
 from node.backend.protocol.migration_rpcs import MigrationStatus
@@ -114,6 +114,10 @@ class Evidence:
     is_local: bool = False
     """Whether the whole cluster runs on this machine, as with ``lictor cluster up``."""
     servers: Servers = Servers()
+    node: str = ""
+    """The node whose agent has collected this."""
+    probed_servers: Sequence[ProbedServer] = ()
+    """Only if that agent has no leader."""
     consensus: Consensus = field(default_factory=Consensus)
     load: Load = field(default_factory=Load)
     checks: Sequence[Check] = ()

@@ -53,8 +53,8 @@ from raftstate.model.proxy.sidecar import PROBE_TARGETS_MAX
 from raftstate.model.rows.ports import split_port_reference
 from raftstate.model.values.listener_name import listener_service
 
-_PROBE_CAUSES = ("port", "app", "unclear")
-"""The causes of failed probes that a current report from the proxies may explain better."""
+_REPORTED_CAUSES = ("port", "app", "unclear", "sidecar")
+"""The causes that a current report from the agents may explain better."""
 _REQUEST_CAUSES = ("errors", "denied", "token", "timeout")
 """A listener that fails for one of these causes may still serve other requests."""
 
@@ -67,7 +67,7 @@ async def explain_calls(
     ``no_leader`` is as for `collect_mesh`.
     """
     path = await PathCollector(collector, source, destination, request).collect()
-    if (first := next(blockers(Evidence(), path), None)) is None or first.cause in _PROBE_CAUSES:
+    if (first := next(blockers(Evidence(), path), None)) is None or first.cause in _REPORTED_CAUSES:
         await collector.view.refresh()
     evidence, _ = await collect_mesh(collector, no_leader)
     callers = proxies_of(evidence, [caller for caller in path.callers if caller.is_running])

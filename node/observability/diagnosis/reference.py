@@ -7,7 +7,17 @@ import re
 from collections.abc import Iterator
 from types import ModuleType
 
-from node.observability.diagnosis.catalog import calls, canaries, cluster, configuration, instances, jobs, load, paths
+from node.observability.diagnosis.catalog import (
+    calls,
+    canaries,
+    cluster,
+    configuration,
+    instances,
+    jobs,
+    load,
+    paths,
+    processes,
+)
 from node.observability.diagnosis.findings import CAUSES, FINDING_METRIC, HEALTHY_METRIC, WARNING, Code
 
 SECTIONS = {
@@ -16,6 +26,7 @@ SECTIONS = {
     configuration: "Declared objects",
     calls: "Calls",
     canaries: "Canary rollouts",
+    processes: "Processes and units",
     jobs: "Background jobs",
     load: "Overload",
     paths: "Only in `lictor why`",

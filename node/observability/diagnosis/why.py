@@ -20,6 +20,7 @@ from node.observability.diagnosis.path import Path
 from node.observability.diagnosis.rules import paths as rules
 from node.observability.diagnosis.rules.calls import ejection
 from node.observability.diagnosis.rules.gateways import cut_off_gateways
+from node.observability.diagnosis.rules.processes import processes, with_process
 from node.observability.diagnosis.rules.streaks import concerns, streak_findings
 from node.observability.diagnosis.rules.targets import dialed_pods, dropped_datagrams
 from node.observability.traffic.merge import time_text
@@ -47,20 +48,28 @@ class Answer:
     """If nothing does: the settings whose outcome depends on the client."""
     other_failure: str = ""
     """If nothing does: other calls between the two services that keep failing."""
-    dropped: Sequence[str] = ()
-    """The caller's UDP datagrams that are dropped, which no probe shows."""
+    remarks: Sequence[str] = ()
+    """What no probe shows: the caller's dropped UDP datagrams, and unreliable processes on the path."""
 
 
 def explain(diagnosis: Diagnosis, path: Path) -> Answer:
     """Return the root cause of the first thing that blocks the calls, or else what was verified."""
-    found = (item for item in dropped_datagrams(diagnosis.evidence) if item.subject.source == path.source)
+    found = [item for item in dropped_datagrams(diagnosis.evidence) if item.subject.source == path.source]
+    nodes = {instance.node for instance in (*path.callers, *path.callees) if not instance.cluster}
+    services = {"", path.source, *path.called_services}
+    found += (
+        item
+        for item in processes(diagnosis.evidence)
+        if item.subject.node in nodes and item.subject.service in services
+    )
     answer = _explain(diagnosis, _with_reports(diagnosis, path))
-    return dataclasses.replace(answer, dropped=[f"{item.text}: {item.remedy}" for item in found])
+    remarks = [f"{item.text}: {item.remedy}" for item in found if item.text not in answer.reason.text]
+    return dataclasses.replace(answer, remarks=remarks)
 
 
 def _explain(diagnosis: Diagnosis, path: Path) -> Answer:
     if (finding := next(_on_path(diagnosis, path), None)) is not None:
-        return Answer(path, reason_for(diagnosis, finding, path))
+        return Answer(path, reason_for(diagnosis, with_process(diagnosis.evidence, finding), path))
     if path.routed_to:
         targets = " and ".join(path.routed_to)
         finding = codes.ROUTED_ELSEWHERE(

@@ -48,6 +48,16 @@ def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str
         "FailingJobs": [
             {"Node": node, "Job": msgspec.to_builtins(job)} for node, report in reports for job in report.failing_jobs
         ],
+        "Processes": [
+            {"Node": node, "Process": msgspec.to_builtins(item)}
+            for node, report in reports
+            for item in report.processes
+        ],
+        "LossyLinks": [
+            {"Node": node, "Server": link.server, "Loss": link.loss}
+            for node, report in reports
+            for link in report.lossy_links
+        ],
         "TrustingNodes": sorted(node for node, report in reports if report.trusts_network),
         "ExpiringTokens": [
             {

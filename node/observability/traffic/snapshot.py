@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from node.host.process_state.status import ProcessStatus
 from node.observability.traffic.pairs import NEVER, Pair, Time
 from raftstate.model.proxy.jobs import JobStatus
 from raftstate.model.proxy.observations import Dependencies, FailureStreak, ProxyObservations
@@ -148,6 +149,21 @@ class FailingJob(Wire, frozen=True):
     job: JobStatus
 
 
+class NodeProcessStatus(Wire, frozen=True):
+    """A process that is unhealthy, or whose proxy is."""
+
+    node: str
+    process: ProcessStatus
+
+
+class LinkLoss(Wire, frozen=True):
+    """The share of a node's segments to a server that were retransmitted in the last minute."""
+
+    node: str
+    server: str
+    loss: float
+
+
 class ExpiringToken(Wire, frozen=True):
     """A use of an ACL token that has an expiration time. `node.backend.protocol.reports.TokenUser` describes the
     fields."""
@@ -174,6 +190,16 @@ class Traffic(Wire, frozen=True, dict=True):
     """The nodes whose agents trust the network."""
     expiring_tokens: tuple[ExpiringToken, ...] = ()
     failing_jobs: tuple[FailingJob, ...] = ()
+    processes: tuple[NodeProcessStatus, ...] = ()
+    lossy_links: tuple[LinkLoss, ...] = ()
+
+    @cached_property
+    def processes_by_name(self) -> Mapping[str, Sequence[NodeProcessStatus]]:
+        """The `processes` of all nodes that share a name."""
+        by_name: dict[str, list[NodeProcessStatus]] = {}
+        for row in self.processes:
+            by_name.setdefault(row.process.name, []).append(row)
+        return by_name
 
     @cached_property
     def by_service(self) -> Mapping[str, Sequence[ProxyState]]:

@@ -110,6 +110,8 @@ class Startup(Wire, frozen=True):
     """Whether the agent supports ``-transparent``, ``-container`` and ``-netns``."""
     default_entries: list[dict[str, Any]] | None = None
     """The last known ``service-defaults`` and ``proxy-defaults`` entries, if they exist."""
+    process_records: str = ""
+    """The directory in which the agent looks for the records of its host's processes."""
 
 
 def fetch_startup(api: ApiClient, service: str, instance: str) -> Startup:

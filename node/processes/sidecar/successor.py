@@ -21,6 +21,7 @@ from functools import cache
 
 from node.host.bundle import installed_python
 from node.host.pipes import inheritance
+from node.host.process_state.records import RECORDER
 from node.processes.sidecar.errors import SidecarError
 from proxy.net.adoption import adopt_streams
 
@@ -100,6 +101,7 @@ async def start_successor(sockets: Mapping[str, socket.socket], environment: Map
     variables = {
         **os.environ,
         **pipe_variables,
+        **RECORDER.environment,
         **environment,
         PREDECESSOR_VARIABLE: f"{os.getpid()} {theirs.fileno()}",
     }

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 
 from node.api.client.client import ApiClient
+from node.host.process_state.records import RECORDER
 from node.host.service_manager import inherited_sockets, notify
 from node.processes.sidecar.registered import fetch_registration
 from node.processes.sidecar.successor import get_predecessor
@@ -38,4 +39,5 @@ def _become_idle(instance: str) -> None:
         f"Warning: no sidecar of {instance} is registered with this agent, so this one waits for it. If the service "
         f"is gone, run: systemctl disable --now lictor-sidecar@{instance}"
     )
+    RECORDER.ready()
     notify("READY=1", f"STATUS=Waiting for the registration of {instance}")

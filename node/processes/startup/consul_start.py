@@ -67,7 +67,13 @@ class ConsulStart(Installation):
         self._log = LimitedLog(log)
 
     def load(self) -> Configuration:
-        return self._apply(self._reread() if self._reread is not None else self._agent)
+        return self._apply(self._read_agent())
+
+    def read(self) -> Configuration:
+        return self._generated.resolve(self._read_agent(), self._overrides)
+
+    def _read_agent(self) -> ConsulAgent:
+        return self._reread() if self._reread is not None else self._agent
 
     async def servers_at(self, entries: Sequence[str]) -> list[str]:
         servers = await self.join_port.reported_servers(entries) if self.join_port is not None else []

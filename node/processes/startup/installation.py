@@ -45,6 +45,10 @@ class Installation(ABC):
     def load(self) -> Configuration:
         """Read the node's own sources, and update any files that are generated from them."""
 
+    @abstractmethod
+    def read(self) -> Configuration:
+        """Return what `load` would, without changing anything."""
+
     @cached_property
     def local(self) -> Configuration:
         """The configuration without the cluster's settings, as of the start or the last reload."""
@@ -97,13 +101,19 @@ class ClusterFile(Installation):
         self._placement = placement
 
     def load(self) -> Configuration:
+        configuration, self.definitions = self._read()
+        return configuration
+
+    def read(self) -> Configuration:
+        return self._read()[0]
+
+    def _read(self) -> tuple[Configuration, Definitions | None]:
         file = read_cluster_file(self._path, self._name, self._renamed, self._placement)
         configuration = file.with_sources(*self._overrides)
         overlay = self._overlay(configuration)
         if overlay is not None:
             configuration = file.with_sources(overlay.source, *self._overrides)
-        self.definitions = overlay.definitions if overlay is not None else None
-        return with_detected_address(configuration)
+        return with_detected_address(configuration), overlay.definitions if overlay is not None else None
 
     def detect(self) -> bool:
         return detect_address(self.local)

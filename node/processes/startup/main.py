@@ -10,15 +10,20 @@ import logging
 import signal
 from collections.abc import Callable
 from contextlib import closing
+from pathlib import Path
 
 import msgspec
 
 from node.config.settings import ClusterConfig, NodeConfig
 from node.config.state_ownership import open_data_dir
 from node.errors import NodeError
+from node.host.directory import HostDirectory, StateDirectory
 from node.host.inherited_listeners import LISTENERS
 from node.host.log_files import LogFile, add_log_files
 from node.host.logs import setup_logging
+from node.host.process_state.records import RECORDER
+from node.host.process_state.status import AGENT
+from node.host.process_state.survey import CommandCheck
 from node.host.reload import SUCCEEDED, ReloadReport
 from node.host.service_manager import notify_ready
 from node.processes.startup.installation import Installation
@@ -42,6 +47,7 @@ class Hooks(msgspec.Struct, frozen=True):
     ready_line: str = ""
     """Logged when the node is ready, for programs that wait for it."""
     extension: Extension | None = None
+    check_command: CommandCheck = lambda arguments: ""
 
 
 def run_agent(installation: Installation, hooks: Hooks) -> int:
@@ -51,6 +57,7 @@ def run_agent(installation: Installation, hooks: Hooks) -> int:
     _set_up_log(installation.local.cluster)
     with closing(open_data_dir(installation.local.cluster, installation.local.node)):
         locked_at = boot_clock()
+        RECORDER.begin(_records_directory(installation.local.cluster, installation.local.node) / AGENT)
         raise_limit()  # each blocking query and each sidecar needs a socket
         if installation.detect():
             installation.local = installation.load()
@@ -64,6 +71,11 @@ def run_agent(installation: Installation, hooks: Hooks) -> int:
                 return runner.run(_run(installation, hooks, locked_at)) if may_start else 0
         except RaftError as error:
             raise NodeError(str(error)) from error
+
+
+def _records_directory(config: ClusterConfig, node: NodeConfig) -> Path:
+    host = HostDirectory(config.path.parent)
+    return host.process_records if host.is_set_up() else StateDirectory(node.data_dir).process_records
 
 
 def _set_up_log(config: ClusterConfig) -> None:
@@ -101,6 +113,7 @@ async def _run(installation: Installation, hooks: Hooks, locked_at: float) -> in
         installation=installation,
         on_stop=end,
         on_reloaded=hooks.on_configured,
+        check_command=hooks.check_command,
         data_dir_locked_at=locked_at,
     )
     reloads = Tasks("reload")
@@ -109,6 +122,7 @@ async def _run(installation: Installation, hooks: Hooks, locked_at: float) -> in
         await process.start()
     except OSError as error:
         log.critical("cannot start: %s%s", error, remedy(error))
+        RECORDER.end(f"{error}{remedy(error)}")
         return 1
     if hooks.extension is not None:
         process.extend(hooks.extension)
@@ -178,6 +192,7 @@ async def _stop(process: NodeProcess, reason: signal.Signals | str) -> int:
         raise process.refusal
     if failed:
         log.critical("%s", reason)
+        RECORDER.end(str(reason))
     return 1 if failed else 0
 
 

@@ -26,9 +26,12 @@ from node.errors import ClonedHost, NodeError
 from node.host.directory import StateDirectory
 from node.host.host_tokens import DNS, read_token
 from node.host.logs import set_log_level
-from node.jobs import AgentJob, ClientJob
+from node.host.process_state.survey import CommandCheck
+from node.jobs import AgentJob, ClientJob, ServerJob
 from node.processes.startup.cluster_settings import SettingsFollower
 from node.processes.startup.installation import ClusterFile, Installation
+from node.processes.startup.next_start import survey_host
+from node.processes.startup.server_probes import ServerProbes
 from node.processes.startup.server_search import ServerSearch
 from node.security.join_port.discovery import AgentInfo
 from node.tasks import Tasks, supervisor
@@ -60,6 +63,7 @@ class NodeProcess:
         on_reloaded: Callable[[], None] = lambda: None,
         data_dir_locked_at: float | None = None,
         installation: Installation | None = None,
+        check_command: CommandCheck = lambda arguments: "",
     ) -> None:
         """``config`` is what the ``installation`` has read, by default from its file alone. Raises NodeError.
 
@@ -71,6 +75,7 @@ class NodeProcess:
         self.node = node
         self._on_stop = on_stop
         self._on_reloaded = on_reloaded
+        self._check_command = check_command
         self._data_dir_locked_at = data_dir_locked_at
         self._tasks = Tasks("node")
         self._started = AsyncExitStack()
@@ -122,9 +127,21 @@ class NodeProcess:
 
         jobs = Tasks("configuration")
         on_stop(jobs.close)
+        self._start_monitors(jobs, member, services.agent)
         jobs.start_job(AgentJob.CLUSTER_SETTINGS, partial(self._follower.run, member.backend, self._apply_settings))
         if (configured := await self._configured_agent(services)) is not None:
             self._tasks.spawn(self._apply_definitions(configured))
+
+    def _start_monitors(self, jobs: Tasks, member: ServerNode | ClientNode, agent: LocalAgent) -> None:
+        """Start what the diagnosis needs to know about this host's processes, and its links to the servers."""
+        reports = agent.mesh_reports
+        survey = partial(survey_host, self._installation, self.config, self.node, self._check_command)
+        jobs.start_job(AgentJob.PROCESS_MONITOR, partial(reports.processes.run, survey))
+        jobs.start_job(AgentJob.PACKET_LOSS, partial(reports.packet_loss.run, member.server_sockets))
+        probes = ServerProbes(self.config, self.node, member.backend)
+        reports.probe_servers = probes.results
+        if self._server is not None:
+            jobs.start_job(ServerJob.OWN_EXPULSION, partial(probes.watch_for_expulsion, self._server.on_expulsion))
 
     async def _update_tokens(self, tokens: AgentTokens | None) -> None:
         """A token that was removed from the configuration must be gone before the API and DNS are served."""

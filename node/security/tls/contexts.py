@@ -30,6 +30,8 @@ ALPN_RPC_PACED = "lictor-rpc/2"
 0.4.0 select."""
 ALPN_PEER = "lictor-peer/1"
 """An extra ALPN value that servers offer. It is never selected, but puts them in the servers' handshake queue."""
+ALPN_PROBE = "lictor-probe/1"
+"""An extra ALPN value, which is never selected; see `node.backend.rpc.server_probe`."""
 NOTICE_PROTOCOLS = (ALPN_NOTICES, ALPN_RPC, ALPN_PEER)
 """What a link for stall notices offers. Servers up to 0.7.0 select RPC, and so log no rejected connection."""
 ALPN_CLUSTER = "lictor-cluster/"

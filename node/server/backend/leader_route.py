@@ -47,6 +47,7 @@ class LeaderRoute:
         self._replica = replica
         self._peers = peers
         self._unreachable = unreachable
+        self._exclusion = ""
         self._changed = asyncio.Event()
         replica.on_leader(self._on_leader)
 
@@ -60,8 +61,14 @@ class LeaderRoute:
         """Return ``host:port`` of a member."""
         return next((member.address for member in self._replica.members() if member.id == server), None)
 
+    def set_exclusion(self, reason: str) -> None:
+        """Set why the other servers no longer accept this one, so that errors do not report them as down."""
+        self._exclusion = reason
+
     def lost_quorum(self) -> str:
         """If too many servers are down to elect a leader, return a description of them; otherwise return ""."""
+        if self._exclusion:
+            return self._exclusion
         try:
             voters = {member.id for member in self._replica.members() if member.voter}
         except RaftError:

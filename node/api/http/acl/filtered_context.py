@@ -98,6 +98,15 @@ class FilteredTraffic(MeshView):
             ],
             "DeniedLookups": value.get("DeniedLookups", []) if self._reader.can_read_all("service", "node") else [],
             "FailingJobs": [row for row in value.get("FailingJobs", ()) if self._may_read("node", row["Node"])],
+            "Processes": [
+                row
+                for row in value.get("Processes", ())
+                if self._may_read("node", row["Node"])
+                and self._may_read("service", *filter(None, [row["Process"].get("Service")]))
+            ],
+            "LossyLinks": [
+                row for row in value.get("LossyLinks", ()) if self._may_read("node", row["Node"], row["Server"])
+            ],
             "TrustingNodes": [node for node in value.get("TrustingNodes", ()) if self._may_read("node", node)],
             "ExpiringTokens": [
                 row

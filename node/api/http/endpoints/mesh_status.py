@@ -76,10 +76,10 @@ async def _status(
 ) -> web.StreamResponse:
     wants_fresh = "fresh" in request.query
     if wants_fresh and not no_leader and not collector.view.is_fresh:
-        # Old reports are enough to show an outage, but not that there is none.
+        # Old reports are enough to show an outage, but not that there is none, or why a proxy is down.
         evidence, _ = await collect_mesh(collector)
         problems = (await diagnose(evidence)).problems
-        if not any(problem.level == STOPPED and problem.callers for problem in problems):
+        if not any(item.level == STOPPED and item.callers and item.cause != "sidecar" for item in problems):
             await collector.view.refresh()
     evidence, census = await collect_mesh(collector, no_leader, probe=wants_fresh)
     evidence = await with_links(collector, evidence)
@@ -111,6 +111,8 @@ async def _status(
     }
     if evidence.migration is not None:
         body["Migration"] = evidence.migration
+    if evidence.probed_servers:
+        body["ProbedServers"] = evidence.probed_servers
     if evidence.upgrade is not None:
         body["Upgrade"] = evidence.upgrade
     return json_response(body, headers=headers)

@@ -13,6 +13,7 @@ from node.api.http.responses.connect import SidecarStartup
 from node.api.http.responses.respond import empty, json_response
 from node.api.http.writes.writing import body_as
 from node.backend.acl.permissions import service_write
+from node.host.process_state.records import RECORDER
 from raftstate.model.proxy.local_sidecars import CANNOT_START, LACKS_TOKEN, START_ERROR_PATH, PortClaim, StartError
 from raftstate.model.proxy.sidecar import LOG_CHARS_MAX
 from raftstate.model.proxy.sidecar_facts import DownReason
@@ -62,6 +63,7 @@ async def startup(ctx: Context, request: web.Request) -> web.StreamResponse:
             sibling_ports=_sibling_ports(ctx, service, instance),
             is_local=is_local_client(request),
             supports_namespaces=True,
+            process_records=str(RECORDER.directory or ""),
             gateway_kind=agent.cache.gateway_kind(sidecar_id, service),
             proxy_defaults=None if defaults is None else next((row.get("Config") or {} for row in defaults), {}),
             default_entries=None if own_defaults is None or defaults is None else [*own_defaults, *defaults],

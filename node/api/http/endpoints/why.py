@@ -87,7 +87,7 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
         ctx,
         answer.reason,
         tried=probes,
-        troubles=[*instance_problems(visible, answer.reason.cause), *answer.dropped, *notes],
+        troubles=[*instance_problems(visible, answer.reason.cause), *answer.remarks, *notes],
     )
 
 

@@ -44,6 +44,8 @@ class SidecarStartup(ResponseBody, frozen=True, kw_only=True):
     """Whether the agent supports ``-transparent``, ``-container`` and ``-netns``."""
     default_entries: list[dict[str, Any]] | None
     """The last known ``service-defaults`` and ``proxy-defaults`` entries, if they exist; null if not cached."""
+    process_records: str
+    """The directory in which proxies on this host record their starts and errors; empty if there is none."""
 
 
 class RootRow(CARoot, frozen=True, kw_only=True):

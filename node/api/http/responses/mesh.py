@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from typing import NotRequired, TypedDict
 
+from node.backend.protocol.consensus_rpcs import ProbedServer
 from node.backend.protocol.migration_rpcs import MigrationStatus
 from node.backend.protocol.operator_rpcs import PendingUpgrade
 from node.observability.diagnosis.clusters import DatacenterRow, PeeringSummary
 from node.observability.diagnosis.events import FindingEvent
 from node.observability.diagnosis.findings import ObjectState, Problem, Reason, Step
 from node.observability.traffic.breakdown import Figures
-from node.observability.traffic.snapshot import ProxyState
+from node.observability.traffic.snapshot import LinkLoss, NodeProcessStatus, ProxyState
 from raftstate.entries.ingress_paths import IngressPath
 from raftstate.model.proxy.jobs import JobStatus
 from raftstate.model.proxy.observations import FailureStreak
@@ -131,6 +132,8 @@ class MeshTraffic(TypedDict):
     DifferingSettings: NotRequired[list[DifferingSetting]]
     DeniedLookups: NotRequired[list[DeniedLookup]]
     FailingJobs: NotRequired[list[FailingJob]]
+    Processes: NotRequired[list[NodeProcessStatus]]
+    LossyLinks: NotRequired[list[LinkLoss]]
     TrustingNodes: NotRequired[list[str]]
     """The nodes whose agents run with ``LICTOR_TRUST_NETWORK``."""
     Latencies: NotRequired[list[ServiceLatency]]
@@ -151,6 +154,8 @@ class MeshStatus(TypedDict):
     Unverified: str
     Migration: NotRequired[MigrationStatus]
     Upgrade: NotRequired[PendingUpgrade]
+    ProbedServers: NotRequired[list[ProbedServer]]
+    """Only without a leader: how each server responds to this agent."""
     UnverifiedCalls: list[str]
     Restricted: bool
     """Whether some checks were skipped because the token may not read their data."""

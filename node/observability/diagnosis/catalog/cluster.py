@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from node.backend.protocol.consensus_rpcs import BANNED
 from node.observability.diagnosis.cases import Case
 from node.observability.diagnosis.catalog import ANYWHERE, CLUSTER, NODE
 from node.observability.diagnosis.findings import DEGRADED, NOTE, STOPPED, UNVERIFIED, WARNING, Code
@@ -12,8 +13,9 @@ _RECOVER = "if their disks are lost: lictor operator raft recover -help"
 _FORCE_LEAVE = (
     "if it is gone, or belongs to the cluster whose snapshot was restored here: lictor force-leave {node!q}"
 )
-_EXPEL = "if it has been replaced, revoke its credentials: lictor expel {node!q}"
+_EXPEL = "if it has been replaced or will not return, revoke its credentials: lictor expel {node!q}"
 _AGENT_LOG = "if it is running, check its log and port 8300"
+_START_FAILS = "if it does not stay up, `lictor status` there shows why"
 _PROMOTE = "lictor operator federation promote -datacenter {secondary!q}"
 _OR_PROMOTE = "; or, to continue without {primary}, make {secondary} a primary: " + _PROMOTE
 _FEDERATION_STATUS = "lictor operator federation status -datacenter {secondary!q}"
@@ -70,11 +72,33 @@ LEADER_CANNOT_COMMIT = Code(
     "traffic is not affected",
     "check the disks and logs of {servers}, and that their network carries large packets (MTU)",
 )
+NODE_EXPELLED = Code(
+    "node-expelled", "quorum", STOPPED,
+    "{node} " + BANNED + ", so the cluster continues without it",
+    "on {node}: systemctl disable --now lictor-agent; or, to join as a new host with a new token: lictor setup join "
+    "-rejoin -token-file FILE",
+)
+NODE_CUT_OFF = Code(
+    "node-cut-off", "quorum", STOPPED,
+    "the cluster has a leader according to {servers}, but {node} has no contact with it, so requests through {node} "
+    "fail",
+    "check that {node} and the servers can connect to each other's RPC port. If {node} is a server that was removed "
+    "from Raft, restart its agent to add it again",
+    explained_by=[(NODE, [NODE_EXPELLED])],
+)
+NODE_REJECTED = Code(
+    "node-rejected", "quorum", STOPPED,
+    "{node} reaches {servers}, but one side rejects the other's certificate, so requests through {node} fail",
+    "compare the hosts' clocks, and read the cause in the servers' logs; see docs/tasks/node-certificates.md",
+    explained_by=[(NODE, [NODE_EXPELLED])],
+)
 QUORUM_LOST = Code(
     "quorum-lost", "quorum", STOPPED,
     "{reason}. Writes will fail until a majority of the servers is running; mesh traffic is not affected",
-    "on each of them: systemctl start lictor-agent; " + _RECOVER, {Case.LOCAL: f"{_START_LOCAL}; {_RECOVER}"},
-    explained_by=[(ANYWHERE, [LEADER_CANNOT_COMMIT])],
+    "on each of them: systemctl start lictor-agent; if they are running, check the network and the firewall between "
+    "this host and their RPC port; " + _RECOVER,
+    {Case.LOCAL: f"{_START_LOCAL}; {_RECOVER}"},
+    explained_by=[(ANYWHERE, [NODE_EXPELLED, NODE_CUT_OFF, NODE_REJECTED, LEADER_CANNOT_COMMIT])],
 )
 TWO_LEADERS = Code(
     "two-leaders", "quorum", STOPPED,
@@ -106,10 +130,17 @@ SERVERS_DISCONNECTED = Code(
     "server {node} cannot connect to {other} at {address}, so losing the leader may leave the cluster without one",
     "allow TCP connections from {node} to {address}; every server must reach all others",
 )
+LINK_LOSSY = Code(
+    "server-link-lossy", "server", WARNING,
+    "the network between {node} and {others} is losing packets: up to {loss} were retransmitted in the last minute. "
+    "That slows writes, and can cause elections",
+    "check the interfaces (ip -s link), the firewall and the path between these hosts",
+)
 SERVER_DOWN = Code(
     "server-down", "server", WARNING,
     "server {node} is down; the cluster is still available, and needs {quorum} of {servers} servers for quorum",
-    _START, {Case.LOCAL: _START_LOCAL},
+    f"{_START}; {_START_FAILS}; {_AGENT_LOG}; {_EXPEL}",
+    {Case.LOCAL: _START_LOCAL},
     explained_by=[(ANYWHERE, [QUORUM_LOST]), (NODE, [TWO_LEADERS, SERVER_IN_OTHER_CLUSTER])],
 )
 SERVER_NOT_VOTING = Code(
@@ -161,7 +192,7 @@ SECURE_UNFINISHED = Code(
 AGENT_DOWN = Code(
     "agent-down", "agent", WARNING,
     "the agent on {node} is not responding, so its services are marked critical: {output}",
-    f"{_START}; {_AGENT_LOG}",
+    f"{_START}; {_START_FAILS}; {_AGENT_LOG}; {_EXPEL}",
     {
         Case.LOCAL: f"{_START_LOCAL}; {_AGENT_LOG}",
         Case.KUBERNETES: "in Kubernetes: kubectl describe pods -A -l app.kubernetes.io/name=lictor-agent. Meanwhile, "
@@ -179,7 +210,14 @@ CLOCK_SKEW = Code(
     "clock-skew", "warning", WARNING, "{node}: {output}",
     "correct that host's clock, preferably with NTP", why="clock"
 )
-HOST_WARNING = Code("host-warning", "warning", WARNING, "{node}: {output}", "on {node}: lictor check")
+HOST_WARNING = Code(
+    "host-warning", "warning", WARNING, "{node}: {output}", "read the agent's log on {node}",
+    {
+        Case.DISK: "on {node}: free up disk space",
+        Case.CERTIFICATE: "see docs/tasks/node-certificates.md",
+        Case.DNS_FORWARDING: "see docs/tasks/host-dns.md",
+    },
+)
 CHECKS_NOT_RUN = Code(
     "external-checks-not-run", "warning", WARNING,
     "no agent runs the health checks of {nodes}: {reason}",

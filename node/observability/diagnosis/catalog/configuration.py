@@ -107,9 +107,10 @@ INTENTION_DENIES = Code(
 
 GATEWAY_NOT_RUNNING = Code(
     "gateway-not-running", "not-registered", STOPPED,
-    "the gateway {service} is not running: no instance of it is registered",
-    "on its host: lictor gateway {service!q}",
+    "the gateway {service} is not running: {output}",
+    "on its host: lictor gateway {service!q}", {Case.REPORTED: "{fix}"},
 )
+NO_INSTANCE = "no instance of it is registered"
 GATEWAY_WITHOUT_ENTRY = Code(
     "gateway-without-entry", "missing-entry", STOPPED,
     "the gateway {service} is registered, but there is no {kind} {service!r}, so it serves nothing",

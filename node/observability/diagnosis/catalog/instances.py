@@ -16,6 +16,7 @@ _ATTACHES = ". Its sidecar is running and attaches automatically; if not, read i
 _CHECK_LOG = "check the application's log on {node}, then "
 _RESTART = {
     Case.USUAL: "on {node}: {restart}",
+    Case.REPORTED: "{fix}",
     Case.UNREGISTERED: "on {node}: lictor connect -name {service!q} -service-id {id!q}, with -upstreams for the "
     "services that it calls, or with -transparent -- COMMAND",
     # A second process would be rejected while this one is connected.

@@ -16,6 +16,7 @@ import msgspec
 from node.backend.acl.reading import Reader
 from node.backend.fairness.subtasks import gather
 from node.backend.interface import Backend, Reads
+from node.backend.protocol.consensus_rpcs import ProbedServer
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.reports import AgentProbeReply, AgentProbeRequest, GetRouteTraffic, Probe, RouteTraffic
 from node.config.agent_options import AgentOptions
@@ -42,6 +43,8 @@ RESTRICTED = "access control hides part of the mesh from this token: it needs to
 
 
 class _Prober(Protocol):
+    probe_servers: Callable[[], Awaitable[Sequence[ProbedServer]]] | None
+
     async def run_probes(self, request: AgentProbeRequest) -> tuple[ProbeResult, ...]: ...
 
 
@@ -138,6 +141,11 @@ class Collector:
                 return await self.send_probes(request, self.unfiltered)
         except (NodeError, TimeoutError):
             return ()
+
+    async def probe_servers(self) -> Sequence[ProbedServer]:
+        """Probe the servers, if they are this agent's. Any token may see them, as in the error for a lost quorum."""
+        probe = self.agent.mesh_reports.probe_servers
+        return () if self.is_remote or probe is None else await probe()
 
     async def probe_listeners(self, gateways: Iterable[ProxyState]) -> dict[ListenerKey, ProbeResult]:
         """Connect to the listeners of these gateways."""

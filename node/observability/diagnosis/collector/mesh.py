@@ -132,9 +132,16 @@ async def collect_mesh(collector: Collector, no_leader: str = "", *, probe: bool
     """
     is_local = is_loopback(collector.agent.options.address)
     consensus = Consensus() if no_leader else await _consensus(collector)
+    probed_servers = await collector.probe_servers() if no_leader else ()
     if cannot_commit(consensus):  # a new leader serves no reads until it has committed an entry
         no_leader = "the leader cannot commit"
-    evidence = Evidence(is_local=is_local, servers=Servers(lost_quorum=no_leader), consensus=consensus)
+    evidence = Evidence(
+        is_local=is_local,
+        servers=Servers(lost_quorum=no_leader),
+        consensus=consensus,
+        node=collector.agent.options.node,
+        probed_servers=probed_servers,
+    )
     census = Census()
     try:
         async with asyncio.timeout(TIMEOUT_S if no_leader else None):

@@ -127,7 +127,7 @@ def hosts(evidence: Evidence) -> Iterator[Finding]:
             name, _, detail = check.check_id.removeprefix(NODE_WARNING).partition(":")
             code = _WARNING_CODES.get(name, codes.HOST_WARNING)
             service = detail if name == pods.PODS_WARNING else ""
-            yield code(node=check.node, service=service, output=one_line(check.output))
+            yield code(case=Case.of(name), node=check.node, service=service, output=one_line(check.output))
     if names := sorted(evidence.unchecked_nodes):
         yield codes.CHECKS_NOT_RUN(node=names[0], nodes=names, reason=NO_AGENT)
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from node.backend.protocol.consensus_rpcs import Consensus
+from node.backend.protocol.consensus_rpcs import Consensus, ServerState
 from node.observability.diagnosis.catalog import cluster as codes
 from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import Finding
-from node.observability.diagnosis.rules import duration, one_line, rule
+from node.observability.diagnosis.rules import duration, one_line, percent, rule
 
 UNCOMMITTED_S_MAX = 4.0
 
@@ -64,3 +64,39 @@ def disconnected_followers(evidence: Evidence) -> Iterator[Finding]:
     """Followers that could not elect one another."""
     for path in evidence.consensus.blocked:
         yield codes.SERVERS_DISCONNECTED(node=path.node, other=path.peer, address=path.address)
+
+
+@rule
+def excluded_node(evidence: Evidence) -> Iterator[Finding]:
+    """A node without a leader whose servers are not down. To recover the quorum there would split the cluster."""
+    others = [server for server in evidence.probed_servers if server.node != evidence.node]
+
+    def names(*states: ServerState) -> list[str]:
+        return [server.node for server in others if server.state in states]
+
+    if names(ServerState.BANS):
+        yield codes.NODE_EXPELLED(node=evidence.node)
+    if servers := names(ServerState.HAS_LEADER):
+        yield codes.NODE_CUT_OFF(node=evidence.node, servers=servers)
+    elif (servers := names(ServerState.REJECTS, ServerState.UNTRUSTED)) and not names(ServerState.UP):
+        yield codes.NODE_REJECTED(node=evidence.node, servers=servers)
+
+
+@rule
+def lossy_links(evidence: Evidence) -> Iterator[Finding]:
+    """Packet loss on the way to a server. A link is listed under the end that has more lossy links."""
+    links = evidence.traffic.lossy_links
+    neighbors: dict[str, set[str]] = {}
+    for link in links:
+        neighbors.setdefault(link.node, set()).add(link.server)
+        neighbors.setdefault(link.server, set()).add(link.node)
+
+    def suspicion(node: str) -> tuple[int, bool, str]:
+        return len(neighbors[node]), node != evidence.consensus.leader, node
+
+    losses: dict[str, dict[str, float]] = {}
+    for link in sorted(links, key=lambda item: item.loss):
+        other, suspect = sorted((link.node, link.server), key=suspicion)
+        losses.setdefault(suspect, {})[other] = link.loss
+    for node, by_other in losses.items():
+        yield codes.LINK_LOSSY(node=node, others=sorted(by_other), loss=percent(max(by_other.values())))

@@ -12,6 +12,7 @@ from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import DEGRADED, STOPPED, WARNING, Finding
 from node.observability.diagnosis.rules import complete_rule, rule, suggestion
 from node.observability.diagnosis.rules.configuration import about, denial
+from node.observability.diagnosis.rules.processes import with_process
 from node.observability.traffic import older
 from node.observability.traffic.snapshot import ProxyState
 from raftstate.entries.certificate_status import certificate_covers
@@ -32,7 +33,8 @@ def gateways(evidence: Evidence) -> Iterator[Finding]:
         if kind != KIND_MESH_GATEWAY and (kind, name) not in evidence.entries:
             yield codes.GATEWAY_WITHOUT_ENTRY(service=name, **about((kind, name)))
         elif not evidence.instances.get(name):
-            yield codes.GATEWAY_NOT_RUNNING(service=name, **about((kind, name)))
+            finding = codes.GATEWAY_NOT_RUNNING(service=name, output=codes.NO_INSTANCE, **about((kind, name)))
+            yield with_process(evidence, finding)
         elif kind == KIND_MESH_GATEWAY:
             yield from cut_off_gateways(evidence.traffic.proxies_of(name))
 

@@ -14,6 +14,7 @@ from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import DEGRADED, STOPPED, WARNING, Finding, first_of
 from node.observability.diagnosis.instances import NODE_MAINTENANCE, InstanceStatus, proxied_id
 from node.observability.diagnosis.rules import EXPIRY_WARNING_S, complete_rule, one_line, rule
+from node.observability.diagnosis.rules.processes import with_process
 from node.observability.traffic.merge import time_text
 from node.observability.traffic.snapshot import ProxyState
 from raftstate.entries.kinds.request_limits import REQUEST_LIMITS
@@ -144,13 +145,14 @@ def unavailable_instances(evidence: Evidence) -> Iterator[Finding]:
             continue
         down.sort(key=lambda item: (bool(item.agent_error), not item.check_error, item.key))
         reported = {proxy.key: proxy.starting for proxy in evidence.traffic.proxies_of(service)}
-        findings = {item.key: _unavailable(item, service, kind) for item in down}
+        findings = {item.key: with_process(evidence, _unavailable(item, service, kind)) for item in down}
         # A proxy that its agent has not reported yet was registered a moment ago.
         starting = {
             item.key
             for item in down
             if findings[item.key].code in _NOT_UP_YET
             and item.down_reason not in _CANNOT_START
+            and findings[item.key].case is not Case.REPORTED
             and reported.get(item.key, bool(item.restart_command) and item.node in reporting_nodes)
         }
         first = min(down, key=lambda item: item.key in starting)

@@ -142,7 +142,7 @@ def _caller_faults(evidence: Evidence, path: Path) -> Iterator[Finding]:
         yield path.caller_gap
     if not path.callers:
         yield (
-            configuration.GATEWAY_NOT_RUNNING(service=path.source)
+            configuration.GATEWAY_NOT_RUNNING(service=path.source, output=configuration.NO_INSTANCE)
             if path.is_gateway
             else _unregistered(evidence, path, path.source)
         )

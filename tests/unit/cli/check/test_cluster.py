@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from cli.commands.check import cluster
+from cli.commands.check.diagnosis import diagnosed
 from cli.commands.check.finding import FAILED, OK, WARNING, Finding
 from cli.terminal.output import name_list
 
@@ -104,7 +105,7 @@ THREE = [_server("a", leader=True), _server("b"), _server("c")]
     ],
 )
 def test_a_finding_names_what_is_wrong(found: Iterable[Finding], status: str, words: str) -> None:
-    rows = list(found)
+    rows = list(diagnosed("", found, ()))
     matching = [one for one in rows if words in one.text]
     assert [one.status for one in matching] == [status], rows
     assert all(one.hint for one in rows if one.status == FAILED)

@@ -45,6 +45,24 @@ export async function show(page) {
     before = state;
   }
 
+  function layOut() {
+    if (!summary.isConnected) fill(page.root, summary, datacenters.element, peers.element, servers, findings, h("div", { class: "cards halves" }, events, h("div", { class: "view" }, roots, leaves)), callers.element);
+  }
+
+  // Only a leader reports the state of the servers. Without one, the agent probes them.
+  let drawnOutage = "";
+  onStatus(({ Troubles, ProbedServers }) => {
+    const problem = ProbedServers && Troubles.find(({ Cause }) => Cause === "quorum");
+    const outage = problem ? JSON.stringify([problem, ProbedServers]) : "";
+    if (outage === drawnOutage) return;
+    drawnOutage = outage;
+    if (problem) {
+      layOut();
+      fill(summary, describeOutage(problem, ProbedServers));
+      fill(servers, ProbedServers.map(probedServerCard));
+    } else if (before) drawServers(before);
+  }, page.signal);
+
   function compare(old, now) {
     if (old.Leader !== now.Leader) addEvent("note", h("b", {}, now.Servers[now.Leader]?.Name ?? "No server"), now.Leader ? " is now the leader" : " is the leader");
     for (const [id, one] of Object.entries(now.Servers)) {
@@ -56,7 +74,7 @@ export async function show(page) {
 
   await Promise.all([
     page.follow("/v1/operator/autopilot/state", (state) => {
-      if (!summary.isConnected) fill(page.root, summary, datacenters.element, peers.element, servers, findings, h("div", { class: "cards halves" }, events, h("div", { class: "view" }, roots, leaves)), callers.element);
+      layOut();
       drawServers(state);
     }, { everyS: 2 }),
     page.follow("/v1/connect/ca/roots", withPrevious((old, now) => {
@@ -103,6 +121,33 @@ function describeQuorum(state, all, leader) {
     h("p", {}, leader && [h("b", {}, leader.Name), " is the leader in term ", h("b", {}, count(leader.LastTerm)), ". "], message),
   ];
 }
+
+const PROBED_STATES = {
+  "has-leader": ["passing", "Up, with a leader"],
+  up: ["passing", "Up"],
+  bans: ["warning", "Up, and has expelled this node"],
+  rejects: ["warning", "Up, but rejects this node"],
+  untrusted: ["warning", "Up, but not trusted"],
+  unreachable: ["critical", "Unreachable"],
+};
+
+function describeOutage(problem, probed) {
+  const up = probed.filter((one) => one.State !== "unreachable").length;
+  const quorum = Math.floor(probed.length / 2) + 1;
+  const advice = problem.Code === "quorum-lost" && up < quorum
+    ? `Bring back ${plural(quorum - up, "more server")}. If an agent does not start, run lictor status on its host to see why.`
+    : `To fix it: ${problem.Remedy}`;
+  return [health("critical", "No leader"), h("p", {}, `This agent reaches ${up} of ${plural(probed.length, "server")}, and a quorum is ${quorum}. `, advice)];
+}
+
+const probedServerCard = (one) => h(
+  "section",
+  { class: "card" },
+  h("h2", {}, one.Node),
+  h("p", {}, health(...PROBED_STATES[one.State])),
+  h("dl", { class: "terms" }, h("dt", {}, "Address"), h("dd", {}, h("code", {}, one.Address))),
+  one.Error && h("p", { class: "faint after" }, one.Error),
+);
 
 function serverCard(one, leader) {
   const lag = leader ? Math.max(0, leader.LastIndex - one.LastIndex) : 0;

@@ -1,0 +1,168 @@
+"""Each run of an agent or a proxy records its start, its readiness and its fatal error.
+
+A run appends lines of JSON to its own file, ``DIRECTORY/NAME/RANDOM.run``, and locks it. An unlocked file without an
+error means that the run was killed. A clean exit deletes the records, and those of earlier boots are ignored.
+A process that cannot write its record runs without one.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from node.host.directory import RECORD_VARIABLE
+from raftstate.clock import boot_clock
+
+RUNS_MAX = 20
+ERROR_CHARS_MAX = 600
+RECORD_BYTES_MAX = 16384
+_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
+
+
+class Run(NamedTuple):
+    """One run of a process. Times are those of `boot_clock`."""
+
+    path: Path
+    started: float
+    is_alive: bool = False
+    was_ready: bool = False
+    error: str = ""
+    token_file: str = ""
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether it has started, and is still running."""
+        return self.is_alive and self.was_ready
+
+
+def read_runs(folder: Path) -> list[Run]:
+    """Return the runs of one process since the boot, oldest first."""
+    runs = []
+    for path in _files(folder):
+        with suppress(OSError, ValueError, TypeError, KeyError):  # it is being created or deleted, or is damaged
+            runs.append(_read_run(path))
+    return sorted(runs, key=lambda run: run.started)
+
+
+def _files(folder: Path) -> list[Path]:
+    try:
+        return [path for path in folder.iterdir() if path.suffix == ".run"]
+    except OSError:
+        return []
+
+
+def _read_run(path: Path) -> Run:
+    is_alive = _is_locked(path)  # first: a run writes its error before it exits
+    fields = {}
+    for line in read_small_file(path).split("\n")[:-1]:
+        fields.update(json.loads(line))
+    if fields["boot"] != _BOOT_ID.read_text():
+        raise ValueError("the record is from an earlier boot")
+    error = str(fields.get("error", ""))
+    return Run(
+        path, float(fields["started"]), is_alive, bool(fields["ready"]), error, str(fields.get("token_file", ""))
+    )
+
+
+def _open_untrusted(path: str, flags: int) -> int:
+    """Root also reads these files, which another user writes."""
+    return os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK)
+
+
+def read_small_file(path: Path) -> str:
+    """Return the start of a file among the records. Raises OSError."""
+    with open(path, errors="replace", opener=_open_untrusted) as file:
+        return file.read(RECORD_BYTES_MAX)
+
+
+def _is_locked(path: Path) -> bool:
+    with open(path, "rb", opener=_open_untrusted) as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+    return False
+
+
+def forget(folder: Path, *, keep: int = 0) -> None:
+    """Delete the records of ended runs except for the last ones, and the folder if it is then empty."""
+    kept = {run.path for run in read_runs(folder)[::-1][:keep]}
+    with suppress(OSError):
+        for path in _files(folder):
+            if path not in kept and not _is_locked(path):
+                path.unlink()
+        folder.rmdir()
+
+
+class Recorder:
+    """Records this process's run. It does nothing until it is enabled, as in a program that embeds Lictor."""
+
+    def __init__(self) -> None:
+        self.directory: Path | None = None
+        """Where this host's processes keep their records, once that is known."""
+        self.environment: dict[str, str] = {}
+        """The variables for a process that replaces this one."""
+        self._is_enabled = False
+        self._is_ready = False
+        self._path: Path | None = None
+        self._descriptor = -1
+
+    def enable(self) -> None:
+        """Begin at once if a supervisor has named the folder, so that even an invalid flag is recorded."""
+        self._is_enabled = True
+        if folder := os.environ.pop(RECORD_VARIABLE, ""):  # script checks and applications may run lictor too
+            self.environment = {RECORD_VARIABLE: folder}
+            self.begin(Path(folder))
+
+    def begin(self, folder: Path) -> None:
+        """Record the start, unless that has been done."""
+        if not self._is_enabled or self.directory is not None:
+            return
+        self.directory = folder.parent.absolute()
+        path = folder.absolute() / f"{os.urandom(8).hex()}.run"
+        with suppress(OSError):
+            existing = next(item for item in path.parents if os.path.lexists(item))
+            if existing.stat().st_uid != os.geteuid():  # its owner could not delete the records
+                return
+            folder.mkdir(parents=True, exist_ok=True)
+            self._descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644)
+            fcntl.flock(self._descriptor, fcntl.LOCK_EX)
+            self._path = path
+            self._write(boot=_BOOT_ID.read_text(), started=boot_clock(), ready=self._is_ready)
+            forget(folder, keep=RUNS_MAX)
+
+    def uses_token_file(self, path: str) -> None:
+        """Record that a supervisor's next start of this process will read this file too."""
+        if self.environment:
+            self._write(token_file=os.path.abspath(path))
+
+    def ready(self) -> None:
+        """Record that the start has succeeded."""
+        self._is_ready = True
+        self._write(ready=True)
+
+    def end(self, error: str = "") -> None:
+        """Record a fatal error, or a clean exit. Only the first call has an effect."""
+        if (path := self._path) is None:
+            return
+        self._write(error=" ".join(error.split())[:ERROR_CHARS_MAX])
+        self._path = None
+        is_duplicate = not self._is_ready and any(run.is_serving for run in read_runs(path.parent))
+        with suppress(OSError):
+            if is_duplicate or not error:
+                path.unlink()
+            os.close(self._descriptor)
+        if not error:
+            forget(path.parent)
+
+    def _write(self, **fields: object) -> None:
+        if self._path is not None:
+            with suppress(OSError):
+                os.write(self._descriptor, f"{json.dumps(fields)}\n".encode())
+
+
+RECORDER = Recorder()

@@ -1,0 +1,92 @@
+"""The rules for Lictor's own processes. Commands also apply them on a host whose agent is down."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any
+
+from node.host.process_state.status import (
+    AGENT,
+    CRASH_WINDOW_S,
+    CRASHES_MIN,
+    GATEWAY,
+    SHARED_PROXY,
+    SIDECAR,
+    ProcessStatus,
+)
+from node.observability.diagnosis.cases import Case
+from node.observability.diagnosis.catalog import processes as codes
+from node.observability.diagnosis.evidence import Evidence
+from node.observability.diagnosis.findings import DEGRADED, WARNING, Finding
+from node.observability.diagnosis.rules import duration, rule
+
+_DESCRIPTIONS = {
+    AGENT: "the agent",
+    SIDECAR: "the sidecar of ",
+    GATEWAY: "the gateway ",
+    SHARED_PROXY: "the shared proxy",
+}
+
+
+@rule
+def processes(evidence: Evidence) -> Iterator[Finding]:
+    """The processes that keep crashing, that should be running, or that would not start again."""
+    for row in evidence.traffic.processes:
+        status = row.process
+        if (status.is_running or status.is_expected) and (finding := failure(row.node, status)):
+            yield finding
+        if status.next_start_error:
+            yield codes.NEXT_START_FAILS(error=status.next_start_error, **_about(row.node, status))
+        if status.is_running and status.disabled:
+            yield codes.UNIT_DISABLED(disabled=status.disabled, **_about(row.node, status))
+
+
+def failure(node: str, status: ProcessStatus) -> Finding | None:
+    """Return why a process is not running, or not reliably."""
+    args = _about(node, status) | {"error": status.error or status.exit or "it was stopped"}
+    if status.start_failed:
+        return codes.START_FAILED(**args)
+    if status.crashes >= CRASHES_MIN:
+        severity = DEGRADED if status.crashed_recently else WARNING
+        return codes.CRASH_LOOP(severity, count=status.crashes, window=duration(CRASH_WINDOW_S), **args)
+    return None if status.is_running else codes.PROCESS_STOPPED(**args)
+
+
+def _about(node: str, status: ProcessStatus) -> dict[str, Any]:
+    kind = status.name.removesuffix(status.instance)
+    states = " and ".join(filter(None, (status.unit_state, status.disabled)))
+    return {
+        "node": node,
+        "service": status.service,
+        "process": _DESCRIPTIONS.get(kind, kind) + status.instance,
+        "unit": f"{status.name}.service",
+        "state": f", and its unit is {states}" if states else "",
+        "case": Case.of(status.disabled) if status.unit_state else Case.NO_UNIT,
+    }
+
+
+def with_process(evidence: Evidence, finding: Finding) -> Finding:
+    """If a finding is about a proxy that is down, replace its guess with what the proxy's host knows."""
+    if finding.code not in codes.PROXY_DOWN:
+        return finding
+    subject = finding.subject
+    instance = finding.args.get("id", subject.service)
+    names = (SIDECAR + instance, GATEWAY + instance, GATEWAY + subject.service)
+    for name in (SHARED_PROXY,) if finding.case is Case.SHARED else names:
+        for row in evidence.traffic.processes_by_name.get(name, ()):
+            if subject.node in ("", row.node):
+                return _quoting(finding, row.node, row.process)
+    return finding
+
+
+def _quoting(finding: Finding, node: str, status: ProcessStatus) -> Finding:
+    known = failure(node, status)
+    if known is not None and (status.unit_state or status.error or known.code is codes.CRASH_LOOP):
+        args = {**finding.args, "output": known.text, "fix": known.remedy}
+        return replace(finding, subject=replace(finding.subject, node=node), args=args, case=Case.REPORTED)
+    if status.unit_state:
+        restart = f"systemctl restart {shlex.quote(status.name)}.service"
+        return replace(finding, args={**finding.args, "restart": restart})
+    return finding

@@ -1,0 +1,68 @@
+"""Finds out why a node has no leader: the servers may be down, or may have continued without it."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Callable, Sequence
+
+from node.backend.interface import Backend
+from node.backend.protocol.consensus_rpcs import BANNED, ProbedServer, ServerState
+from node.backend.protocol.declarations import call_operator
+from node.backend.protocol.operator_rpcs import GetKnownServers
+from node.backend.rpc.server_probe import probe_context, probe_server
+from node.config.settings import ClusterConfig, NodeConfig
+from node.config.state_ownership import certified_name
+from node.errors import NodeError
+from node.security.tls.contexts import TlsFiles
+from proxy.net.jobs import rounds
+
+log = logging.getLogger("lictor.node")
+
+INTERVAL_S = 3.0
+"""However many clients ask, a node probes each server at most this often."""
+
+
+class ServerProbes:
+    """Probes the servers that one node knows."""
+
+    def __init__(self, config: ClusterConfig, node: NodeConfig, backend: Backend) -> None:
+        self._config = config
+        self._node = node
+        self._backend = backend
+        self._results: Sequence[ProbedServer] = ()
+        self._valid_until = -math.inf
+        self._probing = asyncio.Lock()
+
+    async def results(self) -> Sequence[ProbedServer]:
+        """Return the state of each server; none if this node cannot probe."""
+        loop = asyncio.get_running_loop()
+        async with self._probing:
+            if loop.time() >= self._valid_until:
+                self._valid_until = loop.time() + INTERVAL_S
+                self._results = await self._probe()
+        return self._results
+
+    async def _probe(self) -> Sequence[ProbedServer]:
+        config = self._config
+        try:
+            context = probe_context(TlsFiles(config.tls_dir), certified_name(self._node.data_dir) or self._node.name)
+            known = await call_operator(self._backend, GetKnownServers())
+        except (NodeError, OSError):
+            return ()
+        probes = (probe_server(row["Node"], row["Address"], context, config.datacenter) for row in known["Servers"])
+        return sorted(await asyncio.gather(*probes), key=lambda server: server.node)
+
+    async def watch_for_expulsion(self, on_change: Callable[[str], None]) -> None:
+        """Report that this server was expelled, or "" once that is no longer so. Runs forever."""
+        previous = ""
+        for _ in rounds():
+            await asyncio.sleep(INTERVAL_S)
+            servers = () if self._backend.contact().known_leader else await self.results()
+            is_banned = any(server.state is ServerState.BANS for server in servers)
+            text = f"{self._node.name} {BANNED}" if is_banned else ""
+            if text and not previous:
+                log.error("server: %s, so the cluster continues without it. See: lictor status", text)
+            previous = text
+            on_change(text)

@@ -1,0 +1,78 @@
+"""The findings about Lictor's own processes and their links to the servers, in ``status`` and ``check``."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from cli.commands.check import cluster
+from cli.commands.check.diagnosis import diagnosed
+from node.backend.protocol.consensus_rpcs import ProbedServer, ServerState
+from node.observability.diagnosis.evidence import Servers
+from tests.support.diagnosis import diagnose
+
+UNIT = {"UnitState": "activating (auto-restart)", "IsExpected": True, "IsRunning": False}
+FAILS = {"StartFailed": True, "IsRunning": False, "Error": "port 80 is in use"}
+
+
+def problems(process, **fields):
+    row = {"Node": "a", "Process": {"Name": "lictor-gateway@edge", "Service": "edge", **process}}
+    return diagnose({"Processes": [row]}, **fields).problems
+
+
+@pytest.mark.parametrize(
+    ("process", "expected"),
+    [
+        ({"Crashes": 2, "CrashedRecently": True}, []),
+        ({"Crashes": 3, "CrashedRecently": True}, [("crash-loop", "problem")]),
+        ({"Crashes": 3}, [("crash-loop", "warning")]),
+        (FAILS, []),  # nothing says that it is still wanted
+        (FAILS | UNIT, [("start-failed", "problem")]),
+        (UNIT, [("process-stopped", "warning")]),
+        ({"NextStartError": "typo"}, [("next-start-fails", "warning")]),
+        ({"Disabled": "disabled"}, [("unit-disabled", "warning")]),
+    ],
+)
+def test_each_state_has_one_finding(process, expected):
+    assert [(item.code, item.severity) for item in problems(process)] == expected
+
+
+@pytest.mark.parametrize(("unit", "remedy"), [({}, "start it again"), (UNIT, "restart lictor-gateway@edge")])
+def test_a_proxy_that_is_down_keeps_its_code_and_gets_the_cause(unit, remedy):
+    entry = {"Kind": "terminating-gateway", "Name": "edge"}
+    (problem,) = problems(FAILS | unit, is_complete=True, entries={("terminating-gateway", "edge"): entry})
+    assert problem.code == "gateway-not-running"
+    assert "port 80 is in use" in problem.text
+    assert remedy in problem.remedy
+
+
+@pytest.mark.parametrize(
+    ("states", "code"),
+    [
+        ("unreachable unreachable", "quorum-lost"),
+        ("up rejects", "quorum-lost"),
+        ("bans has-leader", "node-expelled"),
+        ("has-leader unreachable", "node-cut-off"),
+        ("untrusted rejects", "node-rejected"),
+    ],
+)
+def test_recovery_is_advised_only_if_the_others_may_be_lost(states, code):
+    probed = [ProbedServer(name, "", ServerState(state)) for name, state in zip("bc", states.split(), strict=True)]
+    (problem,) = diagnose(node="a", probed_servers=probed, servers=Servers(lost_quorum="no leader")).problems
+    assert problem.code == code
+    assert ("raft recover" in problem.remedy) == (code == "quorum-lost")
+
+
+def test_lossy_links_are_listed_under_their_common_end():
+    links = [{"Node": node, "Server": server, "Loss": 0.1} for node, server in ("ab", "ba", "cb")]
+    (problem,) = diagnose({"LossyLinks": links}).problems
+    assert (problem.code, problem.node) == ("server-link-lossy", "b")
+
+
+def test_check_fails_for_a_dead_server_with_only_the_advice_of_status():
+    found = diagnose(servers=Servers(frozenset("abc"), silent_s={"c": 9})).problems
+    troubles = msgspec.to_builtins(found)
+    servers = [{"Name": name, "Leader": name == "a", "Healthy": name != "c", "LastContact": "9s"} for name in "abc"]
+    lines = list(diagnosed("raft", cluster.raft({"Servers": servers, "FailureTolerance": 1}), troubles))
+    assert lines[0].status == "failed"
+    assert [line.hint for line in lines if line.hint] == [found[0].remedy]
