@@ -15,7 +15,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
-import shutil
 import sys
 import tempfile
 import time
@@ -25,7 +24,7 @@ from pathlib import Path
 
 from benchmarks.control_plane.overload_bystander import Bystander
 from benchmarks.control_plane.overload_clients import WORKLOADS, Workload, run_clients
-from benchmarks.control_plane.overload_site import Site
+from benchmarks.control_plane.overload_site import Site, find_program
 from benchmarks.support.cpu_time import cpu_s
 
 IDLE_S = 2.0
@@ -105,10 +104,6 @@ def _workloads(text: str) -> dict[str, Workload]:
         raise argparse.ArgumentTypeError(f"{error} is neither a path nor one of {', '.join(WORKLOADS)}") from None
 
 
-def _program(name: str) -> str:
-    return os.environ.get(f"{name.upper()}_PROGRAM") or shutil.which(name) or ""
-
-
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=float, default=60, help="duration of each workload")
@@ -121,8 +116,8 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--costs", action="store_true")
     parser.add_argument("--lictor", default=str(Path(sys.executable).with_name("lictor")), help="empty to omit it")
     parser.add_argument("--lictor-agent", help="another release for the client agents")
-    parser.add_argument("--consul", default=_program("consul"), help="empty to omit it")
-    parser.add_argument("--vault", default=_program("vault"), help="empty to omit it")
+    parser.add_argument("--consul", default=find_program("consul"), help="empty to omit it")
+    parser.add_argument("--vault", default=find_program("vault"), help="empty to omit it")
     options = parser.parse_args()
     if options.clients:
         options.workloads = {name: item._replace(clients=options.clients) for name, item in options.workloads.items()}

@@ -7,6 +7,7 @@ import base64
 import http.client
 import json
 import os
+import shutil
 import subprocess
 import time
 import uuid
@@ -16,6 +17,8 @@ from contextlib import ExitStack, closing, suppress
 from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple
+
+import psutil
 
 from benchmarks.control_plane.replication import free_ports
 
@@ -88,6 +91,20 @@ class Site(ExitStack):
             "operator/raft/configuration", until=lambda raft: sum(row["Voter"] for row in raft["Servers"]) == SERVERS
         )
 
+    def attach_agent(self, program: str, *, to_leader: bool) -> None:
+        """Restart the first agent until the server that it chooses is the leader, or else a follower."""
+        agent = self.agents[0]
+        while True:
+            agent.insist("kv/ready")
+            process = psutil.Process(self.pids[agent])
+            peers = (connection.raddr for connection in process.net_connections("tcp") if connection.raddr)
+            leader = self.leader().host
+            if {host == leader for host, port in peers if port == self._ports["server"]} == {to_leader}:
+                return
+            process.kill()
+            process.wait()
+            self.pids[agent] = self._run(agent.host, self._configuration(agent), program, "agent", "-config-file")
+
     def _run(self, name: str, configuration: dict[str, Any], *command: str) -> int:
         file = self._directory / f"{name}.json"
         file.write_text(json.dumps(configuration))
@@ -125,9 +142,9 @@ class Site(ExitStack):
         """Write the keys, and ``scale`` times 1,000 nodes, 10,000 instances and 2,000 tokens."""
         leader = self.leader()
         nodes = max(1, int(1000 * scale))
-        self._write({"Node": {"Verb": "set", "Node": _node(number)}} for number in range(nodes))
-        self._write(operation for number in range(10 * nodes) for operation in _instance(number, nodes))
-        self._write({"KV": {"Verb": "set", "Key": f"small/{number}", "Value": VALUE}} for number in range(SMALL_KEYS))
+        self.write({"Node": {"Verb": "set", "Node": _node(number)}} for number in range(nodes))
+        self.write(operation for number in range(10 * nodes) for operation in _instance(number, nodes))
+        self.write({"KV": {"Verb": "set", "Key": f"small/{number}", "Value": VALUE}} for number in range(SMALL_KEYS))
         self.put_keys("data/", keys)
         self.put_keys("config/", nodes)
         self.policy = leader.insist("acl/policy", {"Name": "reader", "Rules": READ_RULES + SESSION_RULE})["ID"]
@@ -137,9 +154,10 @@ class Site(ExitStack):
     def put_keys(self, prefix: str, count: int) -> None:
         """Write keys into two folders."""
         keys = (f"{prefix}{number % 2}/{uuid.uuid4().hex}" for number in range(count))
-        self._write({"KV": {"Verb": "set", "Key": key, "Value": VALUE}} for key in keys)
+        self.write({"KV": {"Verb": "set", "Key": key, "Value": VALUE}} for key in keys)
 
-    def _write(self, operations: Iterator[dict[str, Any]]) -> None:
+    def write(self, operations: Iterator[dict[str, Any]]) -> None:
+        """Apply the operations of transactions, in batches."""
         leader = self.leader()
         batches = iter(lambda: list(islice(operations, OPERATIONS_PER_TXN)), [])
         with ThreadPoolExecutor(4) as pool:
@@ -197,6 +215,11 @@ class Site(ExitStack):
         operations = [{"KV": {"Verb": "get-tree", "Key": key}} for key in ("bystander/lock", "vault/core/lock")]
         rows = [result["KV"] for result in self.servers[0].insist("txn", operations)["Results"] or ()]
         return {(row["Key"], row["Session"]) for row in rows if row.get("Session")}
+
+
+def find_program(name: str) -> str:
+    """Return the path in ``NAME_PROGRAM``, or on the PATH; empty if there is none."""
+    return os.environ.get(f"{name.upper()}_PROGRAM") or shutil.which(name) or ""
 
 
 def new_token(api: Api, policy: str) -> str:
