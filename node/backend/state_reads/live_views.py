@@ -232,6 +232,11 @@ class Views:
             idle_s = self._idle_s if self._keeps_idle else 0.0
             self._expiry[key] = asyncio.get_running_loop().call_later(idle_s, self._expire, key)
 
+    def is_loaded(self, name: str, params: Mapping[str, Any]) -> bool:
+        """Whether a query has a view with rows."""
+        existing = self._views.get(canonical(name, params))
+        return existing is not None and existing[0].is_loaded
+
     def keep_idle(self, keep: bool) -> None:
         """Set whether unused views are kept for a while. If not, they end now, which frees their subscriptions."""
         self._keeps_idle = keep

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Mapping
-from typing import Any
+from typing import Any, Protocol
 
 from aiohttp import web
 
 from node.backend.fairness.scheduler import scheduler
-from node.backend.interface import Reads
 from raftstate.model.wire import Wire
 
 
@@ -49,24 +48,30 @@ class IndexedBody(Wire, frozen=True):
     modify_index: int = 0
 
 
+class Watchable(Protocol):
+    """What a parked request waits on."""
+
+    async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
+        """See Reads.wait_for_change."""
+
+
 class Parked(Exception):
     """Raised by a handler whose blocking query has nothing newer than the request's index. Not an error."""
 
     def __init__(
         self,
+        source: Watchable,
         name: str,
         params: Mapping[str, Any],
         min_index: int,
         wait_s: float,
         *,
         stale: bool,
-        remote: Reads | None = None,
     ) -> None:
         super().__init__(name)
         self.work = scheduler().current
         """The request, whose share the wait uses too."""
-        self.remote = remote
-        """The backend to wait on, if the query is for another datacenter."""
+        self.source = source
         self.name = name
         self.params = params
         self.min_index = min_index

@@ -16,6 +16,7 @@ from aiohttp import web
 from multidict import MultiDict, MultiMapping
 
 from node.api.http.requests.errors import BadRequest
+from node.backend.interface import ReadMode
 from raftstate.model.values.durations import parse_duration_s
 
 DEFAULT_WAIT_S = 300.0
@@ -88,8 +89,7 @@ def cas_index(request: web.Request) -> int | None:
 class ReadOptions(msgspec.Struct, frozen=True):
     """What a read asks for. ``wait_s`` already includes the jitter and is 0 for a read that does not block."""
 
-    mode: str = "default"
-    """``default``, ``consistent`` or ``stale``."""
+    mode: ReadMode = "default"
     cached: bool = False
     min_index: int = 0
     wait_s: float = 0.0
@@ -175,7 +175,7 @@ def read_options(query: MultiMapping[str], headers: Mapping[str, str]) -> ReadOp
         if max_stale_s < 0:
             raise BadRequest("Invalid max_stale value " + repr(query["max_stale"][:40]) + ": it is negative")
         stale = True
-    mode = "stale" if stale else "default"
+    mode: ReadMode = "stale" if stale else "default"
     if consistent:
         mode = "consistent"
     return ReadOptions(

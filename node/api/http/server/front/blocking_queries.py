@@ -12,8 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Any
 
 from node.api.http.requests.body import Body, Parked
 from node.api.http.requests.options import wait_of
@@ -29,9 +27,6 @@ log = logging.getLogger("lictor.http")
 
 RESPONSES_PER_ITERATION = 50
 """Responses sent per event loop iteration. Each takes about 50 us, mostly in the kernel."""
-
-WaitForChange = Callable[[str, Mapping[str, Any], int, float], Awaitable[None]]
-"""`Backend.wait_for_change`."""
 
 
 class Group:
@@ -51,8 +46,7 @@ class Group:
 class ParkedQueries:
     """All parked requests of a listener."""
 
-    def __init__(self, wait_for_change: WaitForChange) -> None:
-        self._wait_for_change = wait_for_change
+    def __init__(self) -> None:
         self._groups: dict[bytes, Group] = {}
         self._by_reader: dict[Client, Group] = {}
         self._tasks = Tasks("parked queries")
@@ -110,12 +104,11 @@ class ParkedQueries:
         """Wait for a newer result, then respond to the whole group."""
         head = group.head
         parked = group.parked
-        wait_for_change = self._wait_for_change if parked.remote is None else parked.remote.wait_for_change
         while group.readers:
             may_block = not self._is_released
             try:
                 if may_block:
-                    change = wait_for_change(parked.name, parked.params, parked.min_index, WAIT_S_MAX)
+                    change = parked.source.wait_for_change(parked.name, parked.params, parked.min_index, WAIT_S_MAX)
                     await (change if parked.work is None else parked.work.run(change))
             except NodeError as error:
                 log.debug("http: waiting for %s: %s", parked.name, error)

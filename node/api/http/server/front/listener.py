@@ -11,7 +11,7 @@ from aiohttp import web
 
 from node.api.http.requests.body import Body
 from node.api.http.requests.context import CONTEXT
-from node.api.http.server.front.blocking_queries import ParkedQueries, WaitForChange
+from node.api.http.server.front.blocking_queries import ParkedQueries
 from node.api.http.server.front.client import Client
 from node.api.http.server.front.guards import Admission, Deadlines, FrontOptions
 from node.api.http.server.front.heads import Head, HeadCache, is_blocking_query
@@ -41,7 +41,6 @@ class HttpListener:
         options: FrontOptions,
         streams: tuple[str, ...],
         stale_read: StaleRead | None,
-        wait_for_change: WaitForChange,
         writes: FastWrites | None,
         *,
         acls_disabled: bool,
@@ -59,7 +58,7 @@ class HttpListener:
         self._create_request = cast(Any, server.request_factory)
         self.caches_reads = stale_read is not None
         self.stale_read: StaleRead = stale_read or _no_stale_read
-        self.parking = ParkedQueries(wait_for_change)
+        self.parking = ParkedQueries()
         self.read_intake = Intake()
         self.write_intake = Intake()
         """Separate, so that a session renewal does not wait behind a burst of reads."""

@@ -80,7 +80,6 @@ class FrontRunner(web.AppRunner):
             self._options,
             self._streams,
             stale_read,
-            backend.wait_for_change,
             writes,
             acls_disabled=acls_disabled,
         )

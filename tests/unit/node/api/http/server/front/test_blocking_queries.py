@@ -7,6 +7,7 @@ import json
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -201,19 +202,19 @@ def head_of(path: str = "/v1/kv/k?index=5&wait=60s") -> Head:
     return head
 
 
-def parked(wait_s: float = 60.0) -> Parked:
-    return Parked("kv.get", {"key": "k"}, 5, wait_s, stale=False)
+def parked(source: Any, wait_s: float = 60.0) -> Parked:
+    return Parked(source, "kv.get", {"key": "k"}, 5, wait_s, stale=False)
 
 
 async def test_a_spurious_wakeup_keeps_requests_parked_until_their_timeout() -> None:
     query, log = Query(), list[str]()
-    outcomes: list[bytes | Parked] = [parked(), b"new"]
-    lot, head = ParkedQueries(query.wait_for_change), head_of()
+    outcomes: list[bytes | Parked] = [parked(query), b"new"]
+    lot, head = ParkedQueries(), head_of()
     patient, hasty = (cast(Connection, Reader(name, log, outcomes)) for name in ("patient", "hasty"))
-    lot.park(patient, head, parked())
-    lot.park(hasty, head, parked(0.0))
+    lot.park(patient, head, parked(query))
+    lot.park(hasty, head, parked(query, 0.0))
     await eventually(lambda: "hasty again" in log)
-    lot.park(hasty, head, parked(0.02))
+    lot.park(hasty, head, parked(query, 0.02))
     await eventually(lambda: query.calls)
     query.calls[0].set_result(None)
     await eventually(lambda: len(query.calls) == 2)
@@ -230,8 +231,10 @@ async def test_an_error_while_waiting_is_answered_and_not_retried() -> None:
     async def fails(name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
         raise NodeError("planted")
 
-    lot = ParkedQueries(fails)
-    lot.park(cast(Connection, Reader("one", log, [b"told"])), head_of(), parked())
+    lot = ParkedQueries()
+    lot.park(
+        cast(Connection, Reader("one", log, [b"told"])), head_of(), parked(SimpleNamespace(wait_for_change=fails))
+    )
     await eventually(lambda: "one told" in log)
     assert log == ["made as it stands", "one told"]
     await lot.close()
@@ -239,15 +242,15 @@ async def test_an_error_while_waiting_is_answered_and_not_retried() -> None:
 
 async def test_a_request_that_arrives_while_a_response_is_built_waits_for_the_next() -> None:
     query, log = Query(), list[str]()
-    lot, head = ParkedQueries(query.wait_for_change), head_of()
+    lot, head = ParkedQueries(), head_of()
     late = cast(Connection, Reader("late", log, [b"second"]))
 
     class Slow(Reader):
         async def build_response(self, head: Head, body: Body) -> tuple[bytes, bool]:
-            lot.park(late, head, parked())
+            lot.park(late, head, parked(query))
             return await super().build_response(head, body)
 
-    lot.park(cast(Connection, Slow("early", log, [b"first"])), head, parked())
+    lot.park(cast(Connection, Slow("early", log, [b"first"])), head, parked(query))
     await eventually(lambda: query.calls)
     query.calls[0].set_result(None)
     await eventually(lambda: "early first" in log and len(query.calls) == 2)
@@ -259,10 +262,10 @@ async def test_a_request_that_arrives_while_a_response_is_built_waits_for_the_ne
 
 async def test_the_event_loop_runs_between_batches_of_responses() -> None:
     query, log = Query(), list[str]()
-    lot, head = ParkedQueries(query.wait_for_change), head_of()
+    lot, head = ParkedQueries(), head_of()
     count = parking.RESPONSES_PER_ITERATION * 10
     for number in range(count):
-        lot.park(cast(Connection, Reader(str(number), log, [b"x"] * 2)), head, parked())
+        lot.park(cast(Connection, Reader(str(number), log, [b"x"] * 2)), head, parked(query))
     await eventually(lambda: query.calls)
     most = 0
     query.calls[0].set_result(None)
