@@ -32,10 +32,18 @@ class Tasks(tasks.Tasks):
 
     def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Run one-off `work` in the background. If it raises, that is only logged."""
-        task = super().spawn(work)
+        return self.hold(super().spawn(work))
+
+    def hold(self, task: asyncio.Task[T]) -> asyncio.Task[T]:
+        """Own a task that handles its own errors, until `release`. Unlike `spawn`, this needs no callback."""
+        self._live.add(task)
         if self._closed:
             task.cancel()
         return task
+
+    def release(self, task: asyncio.Task[Any]) -> None:
+        """Forget a task from `hold` that is about to end."""
+        self._live.discard(task)
 
     @cached_property
     def jobs(self) -> Supervisor:

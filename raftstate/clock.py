@@ -5,10 +5,12 @@ from __future__ import annotations
 import datetime
 import time
 
+_BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+
 
 def boot_clock() -> float:
     """Return seconds on a monotonic clock that keeps running during suspend, so that leases still expire."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic()
+    return time.clock_gettime(_BOOT_CLOCK)
 
 
 def utc_now() -> datetime.datetime:

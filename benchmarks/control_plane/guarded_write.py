@@ -3,7 +3,7 @@
     python -m benchmarks.control_plane.guarded_write [-writes 1000]
 
 The client and the API run in this process without Raft, alternating rounds with and without a token. Prints the
-minimum CPU time per write. The third variant uses query parameters, so it runs the full handler.
+minimum CPU time per write.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ TURN = 100
 """Writes in a row."""
 
 
-async def turn_us(client: RawClient, header: str, query: str) -> float:
+async def turn_us(client: RawClient, header: str) -> float:
     """Return the CPU time per write in microseconds."""
     began = time.process_time()
     for number in range(TURN):
-        head = f"PUT /v1/kv/{number}{query} HTTP/1.1\r\nHost: localhost\r\n{header}Content-Length: 1\r\n\r\nv"
+        head = f"PUT /v1/kv/{number} HTTP/1.1\r\nHost: localhost\r\n{header}Content-Length: 1\r\n\r\nv"
         client.send(head.encode())
         assert (await client.answer()).status == 200
     return (time.process_time() - began) / TURN * 1e6
@@ -39,11 +39,7 @@ async def measure(writes: int) -> dict[str, float]:
             token = await token_with(asking.backend, 'key_prefix "" { policy = "write" }')
             header = f"X-Consul-Token: {token}\r\n"
             async with await RawClient.open(plain.port) as free, await RawClient.open(asking.port) as shown:
-                ways = {
-                    "without access control": (free, "", ""),
-                    "with a token": (shown, header, ""),
-                    "with a token, by a handler": (shown, header, "?x"),
-                }
+                ways = {"without access control": (free, ""), "with a token": (shown, header)}
                 found = {name: [await turn_us(*way)] for name, way in ways.items()}
                 for _ in range(writes // TURN):
                     for name, way in ways.items():

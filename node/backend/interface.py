@@ -8,14 +8,15 @@ The RPCs that `Backend.operator` runs are declared as `node.backend.protocol.dec
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping
-from dataclasses import dataclass, field, replace
+from collections.abc import AsyncIterator, Mapping
+from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar, runtime_checkable
+from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
-from node.errors import NodeError, Refused
+from node.errors import Refused
 from raftstate.model.values.clusters import peer_of
 from raftstate.model.wire import from_msgpack, to_json, to_msgpack
 
@@ -58,12 +59,7 @@ class Applied(msgspec.Struct, frozen=True):
         return self.value
 
 
-OnApplied = Callable[[Applied | NodeError], None]
-"""Called with the outcome of a write that was submitted."""
-
-
-@dataclass(slots=True)
-class QueryResult:
+class QueryResult(msgspec.Struct):
     """The result of a read, and the metadata for Consul's `X-Consul-*` headers."""
 
     index: int
@@ -80,7 +76,7 @@ class QueryResult:
     """Whether rows were removed because the caller's token may not read them."""
     unfiltered: Any = msgspec.UNSET
     """The value of `raw` before ACL filtering, if it was filtered on this node."""
-    _builtins: Any = field(default=msgspec.UNSET, repr=False)
+    _builtins: Any = msgspec.UNSET
 
     @property
     def value(self) -> Any:
@@ -238,15 +234,3 @@ class Backend(Reads, Protocol):
 def backend_of(backend: Backend, cluster: str) -> Backend:
     """Return the backend of a cluster, as `raftstate.model.values.clusters` names it."""
     return backend.peer(peer) if (peer := peer_of(cluster)) else backend.at(cluster)
-
-
-@runtime_checkable
-class Submitting(Protocol):
-    """A backend with a fast path for writes. Only a server has one."""
-
-    def submit(self, command: Command, on_applied: OnApplied, address: str = "", token: str = "") -> bool:
-        """Start a write without an asyncio task. Returns False if this fast path is not available: use `apply`.
-
-        `on_applied` is called once, in a later event loop iteration, with what `apply` would return or raise. It must
-        not raise. ``address`` and ``token`` are those of the HTTP client, for the audit log.
-        """

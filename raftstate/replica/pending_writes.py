@@ -8,7 +8,6 @@ from typing import Any
 
 from raftstate.errors import UnknownOutcome
 from raftstate.metrics import counter, timing
-from raftstate.replica.submissions import Submission, Submissions
 
 _PROPOSALS = counter("lictor_raft_proposals_total", "Writes that this server proposed.", consul="consul.raft.apply")
 _COMMIT = timing(
@@ -19,7 +18,7 @@ _COMMIT = timing(
 EXPIRY_INTERVAL_S = 0.05
 """The interval between checks for overdue writes."""
 
-Write = asyncio.Future[Any] | Submission
+Write = asyncio.Future[Any]
 
 
 class PendingWrites:
@@ -30,7 +29,6 @@ class PendingWrites:
         self._deadlines: dict[Write, tuple[float, float]] = {}
         """The deadline and the timeout of each write, in seconds."""
         self._timer: asyncio.TimerHandle | None = None
-        self.submissions = Submissions(self.remove)
 
     def __len__(self) -> int:
         return len(self._deadlines)

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from functools import cached_property
 
 from raftstate.errors import NoQuorum, NotLeader, Stopped
 from raftstate.raft.core import RaftCore
 from raftstate.replica.conditions import Conditions
 from raftstate.replica.types import ReadMode, ReadStamp
+from raftstate.timeouts import Timeouts
 
 log = logging.getLogger(__name__)
 
@@ -23,6 +25,11 @@ def contact_ms(core: RaftCore, now: float) -> int:
         return 0
     age_s = now - max(core.heard_at, core.led_until)
     return int(age_s * 1000) if age_s < 1e9 else 2**31 - 1
+
+
+def _time_out(result: asyncio.Future[int | None]) -> None:
+    if not result.done():
+        result.set_exception(TimeoutError())
 
 
 class ReadBarriers:
@@ -45,6 +52,10 @@ class ReadBarriers:
         self._wake, self._applied_index = wake, applied_index
         self._caught_up, self._start_until = False, 0.0
 
+    @cached_property
+    def _timeouts(self) -> Timeouts[asyncio.Future[int | None]]:
+        return Timeouts(asyncio.get_running_loop())
+
     def started(self) -> None:
         """Record that the server has started participating in Raft."""
         self._start_until = self._clock() + START_WAIT_S
@@ -66,7 +77,7 @@ class ReadBarriers:
     def has_lease(self) -> bool:
         """Whether the `default` barrier would return at once. Raises Stopped."""
         core = self._running_core()
-        return core.is_leader and core.lease_valid() and core.applied >= core.commit
+        return core.lease_valid() and core.applied >= core.commit
 
     async def barrier(self, mode: ReadMode = "default", timeout_s: float = 5.0) -> ReadStamp:
         """Return once the state may be read in this mode. The caller must then read it without awaiting first.
@@ -80,9 +91,8 @@ class ReadBarriers:
         core = self._running_core()
         if mode == "stale":
             return self.stale_stamp() or await self._catch_up(core)
-        if not core.is_leader:
-            raise NotLeader(core.leader)
-        await self._confirm(core, lease=mode == "default", timeout_s=timeout_s)
+        if not (mode == "default" and core.lease_valid() and core.applied >= core.commit):
+            await self._confirm(core, lease=mode == "default", timeout_s=timeout_s)
         return self._stamp(core)
 
     async def _confirm(self, core: RaftCore, *, lease: bool, timeout_s: float) -> None:
@@ -95,13 +105,15 @@ class ReadBarriers:
         core.read(lease=lease, done=done)
         if not result.done():
             self._wake()
+            self._timeouts.start(result, timeout_s, _time_out)
             try:
-                async with asyncio.timeout(timeout_s):
-                    await result
+                await result
             except TimeoutError:
                 raise NoQuorum(
                     f"no quorum confirmed the read within {timeout_s:g} s: retry, or accept a stale read"
                 ) from None
+            finally:
+                self._timeouts.cancel(result)
         if result.result() is None:
             raise NotLeader(core.leader)
 

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any
 
 from raftstate.clock import boot_clock
-from raftstate.errors import RaftError, Stopped, TooBusy
+from raftstate.errors import RaftError, Stopped
 from raftstate.raft.core import Member, Members, RaftConfig, RaftCore
 from raftstate.raft.install_snapshot import members_dict
 from raftstate.raft.interfaces import Snapshots
@@ -32,7 +32,6 @@ from raftstate.replica.pending_writes import PendingWrites
 from raftstate.replica.read_barriers import ReadBarriers, contact_ms
 from raftstate.replica.snapshots import SnapshotManager, free_state
 from raftstate.replica.stall_notifier import StallNotifier
-from raftstate.replica.submissions import OnOutcome, Submission
 from raftstate.replica.types import Peers, RaftStatus
 from raftstate.state.machine import StateMachine
 from raftstate.storage.journal import Journal
@@ -214,20 +213,6 @@ class Replica:
         """
         return await self._propose(lambda core, done: core.propose(envelope, done, any_size=any_size), timeout_s)
 
-    def submit(self, envelope: bytes, on_outcome: OnOutcome, timeout_s: float = 10.0) -> None:
-        """Like `apply`, for a caller without a task: ``on_outcome`` is called in a later loop iteration.
-
-        Raises NotLeader, TooBusy, CommandTooLarge or Stopped, in which case nothing was proposed and ``on_outcome``
-        is not called.
-        """
-        core = self._running_core()
-        if core.transferring:
-            raise TooBusy("leadership is being transferred: try again after a short wait")
-        submission = Submission(self._writes.submissions, on_outcome)
-        core.propose(envelope, submission.settle)
-        self._wake_driver()
-        self._writes.add(submission, self._clock() + timeout_s, timeout_s)
-
     async def _propose(
         self, propose: Callable[[RaftCore, Callable[[Any, Any], None]], object], timeout_s: float
     ) -> Any:
@@ -393,7 +378,6 @@ class Replica:
     def _after_pump(self) -> None:
         core = self._core
         assert core is not None
-        self._writes.submissions.deliver()
         self.announcements.announce(core)
         self._conditions.check()
         work = self._snapshot_manager.pending_work(core)

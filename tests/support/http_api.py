@@ -108,12 +108,6 @@ class SigningBackend(LocalBackend):
             # As the backends of servers and agents do.
             raise BadRequest(f"the command cannot be encoded: {error}") from error
 
-    def submit(self, command: Any, told: Any, address: str = "", token: str = "") -> bool:
-        begun = self.away is None and super().submit(command, told)
-        if begun:
-            self.applied.append(command)
-        return begun
-
     async def sign_leaf(
         self, csr_pem: str, *, service: str, instance: str = "", api_names: tuple[str, ...] = ()
     ) -> str:

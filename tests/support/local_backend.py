@@ -8,7 +8,7 @@ import uuid
 from collections.abc import AsyncIterator, Mapping
 from typing import TYPE_CHECKING, Any, cast
 
-from node.backend.interface import APPLY_TIMEOUT_S, Applied, Contact, OnApplied, QueryResult, ReadMode, ViewEvent
+from node.backend.interface import APPLY_TIMEOUT_S, Applied, Contact, QueryResult, ReadMode, ViewEvent
 from node.backend.protocol import canary_rpcs, reports
 from node.backend.protocol import operator_rpcs as rpcs
 from node.backend.protocol.declarations import RPCS, OperatorRpc, decode_rpc
@@ -35,7 +35,7 @@ from raftstate.model.wire import from_msgpack, to_msgpack
 from raftstate.replica import backup
 from raftstate.replica.watch import Watches
 from raftstate.state.commands import UpsertAuthMethod, UpsertBindingRule
-from raftstate.state.envelope import Envelope, MalformedCommand, decode_envelope, encode_envelope
+from raftstate.state.envelope import Envelope, decode_envelope, encode_envelope
 from raftstate.state.machine import StateMachine
 from raftstate.state.request_ids import with_digest
 from raftstate.storage.snapshot_format import SnapshotDecoder, SnapshotHeader
@@ -114,18 +114,6 @@ class LocalBackend:
         self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
     ) -> Applied:
         """Apply a command immediately, encoding and decoding it as Raft would."""
-        return self._apply(command, request_id)
-
-    def submit(self, command: Command, on_applied: OnApplied, address: str = "", token: str = "") -> bool:
-        """See Submitting.submit."""
-        try:
-            applied = self._apply(command, None)
-        except (OverflowError, MalformedCommand):
-            return False
-        asyncio.get_running_loop().call_soon(on_applied, applied)
-        return True
-
-    def _apply(self, command: Command, request_id: str | None) -> Applied:
         now = datetime.datetime.now(datetime.UTC)
         data = encode_envelope(Envelope(request_id or str(uuid.uuid4()), now.isoformat(), command))
         decode_envelope(data)

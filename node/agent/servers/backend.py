@@ -5,15 +5,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import random
-import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, aclosing
-from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import msgspec
+from msgspec.structs import replace
 
 from node.agent.servers.query_cache import CachedQuery, QueryCache
 from node.agent.servers.retry_budget import RetryBudget
@@ -54,12 +54,13 @@ from node.backend.protocol.wire import (
     encode,
 )
 from node.backend.rpc import transfer
-from node.backend.rpc.call_timer import TRANSFER_S_MAX
 from node.backend.rpc.client import ClientConnection
+from node.backend.rpc.pacing import TRANSFER_S_MAX
 from node.backend.rpc.simulated_partitions import FaultFilter
 from node.backend.state_reads.large_results import LargeResults
 from node.backend.state_reads.page_transfer import fetch_pages
 from node.backend.state_reads.replies import SIGN_TIMEOUT_S, as_applied, as_result
+from node.backend.state_reads.seen_indexes import SeenIndexes
 from node.backend.state_reads.views import Rows, as_delta, canonical, merge
 from node.errors import (
     BadRequest,
@@ -77,7 +78,6 @@ from node.errors import (
 from raftstate.backoff import Backoff
 from raftstate.model.levels import LEVEL, RequiredLevel
 from raftstate.model.reason_codes import PERMISSION_DENIED
-from raftstate.model.wire import to_msgpack
 from raftstate.state.levels import required_level
 
 if TYPE_CHECKING:
@@ -90,6 +90,7 @@ QUORUM_LOST_AFTER_S = 3.0
 """If no server has known a leader for this long, the quorum is assumed to be lost."""
 RETRY_S_MIN = 0.04
 RETRY_S_MAX = 0.25
+BACKOFF = Backoff(RETRY_S_MIN, RETRY_S_MAX)
 BUSY_RETRY_S_MAX = 4.0
 BUSY_ATTEMPTS_MAX = 4
 
@@ -122,7 +123,8 @@ class RpcBackend:
         self._datacenter = datacenter.lower()
         self._remote: RemoteBackends | None = None
         self._faults = faults
-        self._seen_index = 0
+        self._seen = SeenIndexes()
+        self._loop = asyncio.get_running_loop()
         self.cache = QueryCache(self._query_stale)
         self._shared = SharedCalls()
         self._large = LargeResults()
@@ -162,14 +164,13 @@ class RpcBackend:
         With `once`, it is not retried after an attempt whose outcome is unknown. A retry needs the budget if the
         server was busy, or if a read has failed before, since the read itself may be the cause.
         """
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + timeout_s
+        deadline = self._loop.time() + timeout_s
         outcome_unknown = False
-        backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
+        failures = 0
         busy_count = 0
         failed_reads = 0
-        last_error: NodeError = NoLeader()
-        while (remaining_s := deadline - loop.time()) > 0:
+        last_error: NodeError | None = None
+        while (remaining_s := deadline - self._loop.time()) > 0:
             sent = False
             try:
                 connection = await self.link.connection(remaining_s)
@@ -184,7 +185,7 @@ class RpcBackend:
                     break
                 if sent and not write and isinstance(error, Unreachable | TimedOut):
                     failed_reads += 1
-                    if failed_reads > 1 and not self._retry_budget.withdraw(loop.time()):
+                    if failed_reads > 1 and not self._retry_budget.withdraw(self._loop.time()):
                         break
                 if (
                     isinstance(error, NoLeader)
@@ -201,29 +202,29 @@ class RpcBackend:
                 last_error = error
                 busy_count += 1
                 is_final = isinstance(error, Throttled) or busy_count >= BUSY_ATTEMPTS_MAX
-                if is_final or not self._retry_budget.withdraw(loop.time()):
+                if is_final or not self._retry_budget.withdraw(self._loop.time()):
                     break
             else:
                 self._retry_budget.record_success()
                 return response
-            await asyncio.sleep(max(0.0, min(backoff.next_s(), deadline - loop.time())))
-        raise UnknownOutcome() if outcome_unknown else last_error
+            await asyncio.sleep(max(0.0, min(BACKOFF.delay_s(failures), deadline - self._loop.time())))
+            failures += 1
+        raise UnknownOutcome() if outcome_unknown else last_error or NoLeader()
 
     async def apply(
         self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
     ) -> Applied:
         """See Backend.apply."""
         await self._require_level(required_level(command))
-        try:
-            raw = msgspec.Raw(to_msgpack(command))
-        except (TypeError, OverflowError) as error:
-            raise BadRequest(f"the command cannot be encoded: {error}") from None
-        body = encode(ApplyRequest(request_id or uuid.uuid4().hex, raw, token=self._token(), caller=current_caller()))
+        raw = wire.encode_command(command)
+        body = encode(
+            ApplyRequest(request_id or os.urandom(16).hex(), raw, token=self._token(), caller=current_caller())
+        )
         response = await self._retry(
             lambda connection, remaining_s: connection.call(wire.APPLY, body, remaining_s), timeout_s, write=True
         )
         applied = as_applied(decode(response, ApplyReply))
-        self._seen_index = max(self._seen_index, applied.index)
+        self._seen.record_write(command.tag(), applied.index)
         return applied
 
     async def _require_level(self, needed: RequiredLevel) -> None:
@@ -248,12 +249,14 @@ class RpcBackend:
     ) -> QueryResult:
         """See Backend.query. A blocking query waits here, on a cached query that all its readers share."""
         params = params or {}
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + min(wait_s, WAIT_S_MAX)
+        deadline = self._loop.time() + min(wait_s, WAIT_S_MAX)
         while True:
-            result = await self._read(name, params, mode, is_blocking=min_index > 0)
-            self._seen_index = max(self._seen_index, result.index)
-            remaining_s = deadline - loop.time()
+            if mode == "stale" and (cached := self.cache.get(name, params, _cache_token(name))) is not None:
+                result = self._usable_result(cached) or await self._refresh(cached, is_blocking=min_index > 0)
+            else:
+                result = await self._query_server(name, params, mode, 0, 0.0)
+            self._seen.record_read(name, result.index, is_blocking=min_index > 0)
+            remaining_s = deadline - self._loop.time()
             if min_index <= 0 or remaining_s <= 0 or result.ends_wait(min_index):
                 return result
             cached = self.cache.get(name, params, _cache_token(name), follow=True)
@@ -269,16 +272,12 @@ class RpcBackend:
         else:
             await cached.wait(min_index, wait_s)
 
-    async def _read(self, name: str, params: Mapping[str, Any], mode: ReadMode, *, is_blocking: bool) -> QueryResult:
-        cached = self.cache.get(name, params, _cache_token(name)) if mode == "stale" else None
-        if cached is None:
-            return await self._query_server(name, params, mode, 0, 0.0)
-        if (result := self._usable_result(cached)) is not None:
-            return result
+    async def _refresh(self, cached: CachedQuery, *, is_blocking: bool) -> QueryResult:
+        """Return a server's result for a cached query that may be outdated; without a server, the last one."""
         if cached.result is not None and not (self.link.server or is_blocking):
             age_ms = max(cached.outdated_ms(), self.link.last_contact_ms())
             return replace(cached.result, known_leader=False, last_contact_ms=age_ms)
-        result = await self._query_server(name, params, mode, 0, 0.0)
+        result = await self._query_server(cached.name, cached.params, "stale", 0, 0.0)
         cached.store(result)
         return result
 
@@ -294,7 +293,9 @@ class RpcBackend:
     def _usable_result(self, cached: CachedQuery) -> QueryResult | None:
         """Return a cached result, unless it is older than what this node has seen."""
         result = cached.result
-        if result is None or cached.is_outdated or (cached.applied_index < self._seen_index and self.link.server):
+        if result is None or cached.is_outdated:
+            return None
+        if cached.applied_index < self._seen.required_for(cached.name) and self.link.server:
             return None
         leader = self.link.known_leader
         age_ms = self.link.last_contact_ms()
@@ -317,7 +318,7 @@ class RpcBackend:
                 log.debug("rpc: cached query %s: %s", name, error)
                 await asyncio.sleep(RETRY_S_MAX * random.uniform(0.5, 1.0))
 
-    async def _query_server(
+    def _query_server(
         self,
         name: str,
         params: Mapping[str, Any],
@@ -326,16 +327,15 @@ class RpcBackend:
         wait_s: float,
         *,
         omit_large: bool = False,
-    ) -> QueryResult:
+    ) -> Awaitable[QueryResult]:
         """Query a server. If the server is lost, a blocking query continues its wait on the next one."""
-        loop = asyncio.get_running_loop()
-        wait_deadline = loop.time() + wait_s
+        wait_deadline = self._loop.time() + wait_s
 
         async def attempt(connection: ClientConnection, remaining_s: float) -> QueryResult:
-            wait_remaining_s = max(0.0, wait_deadline - loop.time())
+            wait_remaining_s = max(0.0, wait_deadline - self._loop.time())
             token = self._token() if query_spec(name).per_token or not self.link.sends_tokens() else ""
             request = QueryRequest(
-                name, dict(params), mode, min_index, wait_remaining_s, self._seen_index,
+                name, dict(params), mode, min_index, wait_remaining_s, self._seen.required_for(name),
                 token=token, accepts_pages=True, charged_to=charged_to(), is_limited=is_limited.get(),
             )  # fmt: skip
             if min_index > 0:
@@ -348,11 +348,11 @@ class RpcBackend:
                 return result
             # The server has authorized this token, so it may have the rows that another one of its scope fetched.
             key = (canonical(name, params), reply.scope)
-            request = msgspec.structs.replace(request, seen_index=reply.applied_index)
+            request = replace(request, seen_index=reply.applied_index)
             load = partial(fetch_pages, connection, request, reply.scope)
             return (await self._large.get(key, connection, reply.applied_index, load)).fill(result)
 
-        return await self._retry(attempt, wait_s + QUERY_TIMEOUT_S, write=False)
+        return self._retry(attempt, wait_s + QUERY_TIMEOUT_S, write=False)
 
     async def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
         """See Backend.subscribe. When another server sends the whole view, only the difference is passed on."""
@@ -431,7 +431,7 @@ class RpcBackend:
         )
         value = msgspec.msgpack.decode(response)
         if spec.carries_command:
-            self._seen_index = max(self._seen_index, value["index"])
+            self._seen.record_write(rpc_name, value["index"])
         return value
 
     async def snapshot_save(self, *, stale: bool = False) -> AsyncIterator[bytes]:

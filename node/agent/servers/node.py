@@ -84,7 +84,7 @@ class ClientNode:
         self.node_warnings = NodeWarnings(self.renewal, self.clock)
         self.link.trust = lambda: self.renewal.version
         self.link.on_reply = self._on_heartbeat_reply
-        self.link.sends_tokens = lambda: agent_tokens is None or not agent_tokens.without_secret()
+        self.link.sends_tokens = lambda: agent_tokens is None or agent_tokens.has_all_secrets
         self._on_heartbeat = on_heartbeat
         self._tasks = Tasks("client")
 

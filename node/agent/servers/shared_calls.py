@@ -5,21 +5,27 @@ from __future__ import annotations
 import asyncio
 import time
 
+import msgspec
+
 from node.backend.protocol import wire
 from node.backend.rpc.client import ClientConnection
 
 
-class _Round:
+class _Round(msgspec.Struct):
     """One RPC. The first of its readers to run sends it."""
 
-    __slots__ = ("ended", "following", "is_sent", "reply")
+    is_sent: bool = False
+    has_ended: bool = False
+    reply: bytes | None = None
+    ended: asyncio.Event | None = None
+    """Created by the first reader that waits."""
+    following: _Round | None = None
+    """For the readers that arrive while this one is in flight."""
 
-    def __init__(self) -> None:
-        self.is_sent = False
-        self.reply: bytes | None = None
-        self.ended = asyncio.Event()
-        self.following: _Round | None = None
-        """For the readers that arrive while this one is in flight."""
+    async def wait(self) -> None:
+        if not self.has_ended:
+            self.ended = self.ended or asyncio.Event()
+            await self.ended.wait()
 
 
 class SharedCalls:
@@ -31,20 +37,16 @@ class SharedCalls:
     async def query(self, connection: ClientConnection, request: bytes, timeout_s: float) -> bytes:
         """Like `ClientConnection.call`. The request includes the token. Errors are not shared."""
         key = (connection, request)
-        earlier = self._in_flight.get(key)
-        if earlier is None:
-            return await self._send(key, _Round(), timeout_s)
-        deadline = time.monotonic() + timeout_s
-        own = earlier.following or _Round()
-        earlier.following = own
-        await earlier.ended.wait()
-        if not own.is_sent:
-            return await self._send(key, own, deadline - time.monotonic())
-        await own.ended.wait()
-        return own.reply or await connection.call(wire.QUERY, request, deadline - time.monotonic())
-
-    async def _send(self, key: tuple[ClientConnection, bytes], own: _Round, timeout_s: float) -> bytes:
-        connection, request = key
+        own = _Round()
+        if (earlier := self._in_flight.get(key)) is not None:
+            deadline = time.monotonic() + timeout_s
+            own = earlier.following or own
+            earlier.following = own
+            await earlier.wait()
+            if own.is_sent:
+                await own.wait()
+                return own.reply or await connection.call(wire.QUERY, request, deadline - time.monotonic())
+            timeout_s = deadline - time.monotonic()
         own.is_sent = True
         self._in_flight[key] = own
         try:
@@ -53,4 +55,6 @@ class SharedCalls:
         finally:
             if self._in_flight.get(key) is own:
                 del self._in_flight[key]
-            own.ended.set()
+            own.has_ended = True
+            if own.ended is not None:
+                own.ended.set()

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from functools import cache, partial
+from functools import cache
 
 from aiohttp import web
 
 from node.agent.agent import LocalAgent
-from node.api.http.acl.middleware import create_acl_middleware
-from node.api.http.endpoints.plain_writes import PLAIN_WRITES
 from node.api.http.endpoints.table import all_routes, routes_by_name
 from node.api.http.requests.context import CONTEXT, Context, HttpOptions, RemoteHandler
-from node.api.http.server.fair_share import run_handler
+from node.api.http.server.fair_share import handler_of
 from node.api.http.server.front.guards import FrontOptions
 from node.api.http.server.front.runner import FrontRunner
 from node.api.http.server.middleware import guard
@@ -43,10 +41,7 @@ def create_app(
     app.on_shutdown.append(end_streams)
     for route in all_routes():
         for method in route.methods:
-            app.router.add_route(method, route.path, partial(run_handler, route, app[CONTEXT]))
-    if access is not None:
-        app[CONTEXT].enforcer = create_acl_middleware(app[CONTEXT], access, routes_by_name())
-        app.middlewares.append(app[CONTEXT].enforcer)
+            app.router.add_route(method, route.path, handler_of(route, app[CONTEXT]))
     return app
 
 
@@ -66,4 +61,4 @@ def _other_datacenters(ctx: Context) -> RemoteHandler:
 def create_runner(app: web.Application, options: FrontOptions | None = None) -> FrontRunner:
     """Return the runner to serve the API with; see `node.api.http.server.front`."""
     streams = tuple(sorted({route.path.partition("{")[0] for route in all_routes() if route.streams}))
-    return FrontRunner(app, options or FrontOptions(), streams, PLAIN_WRITES)
+    return FrontRunner(app, options or FrontOptions(), streams)

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from node.backend.acl.commands import RunQuery, list_permissions, reads_tree, required_permissions, stored_node
-from node.backend.acl.permissions import ANY, Permission, denial_message, first_missing
+from node.backend.acl.permissions import ANY, Permission, denial_message
 from node.backend.acl.queries import query_spec
 from node.backend.acl.readable import KEYS, visible_txn_outcome
 from node.backend.acl.tokens import TokenResolver, lookup_key
@@ -62,15 +62,13 @@ class RpcAuthorizer:
         """Whether a call is checked at all."""
         return token is not None or self._required()
 
-    def can_check_now(self, token: str | None) -> bool:
-        """Whether a call with this token can be checked without waiting."""
-        return self._tokens.resolve_nowait(lookup_key(token or "")) is not None
-
     def accessor_of(self, token: str) -> str:
         """Return a token's accessor ID, if this server knows it."""
         secret_hash = lookup_key(token)
-        principal = self._tokens.last_known(secret_hash) or self._tokens.resolve_nowait(secret_hash)
-        return "" if principal is None else principal.label
+        if accessor := self._tokens.accessor_of(secret_hash):
+            return accessor
+        principal = self._tokens.resolve_nowait(secret_hash)  # or starts to compile large policies
+        return self._tokens.accessor_of(secret_hash) if principal is None else principal.label
 
     def cached_accessor_of(self, token: str) -> str:
         """Like `accessor_of`, but empty if the token's rules would have to be compiled first."""
@@ -151,12 +149,13 @@ class RpcAuthorizer:
             await self._require(node, token, [Permission("acl", WRITE)])
 
     async def _require(self, node: str, token: str | None, permissions: Iterable[Permission]) -> None:
-        remaining = [item for item in permissions if not (node and item.is_granted(_node_authorizer(node)))]
-        if not remaining:
-            return
-        principal = await self._tokens.resolve(token or "")
-        if missing := first_missing(principal, remaining):
-            raise Refused(denial_message(principal, missing), http_status=403)
+        principal = None
+        for permission in permissions:
+            if node and permission.is_granted(_node_authorizer(node)):
+                continue
+            principal = principal or await self._tokens.resolve(token or "")
+            if not permission.is_granted(principal.authorizer):
+                raise Refused(denial_message(principal, permission), http_status=403)
 
 
 def list_permission(name: str, params: Mapping[str, Any]) -> Permission | None:

@@ -21,6 +21,7 @@ from raftstate.state.catalog_tables import destination_of
 
 RunQuery = Callable[[str, dict[str, Any]], Awaitable[Any]]
 """(query, params) -> the result as built-in types."""
+_KEY_WRITES = (c.KVSet, c.KVDelete, c.KVCas, c.KVLock, c.KVUnlock)
 
 
 async def required_permissions(command: Any, run_query: RunQuery) -> tuple[Permission, ...]:
@@ -41,9 +42,11 @@ async def required_permissions(command: Any, run_query: RunQuery) -> tuple[Permi
 
 
 def always_permits(token: Authorizer, command: Any) -> bool:
-    """Fast path for frequent commands: whether the token permits the command regardless of the stored state."""
-    if isinstance(command, c.KVSet):
+    """For frequent commands: whether the token permits one regardless of the stored state, which saves a read."""
+    if isinstance(command, _KEY_WRITES):
         return token.allows("key", command.key, WRITE)
+    if isinstance(command, c.SessionRenew):
+        return token.allows_all("session", WRITE)
     # A registration can only replace a node, or something that belongs to a node or a service.
     return isinstance(command, c.CatalogRegister) and all(
         token.allows_all(item, WRITE) for item in ("service", "node")
@@ -347,9 +350,7 @@ STATIC_PERMISSIONS: dict[type, Callable[[Any], tuple[Permission, ...]]] = {
     **dict.fromkeys(
         (c.SetCAConfig, c.Revoke, c.RevokeOnNode, c.Unrevoke), lambda command: (Permission("operator", WRITE),)
     ),
-    **dict.fromkeys(
-        (c.KVSet, c.KVDelete, c.KVCas, c.KVLock, c.KVUnlock), lambda command: (Permission("key", WRITE, command.key),)
-    ),
+    **dict.fromkeys(_KEY_WRITES, lambda command: (Permission("key", WRITE, command.key),)),
 }
 """The commands whose permissions depend only on the command."""
 STATE_DEPENDENT_PERMISSIONS: dict[type, Callable[[Any, RunQuery], Awaitable[list[Permission]]]] = {

@@ -41,9 +41,8 @@ class Permission(msgspec.Struct, frozen=True):
 
     def is_granted(self, authorizer: Authorizer) -> bool:
         """Whether the authorizer grants the permission or its alternative."""
-        return self._allows(authorizer) or (self.alternative is not None and self.alternative.is_granted(authorizer))
-
-    def _allows(self, authorizer: Authorizer) -> bool:
+        if self.alternative is not None and self.alternative.is_granted(authorizer):
+            return True
         if self.scope == ONE:
             return authorizer.allows(self.resource, self.name, self.access)
         if self.scope == BELOW:
@@ -91,11 +90,11 @@ def denial_message(principal: Principal, permission: Permission) -> str:
 def first_missing(principal: Principal, permissions: Iterable[Permission]) -> Permission | None:
     """Return the first permission that the token lacks, or None."""
     authorizer = principal.authorizer
-    return (
-        None
-        if authorizer.allows_everything
-        else next((permission for permission in permissions if not permission.is_granted(authorizer)), None)
-    )
+    if not authorizer.allows_everything:
+        for permission in permissions:
+            if not permission.is_granted(authorizer):
+                return permission
+    return None
 
 
 def service_write(name: str) -> Permission:

@@ -146,7 +146,7 @@ QUERIES: dict[str, QuerySpec] = {
     "connect.linked_trust": QuerySpec(
         _CATALOG, list[LinkedTrust], _keyed_by("cluster"), revokes_access=True, optional=True
     ),
-    "kv.get": QuerySpec(rules.KEYS, per_token=True),
+    "kv.get": QuerySpec(rules.KEY, KVEntry | None, per_token=True),
     "kv.list": QuerySpec(rules.KEYS, list[KVEntry], _keyed_by("key"), per_token=True),
     "kv.keys": QuerySpec(rules.KEYS, per_token=True, after_filtering=("separator",)),
     "kv.locked": QuerySpec(rules.KEYS, per_token=True),

@@ -38,11 +38,15 @@ class Rule(msgspec.Struct, frozen=True):
     """Returns a predicate for rows that are omitted from lists without reporting the result as filtered."""
     prefix_param: str = ""
     """The parameter that the names of all rows begin with, so that they can be authorized at once."""
+    name_param: str = ""
+    """The parameter that names the only row."""
 
     def allows_all_results(self, token: Authorizer, params: Mapping[str, Any]) -> bool:
         """Whether the token may read every possible result."""
         if self.rows is None and self.value is None:
             return True
+        if self.name_param:
+            return token.allows(self.resources[0], str(params.get(self.name_param, "")), READ)
         if self.prefix_param and (prefix := params.get(self.prefix_param)):
             return all(token.allows_below(resource, str(prefix), READ) for resource in self.resources)
         resources = (*self.resources, "node") if params.get("node_meta") else self.resources
@@ -211,6 +215,7 @@ PROXY_HEALTH = _proxy_rule(_health)
 INTENTIONS = Rule((INTENTION,), _intentions)
 REFERENCE = Rule(("service",), value=_reference)
 REVOCATIONS = Rule((), _revocations)
+KEY = Rule(("key",), visible_keys, name_param="key")
 KEYS = Rule(("key",), visible_keys, prefix_param="prefix")
 CONFIG = Rule(("service", INTENTION, "mesh", "operator"), _config)
 PLAN = Rule(("service",), value=lambda token, params, plan: plan)  # recompiled: see `reading.py`

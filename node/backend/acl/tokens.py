@@ -170,6 +170,7 @@ class _Compiling(NamedTuple):
     """A query result, and the task that compiles its principal."""
 
     raw: Any
+    accessor_id: str
     task: asyncio.Task[Principal]
 
 
@@ -212,8 +213,11 @@ class TokenResolver:
         """Return the principal of a secret; the anonymous principal for an empty one. Raises Refused (403)."""
         if len(secret) > SECRET_CHARS_MAX:
             raise Refused(NOT_FOUND, reason=TOKEN_NOT_FOUND, http_status=403)
-        with _RESOLVE.labels().measure():
+        started_at = time.monotonic()
+        try:
             return await self.resolve_hash(lookup_key(secret))
+        finally:
+            _RESOLVE.labels().observe(time.monotonic() - started_at)
 
     async def resolve_hash(self, secret_hash: str) -> Principal:
         """Like `resolve`, by the secret's hash; an empty hash is the anonymous principal."""
@@ -221,7 +225,11 @@ class TokenResolver:
             return self._management_principal
         if self.deny_offline_after_s and self._is_offline():
             raise Refused(UNVERIFIED, reason=TOKEN_UNVERIFIED, http_status=403)
-        principal = await self._look_up(secret_hash)
+        result = self._backend.query_now("acl.resolve", self._params(secret_hash))
+        if result is None or result.raw is None:
+            principal = await self._ask_servers(secret_hash)
+        else:
+            principal = self._principal_nowait(secret_hash, result) or await self._principal(secret_hash, result)
         if principal is None or self._has_expired(principal):
             raise Refused(NOT_FOUND, reason=TOKEN_NOT_FOUND, http_status=403)
         return principal
@@ -255,18 +263,14 @@ class TokenResolver:
     def _has_expired(self, principal: Principal) -> bool:
         return principal.expires_at is not None and principal.expires_at <= self._clock()
 
-    async def _look_up(self, secret_hash: str) -> Principal | None:
-        params = self._params(secret_hash)
-        result = self._backend.query_now("acl.resolve", params)
-        if result is not None and result.raw is not None:
-            return await self._principal(secret_hash, result)
+    async def _ask_servers(self, secret_hash: str) -> Principal | None:
         cached = self._cache.get(secret_hash)
         in_outage = time.monotonic() < self._failed_at + OUTAGE_S and not self._backend.contact().known_leader
         if in_outage and (last_known := self.last_known(secret_hash)) is not None:
             return last_known
         try:
             with urgently():
-                result = await self._query(params, cached)
+                result = await self._query(self._params(secret_hash), cached)
         except (NodeError, TimeoutError) as error:
             self._failed_at = time.monotonic()
             if (last_known := self.last_known(secret_hash)) is not None:
@@ -285,9 +289,11 @@ class TokenResolver:
         return result
 
     def accessor_of(self, secret_hash: str) -> str:
-        """Return the accessor ID of a token that was resolved recently; empty for any other."""
-        cached = self._cache.get(secret_hash)
-        return cached.principal.accessor_id if cached is not None else ""
+        """Return the accessor ID of a token that was resolved recently or is being compiled; empty for any other."""
+        if (cached := self._cache.get(secret_hash)) is not None:
+            return cached.principal.accessor_id
+        compiling = self._compiling.get(secret_hash)
+        return "" if compiling is None else compiling.accessor_id
 
     def expiry_of(self, secret_hash: str) -> float:
         """Return when a token that was resolved recently expires; 0 if it does not, and for any other."""
@@ -328,7 +334,7 @@ class TokenResolver:
         # Urgent, because a session renewal may come to wait for it. Only its first slice skips the queue.
         work = Work(Party(node or COMPILER_NODE, grants.accessor_id, "compile policies"), is_urgent=True)
         task = asyncio.create_task(self._compile(secret_hash, result, grants, work))
-        self._compiling[secret_hash] = _Compiling(result.raw, task)
+        self._compiling[secret_hash] = _Compiling(result.raw, grants.accessor_id, task)
         return None
 
     async def _compile(self, secret_hash: str, result: QueryResult, grants: Grants, work: Work) -> Principal:
@@ -500,6 +506,7 @@ class AgentTokens:
                 raise Unreadable(path, error) from None
             except (msgspec.MsgspecError, UnicodeDecodeError) as error:
                 raise PkiError(f"{path} is damaged ({error}): remove it, and set the agent's tokens again") from None
+        self.has_all_secrets = not self.without_secret()
         if missing := self.without_secret():
             log.warning(
                 "acl: set these agent tokens again, so that the agent can send them to the servers (lictor acl "
@@ -542,6 +549,7 @@ class AgentTokens:
         if self._path is not None:
             update_private(self._path, msgspec.json.encode(by_kind))
         self._by_kind = by_kind
+        self.has_all_secrets = not self.without_secret()
 
 
 class AccessControl(msgspec.Struct, frozen=True):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
@@ -10,6 +11,7 @@ from node.backend.interface import READ_MODES, ReadMode
 from node.backend.protocol.callers import Caller
 from node.errors import BadRequest
 from raftstate.model.rows.cluster_settings import ClusterSettings
+from raftstate.model.wire import to_msgpack
 
 APPLY = "apply"
 QUERY = "query"
@@ -301,18 +303,18 @@ SERVERS_ONLY = frozenset({
 })  # fmt: skip
 """Commands that a client agent may not write. Otherwise one compromised host could add a root certificate and assume
 any identity, or give itself a management token. Batches may contain such commands, so they use ``batch.write``."""
+_COMMAND_HEAD = re.compile(rb"[\x90-\x9f]([\xa0-\xbf])([\x00-\x7f]{0,31})")
+"""A short array, the header of a short string, and the ASCII bytes after that."""
 
 
 def command_name(raw: bytes | bytearray | memoryview | msgspec.Raw) -> str:
     """Return a command's tag: the first element of its MessagePack array, a short string. Raises BadRequest."""
-    head = bytes(memoryview(raw)[:64])
-    if not head or not 0x90 <= head[0] <= 0x9F:
+    if (head := _COMMAND_HEAD.match(raw)) is None:
         raise BadRequest("malformed command: expected an array that starts with the command name")
-    if len(head) > 1 and 0xA0 <= head[1] <= 0xBF:
-        name = head[2 : 2 + (head[1] & 0x1F)]
-        if len(name) == head[1] & 0x1F and name.isascii():
-            return name.decode()
-    raise BadRequest("malformed command: its name is not a short string")
+    length = head[1][0] & 0x1F
+    if len(head[2]) < length:
+        raise BadRequest("malformed command: its name is not a short string")
+    return head[2][:length].decode()
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -321,6 +323,14 @@ _encoder = msgspec.msgpack.Encoder()
 def encode(body: Any) -> bytes:
     """Serialize a body."""
     return _encoder.encode(body)
+
+
+def encode_command(command: Any) -> msgspec.Raw:
+    """Serialize a command. Raises BadRequest."""
+    try:
+        return msgspec.Raw(to_msgpack(command))
+    except (TypeError, OverflowError) as error:
+        raise BadRequest(f"the command cannot be encoded: {error}") from None
 
 
 def decode(data: bytes, kind: type[T]) -> T:

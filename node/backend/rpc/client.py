@@ -8,10 +8,10 @@ import socket
 import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
-from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-from node.backend.rpc.call_timer import CallTimer
+import msgspec
+
 from node.backend.rpc.connection import FrameConnection
 from node.backend.rpc.frames import (
     REQUEST_BYTES_MAX,
@@ -26,7 +26,7 @@ from node.backend.rpc.frames import (
     Request,
     Response,
 )
-from node.backend.rpc.pacing import CallWindow
+from node.backend.rpc.pacing import TRANSFER_S_MAX, CallWindow
 from node.config.settings import SERVER
 from node.errors import (
     NO_LINK,
@@ -46,6 +46,7 @@ from node.security.tls.contexts import ALPN_LINK, ALPN_RPC, ALPN_RPC_PACED, Peer
 from node.security.tls.validity import CertificateExpired
 from proxy.net.adoption import adopt_transport
 from raftstate.model.values.address import host_port
+from raftstate.timeouts import Timeouts
 
 STREAM_ITEMS_MAX = 1024
 """Items of one stream that may be buffered; a slower reader loses the stream and must subscribe again."""
@@ -58,8 +59,15 @@ UPLOAD_SILENCE_S = 6.0
 """How long a healthy peer may be silent during an upload, of which it acknowledges only every 32 KiB."""
 
 C = TypeVar("C", bound=FrameConnection)
-OnResponse = Callable[[bytes | NodeError], None]
-"""Called with a call's response or error."""
+
+
+class _TimeLimit(msgspec.Struct, gc=False):
+    """How long the peer may take to respond to a call, not counting the time for the transfer."""
+
+    method: str
+    timeout_s: float
+    transfer_deadline: float = 0.0
+    """Set when the request or response is first queued."""
 
 
 class _Stream:
@@ -89,8 +97,8 @@ class ClientConnection(FrameConnection):
         self._on_end = on_end
         self._last_call_id = 0
         self._waiting: dict[int, asyncio.Future[bytes]] = {}
-        self._callbacks: dict[int, OnResponse] = {}
-        self._timers: dict[int, CallTimer] = {}
+        self._limits: dict[int, _TimeLimit] = {}
+        self._timeouts: Timeouts[int] = Timeouts(self._loop)
         self._streams: dict[int, _Stream] = {}
         self._upload_windows: dict[int, CallWindow] = {}
         self._draining = False
@@ -112,7 +120,7 @@ class ClientConnection(FrameConnection):
         return self._loop.time() - self.last_read_at < silence_max_s
 
     def _close_if_drained(self) -> None:
-        if self._draining and not (self._waiting or self._callbacks or self._streams):
+        if self._draining and not (self._waiting or self._streams):
             self.close()
 
     async def call(self, method: str, body: bytes, timeout_s: float) -> bytes:
@@ -122,51 +130,33 @@ class ClientConnection(FrameConnection):
         the timeout does not include the time that the request or response is queued or in transfer.
         """
         call_id = self._open(method, body)
-        loop = asyncio.get_running_loop()
-        future: asyncio.Future[bytes] = loop.create_future()
+        future: asyncio.Future[bytes] = self._loop.create_future()
         self._waiting[call_id] = future
-        self._timers[call_id] = CallTimer(loop, timeout_s, partial(_expire, future))
+        self._start_timer(call_id, method, timeout_s)
         try:
             self.send(Request(call_id, method, _millis(timeout_s), body))
             return await future
-        except TimeoutError:
-            self.send(Cancel(call_id))
-            raise TimedOut(f"{self.peer.node} did not respond to {method} within {timeout_s:g} s") from None
         except asyncio.CancelledError:
             self.send(Cancel(call_id))
             raise
         finally:
             self._stop_timer(call_id)
-            self._waiting.pop(call_id, None)
+            del self._waiting[call_id]
             self._close_if_drained()
 
-    def start_call(self, method: str, body: bytes, timeout_s: float, on_response: OnResponse) -> None:
-        """Start a call without waiting: ``on_response`` is called once, later, with the result or error of `call`.
-
-        ``on_response`` must not raise. Raises Unreachable or BadRequest if nothing was sent.
-        """
-        call_id = self._open(method, body)
-        self._callbacks[call_id] = on_response
-        self.send(Request(call_id, method, _millis(timeout_s), body))
-        if call_id in self._callbacks:  # unless sending has closed the connection
-            on_expiry = partial(self._time_out, call_id, method, timeout_s)
-            timer = CallTimer(self._loop, timeout_s, on_expiry)
-            self._timers[call_id] = timer
-            if self.is_queued(call_id):
-                timer.pause()
-
-    def _time_out(self, call_id: int, method: str, timeout_s: float) -> None:
-        self.send(Cancel(call_id))
-        self._complete(call_id, b"", TimedOut(f"{self.peer.node} did not respond to {method} within {timeout_s:g} s"))
-
-    def _call_back(self, call_id: int, outcome: bytes | NodeError) -> None:
-        self._stop_timer(call_id)
-        self._callbacks.pop(call_id)(outcome)
-        self._close_if_drained()
+    def _start_timer(self, call_id: int, method: str, timeout_s: float) -> None:
+        self._limits[call_id] = _TimeLimit(method, timeout_s)
+        self._timeouts.start(call_id, timeout_s, self._time_out)
 
     def _stop_timer(self, call_id: int) -> None:
-        if (timer := self._timers.pop(call_id, None)) is not None:
-            timer.cancel()
+        if self._limits.pop(call_id, None) is not None:
+            self._timeouts.cancel(call_id)
+
+    def _time_out(self, call_id: int) -> None:
+        limit = self._limits.pop(call_id)
+        self.send(Cancel(call_id))
+        text = f"{self.peer.node} did not respond to {limit.method} within {limit.timeout_s:g} s"
+        self._complete(call_id, b"", TimedOut(text))
 
     async def stream(
         self, method: str, body: bytes, *, resumable: bool = False, timeout_s: float = 0.0, windowed: bool = False
@@ -182,9 +172,7 @@ class ClientConnection(FrameConnection):
         stream = _Stream(resumable=resumable, windowed=windowed)
         self._streams[call_id] = stream
         if timeout_s:
-            self._timers[call_id] = CallTimer(
-                self._loop, timeout_s, partial(self._time_out, call_id, method, timeout_s)
-            )
+            self._start_timer(call_id, method, timeout_s)
         has_ended = False
         try:
             self.send(Request(call_id, method, 0, body, windowed=windowed))
@@ -267,22 +255,21 @@ class ClientConnection(FrameConnection):
 
     def accepts_part(self, call_id: int, incomplete: int) -> bool:
         """Accept only the parts of calls in progress."""
-        return call_id in self._waiting or call_id in self._callbacks or call_id in self._streams
+        return call_id in self._waiting or call_id in self._streams
 
     def transfer_pending(self, call_id: int) -> None:
         """Pause the call's timeout."""
-        if (timer := self._timers.get(call_id)) is not None:
-            timer.pause()
+        if (limit := self._limits.get(call_id)) is not None:
+            now = self._loop.time()
+            limit.transfer_deadline = limit.transfer_deadline or now + limit.timeout_s + TRANSFER_S_MAX
+            self._timeouts.start(call_id, limit.transfer_deadline - now, self._time_out)
 
     def transfer_sent(self, call_id: int) -> None:
         """Restart the call's timeout."""
-        if (timer := self._timers.get(call_id)) is not None:
-            timer.restart()
+        if (limit := self._limits.get(call_id)) is not None:
+            self._timeouts.start(call_id, limit.timeout_s, self._time_out)
 
     def _complete(self, call_id: int, body: bytes, error: NodeError | None) -> None:
-        if call_id in self._callbacks:
-            self._call_back(call_id, body if error is None else error)
-            return
         if (stream := self._streams.get(call_id)) is not None:
             stream.items.put_nowait(error)
             return
@@ -318,16 +305,9 @@ class ClientConnection(FrameConnection):
         for future in self._waiting.values():
             if not future.done():
                 future.set_exception(Unreachable(f"the connection to {self.peer.node} broke{reason}"))
-        for call_id in tuple(self._callbacks):
-            self._call_back(call_id, Unreachable(f"the connection to {self.peer.node} broke{reason}"))
         for stream in self._streams.values():
             stream.items.put_nowait(Unreachable(f"the connection to {self.peer.node} broke{reason}"))
         self._on_end(self)
-
-
-def _expire(future: asyncio.Future[bytes]) -> None:
-    if not future.done():
-        future.set_exception(TimeoutError())
 
 
 def _millis(timeout_s: float) -> int:

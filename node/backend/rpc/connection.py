@@ -32,6 +32,8 @@ from proxy.logs.limited_log import BurstLog
 log = logging.getLogger("lictor.rpc")
 _bad_frame_log = BurstLog(log)
 
+BATCH_BYTES_MAX = 64 * 1024
+"""More than this is written at once, so that its sender notices a full write buffer."""
 WRITE_BUFFER_HIGH = 1024 * 1024
 WRITE_BUFFER_MAX = 256 * 1024 * 1024
 """A connection is closed when its peer leaves this much unread."""
@@ -64,7 +66,7 @@ class FrameConnection(asyncio.Protocol):
         self.last_read_at = 0.0
         """The loop time at which data last arrived."""
         self._out: list[bytes] = []
-        self._flushing = False
+        self._out_bytes = 0
         self._writable = asyncio.Event()
         self._writable.set()
         self._has_dropped_data = False
@@ -192,17 +194,13 @@ class FrameConnection(asyncio.Protocol):
             waiter.set()
 
     def _send_now(self, frame: Frame) -> None:
-        """Write a frame: immediately if it is the first in this loop iteration, otherwise batched with the rest."""
-        if self.closed or self._dropped():
-            return
-        if self._flushing or self._transport is None:
-            self._out.append(encode_frame(frame))
-            return
-        self._flushing = True
-        try:
-            self._write(encode_frame(frame))
-        finally:
+        """Write a frame at the end of this loop iteration, with all others, so that the peer wakes up only once."""
+        if not self._out:
             self._loop.call_soon(self._flush)
+        self._out.append(encode_frame(frame))
+        self._out_bytes += len(self._out[-1])
+        if self._out_bytes >= BATCH_BYTES_MAX:
+            self._flush()
 
     @property
     def is_uploading(self) -> bool:
@@ -300,14 +298,10 @@ class FrameConnection(asyncio.Protocol):
             future.set_result(None)
 
     def _flush(self) -> None:
-        self._flushing = False
-        out = self._out
-        self._out = []
-        if out:
-            self._write(out[0] if len(out) == 1 else b"".join(out))
-
-    def _write(self, data: bytes) -> None:
-        if self.closed or self._transport is None:
+        data = b"".join(self._out)
+        self._out.clear()
+        self._out_bytes = 0
+        if not data or self.closed or self._transport is None or self._dropped():
             return
         self._transport.write(data)
         if self._transport.get_write_buffer_size() > WRITE_BUFFER_MAX:

@@ -131,19 +131,16 @@ class FrameReader:
     def _split(self, data: bytes) -> Iterator[Frame]:
         buffer = self._buffer
         buffer += data
-        start = 0
-        try:
-            while len(buffer) - start >= 4:
-                (size,) = _length.unpack_from(buffer, start)
-                if size > self._bytes_max:
-                    raise BadFrame(f"frame of {size} bytes exceeds {self._bytes_max}: split the request")
-                if len(buffer) - start - 4 < size:
-                    break
-                body = bytes(memoryview(buffer)[start + 4 : start + 4 + size])
-                start += 4 + size
-                yield decode_frame(body)
-        finally:
-            del buffer[:start]
+        while len(buffer) >= 4:
+            (size,) = _length.unpack_from(buffer)
+            if size > self._bytes_max:
+                raise BadFrame(f"frame of {size} bytes exceeds {self._bytes_max}: split the request")
+            end = 4 + size
+            if len(buffer) < end:
+                return
+            body = buffer[4:end]
+            del buffer[:end]  # only moves the buffer's start
+            yield decode_frame(body)
 
 
 def decode_frame(body: bytes | bytearray) -> Frame:

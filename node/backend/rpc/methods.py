@@ -1,8 +1,8 @@
 """What the handler of an RPC method works with. `node.backend.rpc.server` dispatches to it.
 
 A *unary* method returns one response, and a *streaming* one yields items; each call has a task. Where tasks cost too
-much, a *direct* version of the first responds through a `Reply`, and a *feeding* version of the second through a
-`Feed`. An *immediate* method responds without waiting.
+much memory, a *feeding* version of the second responds through a `Feed`. An *immediate* method responds without
+waiting.
 """
 
 from __future__ import annotations
@@ -38,8 +38,6 @@ class Responder(Protocol):
     def send(self, frame: Frame, /) -> None: ...
 
     def end_feed(self, call_id: int, error: NodeError, /) -> None: ...
-
-    def end_direct(self, call_id: int, outcome: bytes | NodeError, /) -> None: ...
 
 
 class Upload:
@@ -145,26 +143,10 @@ class Feed:
         self._connection.end_feed(self._call_id, error)
 
 
-class Reply:
-    """Sends the response to a call that has no task. Responses to cancelled calls are dropped."""
-
-    __slots__ = ("_call_id", "_connection")
-
-    def __init__(self, connection: Responder, call_id: int) -> None:
-        self._connection = connection
-        self._call_id = call_id
-
-    def send(self, outcome: bytes | NodeError) -> None:
-        """Send the response; call this only once."""
-        self._connection.end_direct(self._call_id, outcome)
-
-
 def _noop() -> None:
     pass
 
 
-Direct = Callable[["Call", Reply], bool]
-"""Starts a call that responds through its Reply. If it returns False, the unary method runs instead."""
 Feeding = Callable[["Call", Feed], bool]
 """Starts pushing items. If it returns False, the streaming method runs instead."""
 Immediate = Callable[["Call"], bytes]
@@ -181,7 +163,6 @@ class Methods:
         self.unary: dict[str, Unary] = {}
         self.streaming: dict[str, Streaming] = {}
         self.feeding: dict[str, Feeding] = {}
-        self.direct: dict[str, Direct] = {}
         self.is_essential: dict[str, Callable[[bytes], bool]] = {}
 
     def add(self, name: str, method: Unary) -> None:
@@ -191,10 +172,6 @@ class Methods:
     def add_immediate(self, name: str, method: Immediate) -> None:
         """Add a method that responds immediately, without a task or timer."""
         self.immediate[name] = method
-
-    def add_direct(self, name: str, method: Direct) -> None:
-        """Add the version of a unary method that needs no task."""
-        self.direct[name] = method
 
     def add_feed(self, name: str, method: Feeding, is_essential: Callable[[bytes], bool] = lambda _: False) -> None:
         """Add the version of a streaming method that needs no task. Its calls count as subscriptions.

@@ -33,6 +33,8 @@ QUEUE_DELAY_S = 0.4
 """The window is the amount that the link delivers in this time. It grows on a link with a shorter round trip."""
 CALL_WINDOW_BYTES = 2 * 1024 * 1024
 """Allows 50 MB/s with a round-trip time of 40 ms."""
+TRANSFER_S_MAX = 300.0
+"""How long a call's request and response may take to cross a slow link."""
 
 
 def is_exempt(frame: Frame) -> bool:

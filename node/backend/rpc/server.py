@@ -5,9 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import aclosing
-from functools import partial
 from typing import Any
 
 from node.backend.fairness.scheduler import Work, pause
@@ -26,7 +25,7 @@ from node.backend.rpc.frames import (
     Request,
     Response,
 )
-from node.backend.rpc.methods import Call, Direct, Feed, Feeding, Immediate, Methods, Reply, Streaming, Unary, Upload
+from node.backend.rpc.methods import Call, Feed, Feeding, Immediate, Methods, Streaming, Upload
 from node.backend.rpc.pacing import CallWindow
 from node.errors import Busy, NodeError, TimedOut, UnknownMethod, to_wire
 from node.security.tls.contexts import Peer
@@ -34,6 +33,7 @@ from node.tasks import Tasks
 from raftstate.loop_load import LOOP
 from raftstate.metrics import counter
 from raftstate.model.values.transfer_limit import TRANSFER_LIMIT_S
+from raftstate.timeouts import Timeouts
 
 log = logging.getLogger("lictor.rpc")
 
@@ -77,8 +77,7 @@ class ServerConnection(FrameConnection):
         self._uploads: dict[int, Upload] = {}
         self._stream_windows: dict[int, CallWindow] = {}
         self._feeds: dict[int, Feed] = {}
-        self._direct: set[int] = set()
-        """Calls without a task that have no response yet."""
+        self._timeouts: Timeouts[int] = Timeouts(self._loop)
         self._queued: dict[int, Request] = {}
         """Subscriptions that have not been started."""
         self._is_in_queue = False
@@ -87,7 +86,7 @@ class ServerConnection(FrameConnection):
 
     def __len__(self) -> int:
         """The number of calls and subscriptions in progress."""
-        return len(self._calls) + len(self._direct) + self._subscription_count
+        return len(self._calls) + self._subscription_count
 
     @property
     def _subscription_count(self) -> int:
@@ -109,16 +108,17 @@ class ServerConnection(FrameConnection):
             raise BadFrame(f"a client may not send {type(frame).__name__}")
 
     def _cancel(self, call_id: int) -> None:
-        task = self._calls.get(call_id) or self._subscription_tasks.get(call_id)
-        if task is not None:
+        if (task := self._calls.get(call_id)) is not None:
+            self._timeouts.cancel(call_id)
             task.cancel()
-            # A task that is cancelled before its first step does not run `_guard`.
-            task.add_done_callback(lambda _: self._calls.pop(call_id, None))
+            # A task that is cancelled before its first step does not run `_serve`.
+            task.add_done_callback(lambda _: self._end_call(call_id))
+        elif call_id in self._subscription_tasks:
+            self._subscription_tasks[call_id].cancel()
         elif call_id in self._feeds:
             self._feeds.pop(call_id).closed()
         else:
             self._queued.pop(call_id, None)
-            self._direct.discard(call_id)  # its work continues; the response is dropped
 
     def accepts_part(self, call_id: int, incomplete: int) -> bool:
         """See FrameConnection.accepts_part."""
@@ -128,7 +128,7 @@ class ServerConnection(FrameConnection):
 
     def _start_call(self, request: Request) -> None:
         call_id = request.call
-        if call_id in self._calls or call_id in self._direct or self._is_subscription(call_id):
+        if call_id in self._calls or self._is_subscription(call_id):
             raise BadFrame(f"call {request.call} is already in progress")
         _REQUESTS.labels(request.method).add()
         if (immediate := self._methods.immediate.get(request.method)) is not None:
@@ -138,32 +138,29 @@ class ServerConnection(FrameConnection):
         if request.method in self._methods.feeding:
             self._queue_subscription(request)
             return
-        if len(self._calls) + len(self._direct) >= self._inflight_max:
+        if len(self._calls) >= self._inflight_max:
             self._fail(request.call, Busy(f"{self._inflight_max} calls are in progress: try again in a moment"))
             return
-        deadline = self._loop.time() + request.timeout_ms / 1000 if request.timeout_ms else math.inf
-        call = Call(self.peer, request.body, deadline, buffer=self._buffer)
-        direct = self._methods.direct.get(request.method)
+        call = Call(self.peer, request.body, math.inf, buffer=self._buffer)
+        if request.timeout_ms:
+            timeout_s = request.timeout_ms / 1000
+            call.deadline = self._loop.time() + timeout_s
+            if request.method in self._methods.unary:
+                self._timeouts.start(call_id, timeout_s, self._time_out)
         if request.upload:
             call.chunks = self._start_upload(request)
-        elif direct is not None and self._start_direct(direct, call, request):
-            return
-        self._start_task(call, request)
+        self._calls[call_id] = self._tasks.hold(self._loop.create_task(self._serve(request, call)))
 
-    def _start_task(self, call: Call, request: Request) -> None:
-        unary = self._methods.unary.get(request.method)
-        streaming = self._methods.streaming.get(request.method)
-        work: Callable[[], Awaitable[None]]
-        if unary is not None:
-            work = partial(self._respond, request.call, unary, call)
-        elif streaming is not None:
-            stream = self._windowed_stream if request.windowed else self._stream
-            work = partial(stream, request.call, streaming, call)
-        else:
-            self._uploads.pop(request.call, None)
-            self._fail(request.call, UnknownMethod(f"unknown method {request.method!r}: upgrade this server"))
-            return
-        self._calls[request.call] = self._tasks.spawn(self._guard(request.call, work))
+    def _time_out(self, call_id: int) -> None:
+        self._fail(call_id, TimedOut())
+        self._cancel(call_id)
+
+    def _end_call(self, call_id: int) -> None:
+        if (task := self._calls.pop(call_id, None)) is not None:
+            self._tasks.release(task)
+        self._timeouts.cancel(call_id)
+        if call_id in self._uploads:
+            self._uploads.pop(call_id).release()
 
     def _start_upload(self, request: Request) -> Upload:
         call_id = request.call
@@ -220,15 +217,14 @@ class ServerConnection(FrameConnection):
     def _start_subscription(self, request: Request) -> None:
         call = Call(self.peer, request.body, math.inf)
         if not self._start_feed(self._methods.feeding[request.method], call, request):
-            work = partial(self._stream, request.call, self._methods.streaming[request.method], call)
-            task = self._tasks.spawn(self._guard(request.call, work))
+            task = self._tasks.spawn(self._serve(request, call))
             self._subscription_tasks[request.call] = task
             task.add_done_callback(lambda _: self._subscription_tasks.pop(request.call))
 
     def _run_immediate(self, request: Request, method: Immediate) -> None:
         try:
             body = method(Call(self.peer, request.body, math.inf))
-        except Exception as error:  # noqa: BLE001 - sent to the caller, as in `_guard`
+        except Exception as error:  # noqa: BLE001 - sent to the caller, as in `_serve`
             self._fail(request.call, self._as_node_error(error))
             return
         self.send(Response(request.call, body))
@@ -246,31 +242,11 @@ class ServerConnection(FrameConnection):
         try:
             if feeding(call, feed):
                 return True
-        except Exception as error:  # noqa: BLE001 - sent to the caller, as in `_guard`
+        except Exception as error:  # noqa: BLE001 - sent to the caller, as in `_serve`
             self.end_feed(request.call, self._as_node_error(error))
             return True
         del self._feeds[request.call]
         return False
-
-    def _start_direct(self, direct: Direct, call: Call, request: Request) -> bool:
-        self._direct.add(request.call)
-        try:
-            started = direct(call, Reply(self, request.call))
-        except Exception as error:  # noqa: BLE001 - sent to the caller, as in `_guard`
-            self.end_direct(request.call, self._as_node_error(error))
-            return True
-        if not started:
-            self._direct.discard(request.call)
-        return started
-
-    def end_direct(self, call_id: int, outcome: bytes | NodeError) -> None:
-        """Respond to a call without a task, unless it was cancelled."""
-        if call_id in self._direct:
-            self._direct.remove(call_id)
-            if isinstance(outcome, NodeError):
-                self._fail(call_id, outcome)
-            else:
-                self.send(Response(call_id, outcome))
 
     def end_feed(self, call_id: int, error: NodeError) -> None:
         """End a pushed stream with an error."""
@@ -300,31 +276,26 @@ class ServerConnection(FrameConnection):
         if upload is not None:  # None: the call has ended before its upload
             upload.put(frame.body if isinstance(frame, Item) else None)
 
-    async def _guard(self, call_id: int, work: Callable[[], Awaitable[None]]) -> None:
-        # `work` is called here and not by the caller: a task cancelled before its first step would never await it.
+    async def _serve(self, request: Request, call: Call) -> None:
+        call_id = request.call
         try:
-            await work()
+            if (unary := self._methods.unary.get(request.method)) is not None:
+                self.send(Response(call_id, await unary(call)))
+                if call.holds_buffer:
+                    self._timeouts.cancel(call_id)
+                    await self.sent(call_id)
+                    await self.writable()
+            elif (streaming := self._methods.streaming.get(request.method)) is not None:
+                stream = self._windowed_stream if request.windowed else self._stream
+                await stream(call_id, streaming, call)
+            else:
+                self._fail(call_id, UnknownMethod(f"unknown method {request.method!r}: upgrade this server"))
         except TimeoutError:
             self._fail(call_id, TimedOut())
         except Exception as error:  # noqa: BLE001 - sent to the caller
             self._fail(call_id, self._as_node_error(error))
         finally:
-            self._calls.pop(call_id, None)
-            if (upload := self._uploads.pop(call_id, None)) is not None:
-                upload.release()
-
-    async def _respond(self, call_id: int, method: Unary, call: Call) -> None:
-        try:
-            if call.deadline == math.inf:
-                body = await method(call)
-            else:
-                async with asyncio.timeout_at(call.deadline):
-                    body = await method(call)
-            self.send(Response(call_id, body))
-            if call.holds_buffer:
-                await self.sent(call_id)
-                await self.writable()
-        finally:
+            self._end_call(call_id)
             if call.holds_buffer:
                 self._buffer.release()
 
@@ -356,8 +327,8 @@ class ServerConnection(FrameConnection):
     def connection_ended(self, error: BaseException | None) -> None:
         """Cancel all calls."""
         self._queued.clear()
-        for task in (*self._calls.values(), *self._subscription_tasks.values()):
-            task.cancel()
+        for call_id in (*self._calls, *self._subscription_tasks):
+            self._cancel(call_id)
         feeds = self._feeds
         self._feeds = {}
         for feed in feeds.values():

@@ -11,11 +11,11 @@ import random
 import uuid
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, aclosing, suppress
-from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakValueDictionary
 
 import msgspec
+from msgspec.structs import replace
 
 from node.backend.acl.queries import query_spec
 from node.backend.acl.tokens import caller_token

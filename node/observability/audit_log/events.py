@@ -124,18 +124,22 @@ class Events:
         return bounded(_text(named(self.actors.store(), id)) for id in bounded(objects))
 
     @contextmanager
-    def authorizing(
-        self, caller: Caller | None, action: str, command: Callable[[], Any] = lambda: None
-    ) -> Iterator[None]:
-        """Record a refusal of another node's RPC. For a write, ``command`` decodes it, or raises BadRequest."""
+    def authorizing(self, caller: Caller | None, action: str) -> Iterator[None]:
+        """Record a refusal that the block raises."""
         try:
             yield
         except Refused as error:
-            objects: tuple[str, ...] = ()
-            with suppress(BadRequest):
-                objects = self._named(targets(command()))
-            self._record_error(types.REFUSAL, caller, action[:TEXT_CHARS_MAX], error, objects=objects)
+            self.record_refusal(caller, action, error)
             raise
+
+    def record_refusal(
+        self, caller: Caller | None, action: str, error: Refused, command: Callable[[], Any] = lambda: None
+    ) -> None:
+        """Record a refusal of another node's RPC. For a write, ``command`` decodes it, or raises BadRequest."""
+        objects: tuple[str, ...] = ()
+        with suppress(BadRequest):
+            objects = self._named(targets(command()))
+        self._record_error(types.REFUSAL, caller, action[:TEXT_CHARS_MAX], error, objects=objects)
 
     async def run_rpc(self, request: OperatorRequest, run: Callable[[OperatorRequest], Awaitable[bytes]]) -> bytes:
         """Run an operator RPC. The first server that receives it records it, if it is of a kind that is recorded."""

@@ -18,13 +18,12 @@ from node.backend.interface import (
     Applied,
     Backend,
     Contact,
-    OnApplied,
     QueryResult,
     ReadMode,
     ViewEvent,
 )
 from node.backend.protocol import wire
-from node.backend.protocol.callers import API, Caller, current_caller
+from node.backend.protocol.callers import current_caller
 from node.backend.protocol.wire import OperatorRequest, QueryReply, QueryRequest, SignRequest, decode, encode
 from node.backend.rpc.client import ClientConnection
 from node.backend.state_reads.replies import SIGN_TIMEOUT_S, as_result
@@ -77,8 +76,8 @@ class ServerBackend:
         self._remote = remote
         self._datacenter = datacenter.lower()
         self.host_id = host_id
-        self._read_index = 0
-        """The highest index that other servers have returned for this server's reads."""
+        self._seen = writes.seen
+        self._loop = asyncio.get_running_loop()
 
     @property
     def applied_index(self) -> int:
@@ -93,21 +92,11 @@ class ServerBackend:
         """See Backend.peer."""
         return self._remote().peer(name)
 
-    def _min_read_index(self, query: str) -> int:
-        """Return the index that this server must have applied, so that stale reads never go back in time."""
-        writes = self.writes
-        written = writes.newest_grant_index if query == "acl.resolve" else writes.newest_index
-        return max(self._read_index, written)
-
     async def apply(
         self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
     ) -> Applied:
         """See Backend.apply."""
         return await self.writes.apply(command, request_id=request_id, timeout_s=timeout_s)
-
-    def submit(self, command: Command, on_applied: OnApplied, address: str = "", token: str = "") -> bool:
-        """See Submitting.submit."""
-        return self.writes.submit(command, on_applied, Caller(API, self.node, address, token))
 
     # -- reads -----------------------------------------------------------------------------------------------------
 
@@ -129,35 +118,34 @@ class ServerBackend:
         return (await self.reads.large_result(name, params, result.applied_index)).fill(result)
 
     async def start_query(
-        self, name: str, params: Mapping[str, Any], mode: ReadMode, min_index: int, wait_s: float
+        self,
+        name: str,
+        params: Mapping[str, Any],
+        mode: ReadMode,
+        min_index: int,
+        wait_s: float,
+        *,
+        forwarded: bool = False,
     ) -> QueryResult:
-        """Like `query`, but the rows of a large result are `OMITTED`."""
-        if min_index <= 0:
-            return await self._read(name, params, mode)
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + min(wait_s, WAIT_S_MAX)
+        """Like `query`, but the rows of a large result are `OMITTED`. ``forwarded``: see `LeaderRoute.run`."""
+        deadline = self._loop.time() + min(wait_s, WAIT_S_MAX)
+        read_locally = partial(self._read_locally, name, params, mode)
         while True:
-            result = await self._read(name, params, mode)
-            remaining_s = deadline - loop.time()
-            if remaining_s <= 0 or result.ends_wait(min_index):
+            if mode == "stale":
+                await self.catch_up(self._seen.required_for(name))
+                result = await read_locally(QUERY_TIMEOUT_S)
+            else:
+                forward = partial(self._forward_read, name, params, mode, min_index > 0)
+                result = await self.route.run(
+                    read_locally, forward, timeout_s=QUERY_TIMEOUT_S, write=False, forwarded=forwarded
+                )
+            if min_index <= 0 or result.ends_wait(min_index) or self._loop.time() >= deadline:
                 return result
-            await self.reads.park(name, params, min_index, remaining_s)
+            await self.reads.park(name, params, min_index, deadline - self._loop.time())
 
     async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
         """Wait until the query's index may exceed ``min_index``, or for ``wait_s``. See Backend.wait_for_change."""
         await self.reads.park(name, params, min_index, wait_s)
-
-    async def _read(self, name: str, params: Mapping[str, Any], mode: ReadMode) -> QueryResult:
-        if mode == "stale":
-            return await self._read_locally(name, params, mode, QUERY_TIMEOUT_S)
-        if self.replica.is_leader:
-            try:
-                return await self._read_locally(name, params, mode, QUERY_TIMEOUT_S)
-            except RaftError:
-                pass  # leadership is uncertain: use the slow path, which waits for it
-        result = await self.read_on_leader(name, params, mode, forwarded=False)
-        self._read_index = max(self._read_index, result.index)
-        return result
 
     def contact(self) -> Contact:
         """See Backend.contact."""
@@ -169,7 +157,7 @@ class ServerBackend:
     def query_now(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
         """See Backend.query_now."""
         stamp = self.replica.reads.stale_stamp()
-        if stamp is None or stamp.index < self._min_read_index(name):
+        if stamp is None or stamp.index < self._seen.required_for(name):
             return None
         result = self.reads.start(name, params)
         value = result.value
@@ -183,8 +171,6 @@ class ServerBackend:
         self, name: str, params: Mapping[str, Any], mode: ReadMode, remaining_s: float
     ) -> QueryResult:
         """Read this server's state. Raises RaftError when it may not be read in this mode."""
-        if mode == "stale":
-            await self.catch_up(self._min_read_index(name))
         stamp = await self.replica.reads.barrier(mode, remaining_s)
         response = self.reads.start(name, params)
         value = OMITTED if response.is_large else response.value
@@ -200,21 +186,19 @@ class ServerBackend:
                 "or try another server"
             ) from None
 
-    async def read_on_leader(
-        self, name: str, params: Mapping[str, Any], mode: ReadMode, *, forwarded: bool
+    async def _forward_read(
+        self,
+        name: str,
+        params: Mapping[str, Any],
+        mode: ReadMode,
+        is_blocking: bool,
+        leader: ClientConnection,
+        remaining_s: float,
     ) -> QueryResult:
-        """Like `start_query`, on the leader. ``forwarded``: see `LeaderRoute.run`."""
-
-        async def forward(leader: ClientConnection, remaining_s: float) -> QueryResult:
-            request = QueryRequest(
-                name, dict(params), mode, forwarded=True, accepts_pages=True, charged_to=charged_to()
-            )
-            return as_result(
-                decode(await leader.call(wire.QUERY, encode(request), remaining_s), QueryReply), mode, name
-            )
-
-        run_locally = partial(self._read_locally, name, params, mode)
-        return await self.route.run(run_locally, forward, timeout_s=QUERY_TIMEOUT_S, write=False, forwarded=forwarded)
+        request = QueryRequest(name, dict(params), mode, forwarded=True, accepts_pages=True, charged_to=charged_to())
+        reply = decode(await leader.call(wire.QUERY, encode(request), remaining_s), QueryReply)
+        self._seen.record_read(name, reply.index, is_blocking=is_blocking)
+        return as_result(reply, mode, name)
 
     def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
         """See Backend.subscribe."""

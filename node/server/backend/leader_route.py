@@ -59,7 +59,10 @@ class LeaderRoute:
 
     def address_of(self, server: str) -> str | None:
         """Return ``host:port`` of a member."""
-        return next((member.address for member in self._replica.members() if member.id == server), None)
+        for member in self._replica.members():
+            if member.id == server:
+                return member.address
+        return None
 
     def set_exclusion(self, reason: str) -> None:
         """Set why the other servers no longer accept this one, so that errors do not report them as down."""
@@ -86,26 +89,26 @@ class LeaderRoute:
         timeout_s: float,
         write: bool,
         forwarded: bool = False,
-        maybe_sent: bool = False,
     ) -> T:
         """Retry the request until it succeeds or times out.
 
         `forwarded`: the request was already forwarded, so this server handles it or reports that it is not the
-        leader. `maybe_sent`: an earlier attempt may have reached the log. If any attempt of a `write` may have
-        reached the log, a final failure becomes UnknownOutcome.
+        leader. If any attempt of a `write` may have reached the log, a final failure becomes UnknownOutcome.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
-        outcome_unknown = maybe_sent
+        outcome_unknown = False
         busy_attempts = 0
         failures = 0
         quorum_check_at = loop.time() + NO_QUORUM_WAIT_S
         while (remaining_s := deadline - loop.time()) > 0:
             self._changed.clear()
             try:
-                if forwarded and not self._replica.is_leader:
+                if self._replica.is_leader:
+                    return await run_locally(remaining_s)
+                if forwarded:
                     raise NoLeader(leader=self._replica.leader)
-                return await self._attempt(run_locally, forward, remaining_s)
+                return await forward(await self._connect(), remaining_s)
             except (RaftError, NodeError) as error:
                 failure = translate(error) if isinstance(error, RaftError) else error
             if isinstance(failure, Busy):
@@ -132,25 +135,15 @@ class LeaderRoute:
         reason = self._replica.wait_reason
         raise UnknownOutcome() if outcome_unknown else NoLeader(f"No cluster leader: {reason}" if reason else "")
 
-    async def _attempt(self, run_locally: RunLocally[T], forward: Forward[T], remaining_s: float) -> T:
-        """Run the request locally or forward it to the leader. Raises NoLeader if nothing was sent."""
-        if self._replica.is_leader:
-            return await run_locally(remaining_s)
+    async def _connect(self) -> ClientConnection:
+        """Return the connection to the leader, without waiting for an election. Raises NoLeader."""
         leader = self._replica.leader
         if leader is None or (address := self.address_of(leader)) is None:
             raise NoLeader(leader=leader)
         try:
-            connection = await self._peers.get(leader, address)
+            return await self._peers.get(leader, address)
         except Unreachable as error:
             raise NoLeader(str(error), leader=leader) from None
-        return await forward(connection, remaining_s)
-
-    def current_connection(self) -> ClientConnection | None:
-        """Return the open connection to the leader, if the leader is known and is another server."""
-        leader = self._replica.leader
-        if leader is None or leader == self._replica.id or (address := self.address_of(leader)) is None:
-            return None
-        return self._peers.cached(leader, address)
 
     async def connection(self, timeout_s: float) -> ClientConnection:
         """Return a connection to the leader, which must be another server. Raises NoLeader, Unreachable."""

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 import msgspec
 
 from node.backend.acl.commands import reads_tree
-from node.backend.protocol.wire import command_name, decode
+from node.backend.protocol.wire import decode
 from node.errors import Refused
 from raftstate.state.commands import Txn, TxnKV
 from raftstate.state.ordered_rows import prefix_end
@@ -25,9 +25,9 @@ REST_S_PER_ROW = 30e-6
 """Leaves the servers at least half of their time."""
 
 
-def may_read_trees(command: msgspec.Raw) -> bool:
+def may_read_trees(name: str, command: msgspec.Raw) -> bool:
     """Whether an encoded command can be a transaction with ``get-tree``."""
-    return command_name(command) == "Txn" and b"get-tree" in bytes(command)
+    return name == "Txn" and b"get-tree" in bytes(command)
 
 
 class LoggedTrees:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from collections.abc import AsyncGenerator, Callable, Coroutine
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
+from functools import partial
 from typing import Any, TypeVar, cast
 
 import msgspec
@@ -28,7 +29,6 @@ from node.backend.protocol.wire import (
     ApplyRequest,
     HeartbeatReply,
     OperatorRequest,
-    QueryRequest,
     RestoreRequest,
     SaveRequest,
     SignRequest,
@@ -37,7 +37,7 @@ from node.backend.protocol.wire import (
     decode,
     encode,
 )
-from node.backend.rpc.methods import Call, Feed, Methods, Reply
+from node.backend.rpc.methods import Call, Feed, Methods
 from node.config.settings import SERVER
 from node.errors import BadRequest, NodeError, Refused
 from node.jobs import ServerJob
@@ -135,7 +135,7 @@ class ServerRpc:
         self.methods = Methods()
         for name, unary in (
             (wire.APPLY, self.apply),
-            (wire.QUERY, self.query),
+            (wire.QUERY, self._queries.query),
             (wire.SIGN, self.sign),
             (wire.OPERATOR, self.operator),
             (wire.SNAPSHOT_RESTORE, self.snapshot_restore),
@@ -145,7 +145,6 @@ class ServerRpc:
         self.methods.add_immediate(wire.HEARTBEATS, self.heartbeats)
         self.methods.add_immediate(wire.SERVER_OVERLOADED, self.server_overloaded)
         self.methods.add_immediate(wire.AGENTS, self.agents_report)
-        self.methods.add_direct(wire.APPLY, self.apply_directly)
         self.methods.add_stream(wire.QUERY_PAGES, self._queries.pages)
         self.methods.add_stream(wire.SUBSCRIBE, self.subscribe)
         self.methods.add_feed(wire.SUBSCRIBE, self.feed, is_essential)
@@ -161,51 +160,45 @@ class ServerRpc:
 
     async def apply(self, call: Call) -> bytes:
         """Handle a write."""
-        request, name = self._write_request(call)
+        request = decode(call.body, ApplyRequest)
+        name = command_name(request.command)
+        request = msgspec.structs.replace(request, caller=self._caller(call, request, name))
+        is_server = call.peer.role == SERVER
         result_filter = None
-        with self._events.authorizing(request.caller, name, lambda: _command(request.command)):
-            self._check_write(call, request.command)
-            if (access := self._authorizer_for(call)) is not None:
-                result_filter = await access.write(call.peer.node, request.token, _command(request.command))
-        self._admit_write(call, request, name)
-        # A misdirected write fails at once. Otherwise two servers could wait for each other after an election.
-        size = 0 if request.forwarded and not self._backend.replica.is_leader else len(call.body)
-        async with self._large_writes.turn(self._party(call, request, name), size):
+        try:
+            # An expelled agent restores its registrations at once, possibly before its connection is closed.
+            if self._is_banned(call.peer):
+                raise Refused(f"{call.peer.node} was expelled", reason=NOT_ADMITTED, http_status=403)
+            if not is_server:
+                _check_command(call, name, request.command)
+                if self._access is not None:
+                    result_filter = await self._access.write(call.peer.node, request.token, _command(request.command))
+        except Refused as error:
+            self._events.record_refusal(request.caller, name, error, partial(_command, request.command))
+            raise
+        if not is_server:
+            self._limit_write(self._count_write(call, request, name), request)
+        if len(call.body) > SMALL_BYTES_MAX:
+            encoded = await self._apply_large(call, request, name)
+        else:
             encoded = await self._backend.writes.apply_raw(request, call.remaining_s())
         if result_filter is None or (reply := decode(encoded, ApplyReply)).refusal is not None:
             return encoded
         return encode(ApplyReply(reply.index, result_filter(reply.value)))
 
-    def apply_directly(self, call: Call, reply: Reply) -> bool:
-        """Handle a write without a task if this server is the leader. The write then waits only to be committed."""
-        if not self._backend.replica.is_leader or (self._limits is not None and self._limits.is_limiting):
-            return False
-        if len(call.body) > SMALL_BYTES_MAX:
-            return False
-        request, name = self._write_request(call)
-        try:
-            self._check_write(call, request.command)
-            if (access := self._authorizer_for(call)) is not None:
-                if not access.can_check_now(request.token):
-                    return False
-                if _run_synchronously(access.write(call.peer.node, request.token, _command(request.command))):
-                    return False  # `apply` filters the result
-        except Refused:
-            return False  # `apply` records the refusal
-        is_submitted = self._backend.writes.submit_raw(request, call.remaining_s(), reply.send)
-        if is_submitted:
-            self._admit_write(call, request, name)
-        return is_submitted
-
-    def _admit_write(self, call: Call, request: ApplyRequest, name: str) -> None:
-        """Record a write, and limit an agent's. Raises Throttled."""
+    async def _apply_large(self, call: Call, request: ApplyRequest, name: str) -> bytes:
+        """Wait for a large write's turn. Unlike a small one, it is also charged to a server that forwards it."""
         if call.peer.role == SERVER:
-            if len(call.body) > SMALL_BYTES_MAX:  # `LargeWrites` charges it to the forwarding server
-                scheduler().ledger.of(self._party(call, request, name)).requests += 1
-            return
+            self._count_write(call, request, name)
+        # A misdirected write fails at once. Otherwise two servers could wait for each other after an election.
+        size = 0 if request.forwarded and not self._backend.replica.is_leader else len(call.body)
+        async with self._large_writes.turn(self._party(call, request, name), size):
+            return await self._backend.writes.apply_raw(request, call.remaining_s())
+
+    def _count_write(self, call: Call, request: ApplyRequest, name: str) -> Party:
         party = self._party(call, request, name)
         scheduler().ledger.of(party).requests += 1
-        self._limit_write(party, request)
+        return party
 
     def _limit_write(self, party: Party, request: ApplyRequest | OperatorRequest) -> None:
         """Raise Throttled if a write exceeds the rate limit, unless the agent makes it for itself."""
@@ -216,27 +209,10 @@ class ServerRpc:
         accessor = self._access.accessor_of(request.token) if self._access is not None and request.token else ""
         return Party(call.peer.node, accessor, name)
 
-    def _write_request(self, call: Call) -> tuple[ApplyRequest, str]:
-        """Return a write with its verified caller, and the name of its command."""
-        request = decode(call.body, ApplyRequest)
-        name = command_name(request.command)
-        return msgspec.structs.replace(request, caller=self._caller(call, request, name)), name
-
     def _caller(
         self, call: Call, request: ApplyRequest | OperatorRequest | SaveRequest | RestoreRequest, command: str = ""
     ) -> Caller:
         return self._events.actors.of_call(call.peer, request.caller, request.token or "", command)
-
-    def _check_write(self, call: Call, command: msgspec.Raw) -> None:
-        _check_command(call, command)
-        # An expelled agent restores its registrations at once, possibly before its connection is closed.
-        if self._is_banned(call.peer):
-            raise Refused(f"{call.peer.node} was expelled", reason=NOT_ADMITTED, http_status=403)
-
-    async def query(self, call: Call) -> bytes:
-        """Handle a read; only the leader serves a forwarded read."""
-        request = decode(call.body, QueryRequest)
-        return await self._queries.query(call, request)
 
     def _authorizer_for(self, call: Call) -> RpcAuthorizer | None:
         """Return the authorizer for a call; None if ACLs are off, or if a server has already checked it."""
@@ -459,18 +435,8 @@ def _body(call: Call, kind: type[T]) -> T:
     return kind() if call.body == encode(True) else decode(call.body, kind)
 
 
-def _run_synchronously(check: Coroutine[Any, Any, T]) -> T:
-    """Run an ACL check that never awaits, without a task. Its exceptions propagate."""
-    try:
-        check.send(None)
-    except StopIteration as finished:
-        return cast("T", finished.value)
-    check.close()
-    raise RuntimeError("the ACL check unexpectedly awaited")
-
-
-def _check_command(call: Call, command: msgspec.Raw) -> None:
-    if (name := command_name(command)) in SERVERS_ONLY:
+def _check_command(call: Call, name: str, command: msgspec.Raw) -> None:
+    if name in SERVERS_ONLY:
         check_caller(call, name, Callers.SERVERS)
     elif writes_node_ca(command):
         check_caller(call, "writing the node CA", Callers.SERVERS)

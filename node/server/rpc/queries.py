@@ -10,9 +10,8 @@ import asyncio
 import hashlib
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from dataclasses import replace
 
-import msgspec
+from msgspec.structs import replace
 
 from node.backend.acl.agent_calls import RpcAuthorizer
 from node.backend.acl.queries import QUERIES, query_spec
@@ -54,8 +53,9 @@ class QueryRpc:
         self._backend = backend
         self._access = access
 
-    async def query(self, call: Call, request: QueryRequest) -> bytes:
-        """Return an encoded `QueryReply`."""
+    async def query(self, call: Call) -> bytes:
+        """Return an encoded `QueryReply`; only the leader serves a forwarded read."""
+        request = decode(call.body, QueryRequest)
         work = self._work(call, request)
         if self._limits is not None and request.is_limited and call.peer.role != SERVER:
             self._limits.admit(work.party, READ_RATE)
@@ -100,16 +100,13 @@ class QueryRpc:
         is_forwarded = request.forwarded and call.peer.role == SERVER
         if mode == "stale":
             await self._backend.catch_up(request.seen_index)
-        if is_forwarded:
-            result = await self._backend.read_on_leader(request.name, request.params, mode, forwarded=True)
-        else:
-            result = await self._backend.start_query(
-                request.name, request.params, mode, request.min_index, request.wait_s
-            )
+        result = await self._backend.start_query(
+            request.name, request.params, mode, request.min_index, request.wait_s, forwarded=is_forwarded
+        )
         if request.min_index > 0:  # the token may have lost permissions during the wait
             restriction = await self._authorize(call, request)
         if result.raw is OMITTED and request.accepts_pages:
-            return encode(msgspec.structs.replace(await as_reply(result), scope=_scope(restriction)))
+            return encode(replace(await as_reply(result), scope=_scope(restriction)))
         if result.raw is OMITTED:
             result = await self._whole_result(call, request, result, work)
         elif restriction is not None:
@@ -137,11 +134,11 @@ class QueryRpc:
 
         async def load(previous: PagedRows | None) -> Version:
             rows = await select(whole.rows, visible_keys(restriction, query.params))
-            return msgspec.structs.replace(whole, rows=rows, filtered=len(rows) < len(whole.rows))
+            return replace(whole, rows=rows, filtered=len(rows) < len(whole.rows))
 
         key = (canonical(query.name, query.params), _scope(restriction))
         visible = await reads.large.get(key, whole.rows.identity, 0, load)
-        return msgspec.structs.replace(whole, rows=visible.rows, filtered=visible.filtered)
+        return replace(whole, rows=visible.rows, filtered=visible.filtered)
 
 
 def _scope(restriction: Authorizer | None) -> bytes:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from copy import copy
+from functools import cached_property
 from typing import Any, TypeVar
 
 from node.agent.local import LocalCheck, LocalService, LocalState
-from node.api.http.requests.context import Context
+from node.api.http.requests.context import Context, LocalReads
 from node.backend.acl.readable import can_read_instance
 from node.backend.acl.reading import FilteredBackend, Reader
 from node.observability.traffic.view import MeshView
@@ -17,15 +17,26 @@ from raftstate.model.values.clusters import split_qualified_name
 T = TypeVar("T", bound=LocalService | LocalCheck)
 
 
-def filtered_context(ctx: Context, reader: Reader) -> Context:
-    """Return a context that exposes only what the request's token may read."""
-    filtered = copy(ctx)
-    filtered.reader = reader
-    if not ctx.is_remote:  # another datacenter filters its results itself
-        filtered.backend = FilteredBackend(ctx.unfiltered, reader)
-    filtered.local = FilteredLocalState(ctx.agent.local, reader)
-    filtered.mesh = FilteredTraffic(ctx.mesh, reader)
-    return filtered
+class FilteredContext(Context):
+    """A context that exposes only what the request's token may read."""
+
+    reader: Reader
+
+    def __init__(self, ctx: Context, reader: Reader) -> None:
+        self.__dict__ = ctx.__dict__.copy()
+        del self.local, self.mesh  # few requests need them
+        self._all_traffic = ctx.mesh
+        self.reader = reader
+        if ctx.link is None:  # another datacenter filters its results itself
+            self.backend = FilteredBackend(ctx.unfiltered, reader)
+
+    @cached_property
+    def local(self) -> LocalReads:  # type: ignore[override]
+        return FilteredLocalState(self.agent.local, self.reader)
+
+    @cached_property
+    def mesh(self) -> MeshView:  # type: ignore[override]
+        return FilteredTraffic(self._all_traffic, self.reader)
 
 
 class _FilteredItems(Mapping[str, T]):

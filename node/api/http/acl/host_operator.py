@@ -31,7 +31,7 @@ _MESH_RULE = 'mesh = "read"'
 
 def is_host_operator(ctx: Context, request: web.Request, secret: str) -> bool:
     """Whether a request for this datacenter has the host's token, and came from root on the host socket."""
-    if ctx.is_remote or not secret or not ctx.is_on_host_socket(request):
+    if not ctx.is_on_host_socket(request) or ctx.is_remote or not secret:
         return False
     return lookup_key(secret) == ctx.options.host_token_hash and _peer_uid(request) in _operator_uids()
 

@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 from aiohttp import web
-from aiohttp.typedefs import Middleware
 
 from node.api.http.acl.anonymous import mask_filtering
-from node.api.http.acl.filtered_context import filtered_context
+from node.api.http.acl.filtered_context import FilteredContext
 from node.api.http.acl.host_operator import host_operator, is_host_operator
 from node.api.http.requests.body import Body
-from node.api.http.requests.context import OPEN, REQUEST_CONTEXT, Context, Route
+from node.api.http.requests.context import OPEN, Context, Handler, Route
 from node.api.http.requests.cross_site import cross_site_error
 from node.api.http.requests.errors import HttpError
 from node.api.http.requests.permit import (
@@ -33,9 +32,7 @@ from raftstate.acl import DENY
 
 log = logging.getLogger("lictor.acl")
 
-Next = Callable[[web.Request], Awaitable[web.StreamResponse]]
 DEFAULT_POLICY_HEADER = "X-Consul-Default-ACL-Policy"
-_BLOCKING_PARAMS = ("index", "hash")
 _NO_ACCESS_RULE = "this endpoint declares no required permissions; please report this bug"
 
 
@@ -44,68 +41,53 @@ def request_token(request: web.Request) -> str:
     return bearer_token(request.headers, request.query.get("token", ""))
 
 
-def create_acl_middleware(ctx: Context, control: AccessControl, routes: Mapping[str, Route]) -> Middleware:
-    """Return the middleware. It must run inside the middleware that converts errors to responses.
-
-    ``routes``: see `routes_by_name`.
-    """
-
-    @web.middleware
-    async def enforce(request: web.Request, handler: Next) -> web.StreamResponse:
-        resource = request.match_info.route.resource
-        if resource is None:
-            return await handler(request)  # 404 or 405, whatever the token
-        route = routes.get(f"{request.method} {resource.canonical}")
-        access = route.access if route is not None else None
-        if route is None or access is None:
-            raise HttpError(403, f"Permission denied: {_NO_ACCESS_RULE}")
-        secret = request_token(request)
-        if not secret and (
-            rejection := cross_site_error(
-                request.method, request.headers, ctx.options.allowed_hosts, tls=request.secure
-            )
-        ):
-            # Without a token the request could come from a web page.
-            raise HttpError(403, rejection)
-        caller_token.set(control.secret_for(secret))  # for this request's task: the servers check the token too
-        if access.kind == OPEN.kind:
-            if not access.unfiltered:
-                request[REQUEST_CONTEXT] = filtered_context(ctx, UNPRIVILEGED)
-            return await handler(request)
-        resolve = partial(control.principal, secret)
-        if is_host_operator(ctx, request, secret):
-            resolve = partial(host_operator, control, secret, ctx.agent.options.node)
+async def enforce(
+    route: Route, handler: Handler, ctx: Context, control: AccessControl, request: web.Request
+) -> web.StreamResponse:
+    """Run a route's handler with what the request's token may read. Raises HttpError and Refused (403)."""
+    access = route.access
+    if access is None:
+        raise HttpError(403, f"Permission denied: {_NO_ACCESS_RULE}")
+    secret = request_token(request)
+    if not secret and (
+        rejection := cross_site_error(request.method, request.headers, ctx.options.allowed_hosts, tls=request.secure)
+    ):
+        # Without a token the request could come from a web page.
+        raise HttpError(403, rejection)
+    caller_token.set(control.secret_for(secret))  # for this request's task: the servers check the token too
+    if access.kind == OPEN.kind:
+        return await handler(ctx if access.unfiltered else FilteredContext(ctx, UNPRIVILEGED), request)
+    resolve = partial(control.principal, secret)
+    if is_host_operator(ctx, request, secret):
+        resolve = partial(host_operator, control, secret, ctx.agent.options.node)
+    principal = await resolve()
+    request[PRINCIPAL] = principal
+    if access.permissions is not None:
+        require_permissions(request, *access.permissions(ctx, request))
+        request[COMMAND_AUTHORIZED] = access.kind == "path"
+    is_blocking = "index" in request.query or "hash" in request.query
+    if not access.unfiltered and (is_blocking or not principal.authorizer.allows_everything):
+        ctx = FilteredContext(ctx, Reader(principal, resolve))
+    if route.streams and request.method != "PUT":  # a restore may replace its own token
+        return await _run_while_authorized(control, secret, request, handler(ctx, request))
+    response = await handler(ctx, request)
+    if is_blocking:
+        # A blocking query may have waited for minutes: check the token's current permissions.
         principal = await resolve()
-        secret_hash = control.hash_for(secret)
-        request[PRINCIPAL] = principal
-        if access.permissions is not None:
-            require_permissions(request, *access.permissions(ctx, request))
-            request[COMMAND_AUTHORIZED] = access.kind == "path"
-        is_blocking = any(name in request.query for name in _BLOCKING_PARAMS)
-        if not access.unfiltered and (is_blocking or not principal.authorizer.allows_everything):
-            request[REQUEST_CONTEXT] = filtered_context(ctx, Reader(principal, resolve))
-        if route.streams and request.method != "PUT":  # a restore may replace its own token
-            return await _run_while_authorized(control, secret, request, handler)
-        response = await handler(request)
-        if is_blocking:
-            # A blocking query may have waited for minutes: check the token's current permissions.
-            principal = await resolve()
-            if missing := first_missing(principal, request.get(PERMISSIONS, ())):
-                raise Refused(denial_message(principal, missing), http_status=403)
-        if is_anonymous(principal):
-            mask_filtering(request, response, principal.authorizer)
-        if "X-Consul-Index" in response.headers:
-            response.headers[DEFAULT_POLICY_HEADER] = "deny" if control.tokens.default == DENY else "allow"
-        content = cast(Any, request.content)
-        if isinstance(content, Body) and content.recorded_query is not None:
-            content.still_authorized = partial(control.has_same_principal, principal, secret, secret_hash)
-        return response
-
-    return enforce
+        if missing := first_missing(principal, request.get(PERMISSIONS, ())):
+            raise Refused(denial_message(principal, missing), http_status=403)
+    if is_anonymous(principal):
+        mask_filtering(request, response, principal.authorizer)
+    if "X-Consul-Index" in (headers := response.headers):
+        headers[DEFAULT_POLICY_HEADER] = "deny" if control.tokens.default == DENY else "allow"
+    content: Any = request.content
+    if isinstance(content, Body) and content.recorded_query is not None:
+        content.still_authorized = partial(control.has_same_principal, principal, secret, control.hash_for(secret))
+    return response
 
 
 async def _run_while_authorized(
-    control: AccessControl, secret: str, request: web.Request, handler: Next
+    control: AccessControl, secret: str, request: web.Request, response: Awaitable[web.StreamResponse]
 ) -> web.StreamResponse:
     """Run a streaming handler, and close the connection when the token loses a permission that it needs."""
 
@@ -120,6 +102,6 @@ async def _run_while_authorized(
 
     watcher = asyncio.get_running_loop().create_task(watch())
     try:
-        return await handler(request)
+        return await response
     finally:
         watcher.cancel()

@@ -7,7 +7,7 @@ zone.
 from __future__ import annotations
 
 import asyncio
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 from aiohttp import web
@@ -23,7 +23,6 @@ from node.api.http.responses.respond import empty, json_response
 from node.api.http.responses.wan_members import wan_coordinates
 from node.api.http.writes.writing import body_as, write
 from node.backend.acl.permissions import node_write
-from node.backend.interface import ReadMode
 from node.multicluster.federation import api as federation
 from raftstate.model.rows.catalog import Check
 from raftstate.model.rows.kv import KVEntry
@@ -52,7 +51,7 @@ async def _stored(ctx: Context) -> dict[str, Coordinate]:
 async def _wait_for_change(ctx: Context, request: web.Request, name: str, params: dict[str, Any]) -> dict[str, str]:
     """Run a blocking query on both a catalog query and the stored coordinates; return the response headers."""
     options = read_options(request.query, request.headers)
-    mode = cast(ReadMode, options.mode)
+    mode = options.mode
     queries = ((ctx.backend, name, params), (ctx.unfiltered, "kv.keys", {"prefix": PREFIX}))
     if options.min_index:
         waits = [

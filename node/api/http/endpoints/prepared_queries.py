@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypedDict, cast
+from typing import TypedDict
 
 from aiohttp import web
 from msgspec import field
@@ -242,7 +242,7 @@ async def _may_read(ctx: Context, row: PreparedQuery) -> bool:
 
 
 def _mode(request: web.Request) -> ReadMode:
-    return cast(ReadMode, read_options(request.query, request.headers).mode)
+    return read_options(request.query, request.headers).mode
 
 
 @routes.add("GET", "/v1/query/{id:.+}/explain", response=ExplainedRow)

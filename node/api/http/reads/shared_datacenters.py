@@ -10,7 +10,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from node.api.http.acl.filtered_context import filtered_context
+from node.api.http.acl.filtered_context import FilteredContext
 from node.api.http.requests.context import Context
 from node.backend.acl.reading import Reader
 from node.backend.acl.tokens import caller_token
@@ -82,4 +82,4 @@ async def _for_caller(home: Context) -> Context:
     if home.access is None:
         return home
     resolve = partial(home.access.principal, caller_token.get())
-    return filtered_context(home, Reader(await resolve(), resolve))
+    return FilteredContext(home, Reader(await resolve(), resolve))

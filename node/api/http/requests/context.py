@@ -138,11 +138,11 @@ class Context:
     rendered: RenderCache = field(default_factory=RenderCache)
     large_views: LargeResults = field(default_factory=LargeResults)
     large_writes: LargeWrites = field(default_factory=LargeWrites)
+    session_permissions: dict[str, tuple[Permission, ...]] = field(default_factory=dict)
+    """By ID: what it takes to renew a session."""
     request_log: RequestLog = field(default_factory=RequestLog)
     access: AccessControl | None = None
     """Set if access control is on."""
-    enforcer: Any = None
-    """The middleware that enforces access control."""
     reader: Reader | None = None
     """The permissions of the request's token; None if it may read everything that the endpoint returns."""
     link: Link | None = None
@@ -205,8 +205,6 @@ FAILURE_REASON = web.RequestKey("lictor.failure", str)
 """For the request log: why a request failed, if its response is not plain text."""
 DENIAL = web.RequestKey("lictor.denial", str)
 """For the audit log: why ACLs denied a request whose status is not 403."""
-REQUEST_CONTEXT = web.RequestKey("lictor.context", Context)
-"""The filtered context for a request. If it is absent, the handler gets the application's context."""
 
 
 class Access(msgspec.Struct, frozen=True):

@@ -119,9 +119,9 @@ _ALL = {"segment": ("_all",)}
 
 def check_scope(query: MultiMapping[str]) -> None:
     """Reject a request for another namespace, partition or segment. Raises BadRequest."""
-    for name, reason in _SCOPES.items():
-        if name in query and query[name] not in (*_NEUTRAL, *_ALL.get(name, ())):
-            raise BadRequest(f'Invalid query parameter: "{name}" - {reason}')
+    for name in query:
+        if name in _SCOPES and query[name] not in (*_NEUTRAL, *_ALL.get(name, ())):
+            raise BadRequest(f'Invalid query parameter: "{name}" - {_SCOPES[name]}')
 
 
 def options_of(request: web.Request) -> ReadOptions:

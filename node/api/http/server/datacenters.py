@@ -5,20 +5,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
-from node.api.http.acl.middleware import create_acl_middleware
-from node.api.http.requests.context import REQUEST_CONTEXT, Context, Route
+from node.api.http.requests.context import Context, Route
 from node.api.http.requests.cross_site import cross_site_error
 from node.api.http.requests.errors import HttpError
 from node.api.http.requests.permit import COMMAND_AUTHORIZED, PERMISSIONS, PRINCIPAL
 from node.api.http.server.consul_fallback import forward
-from node.api.http.server.fair_share import run_handler
+from node.api.http.server.fair_share import handler_of
 from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver
 from node.errors import NodeError, NoPath, Refused, Unsupported
 from raftstate.model.reason_codes import TOKEN_UNVERIFIED
@@ -57,16 +55,16 @@ class OtherDatacenters:
             if (fallback := self._home.fallback_for(request)) is None:
                 raise
             return await forward(self._home, fallback, request, datacenter)
-        for key in (REQUEST_CONTEXT, PRINCIPAL, PERMISSIONS, COMMAND_AUTHORIZED):
+        for key in (PRINCIPAL, PERMISSIONS, COMMAND_AUTHORIZED):
             request.pop(key, None)  # set if the datacenter was only found in the body
-        if ctx.enforcer is None:
+        if ctx.access is None:
             if rejection := cross_site_error(
                 request.method, request.headers, ctx.options.allowed_hosts, tls=request.secure
             ):
                 raise HttpError(403, rejection)
-            return await run_handler(route, ctx, request)
+            return await handler_of(route, ctx)(request)
         try:
-            response: web.StreamResponse = await ctx.enforcer(request, partial(run_handler, route, ctx))
+            response = await handler_of(route, ctx)(request)
         except Refused as error:
             if error.reason != TOKEN_UNVERIFIED:
                 raise
@@ -116,5 +114,4 @@ class OtherDatacenters:
             default_allow = link.acl_default_policy == "allow"
             tokens = TokenResolver(ctx.unfiltered, datacenter=link.name, default_allow=default_allow)
             ctx.access = AccessControl(tokens, home.access.agent_tokens if home.access else AgentTokens())
-            ctx.enforcer = create_acl_middleware(ctx, ctx.access, self._routes)
         return ctx

@@ -63,9 +63,15 @@ async def guard(request: web.Request, handler: Next) -> web.StreamResponse:
     """Reject requests that a web page may have forged, turn exceptions into responses, and count and log them."""
     started_at = time.monotonic()
     warnings: list[str] = []
-    caller = _caller_of(request)
+    ctx = request.app[CONTEXT]
+    caller = _caller_of(ctx, request)
     with WarningsTo(partial(_collect, warnings)), ActingFor(caller):
-        response = await _handle(request, handler)
+        try:
+            response = await apply_format(request, await _handle(ctx, request, handler))
+        except (Parked, ConnectionError, TimeoutError):
+            raise
+        except Exception as error:  # noqa: BLE001 - every error gets a response
+            response = _error_response(request, error)
     count_response(request, response, started_at)
     if warnings and not response.prepared:
         for warning in warnings:
@@ -75,8 +81,7 @@ async def guard(request: web.Request, handler: Next) -> web.StreamResponse:
     return response
 
 
-def _caller_of(request: web.Request) -> Caller:
-    ctx = request.app[CONTEXT]
+def _caller_of(ctx: Context, request: web.Request) -> Caller:
     token = ""
     if ctx.access is not None:
         token = ctx.access.secret_for(bearer_token(request.headers, request.query.get("token", "")))
@@ -122,63 +127,47 @@ def _objects(request: web.Request, route: str, node: str) -> Iterator[str]:
         yield escape_unprintable(id[:OBJECT_CHARS_MAX])
 
 
-async def _handle(request: web.Request, handler: Next) -> web.StreamResponse:
-    ctx = request.app[CONTEXT]
-    try:
-        # With ACLs enabled, the ACL middleware makes this check, and only for requests without a token, since a
-        # forged request cannot have one.
-        rejection = (
-            ""
-            if ctx.access is not None
-            else cross_site_error(request.method, request.headers, ctx.options.allowed_hosts, tls=request.secure)
-        )
-        if rejection:
-            return plain_text(403, rejection, reason="cross-site")
-        if _CONTROLS.search(request.path):
-            return plain_text(400, "the path contains a control character")
-        if request.query:
-            check_scope(request.query)
-            if "filter" in request.query:
-                await _load_filter_parser()
-            if request.query.get("peer"):
-                check_peer_request(request, ctx.datacenter)
-        return await apply_format(request, await _in_datacenter(ctx, request, handler))
-    except Parked:
-        raise
-    except HttpError as error:
-        return plain_text(error.status, error.text, error.headers, reason=error.reason)
-    except web.HTTPException as error:
-        if isinstance(error, web.HTTPMethodNotAllowed):
-            allowed = {
-                "Allow": ",".join(["OPTIONS", *(method for method in METHODS if method in error.allowed_methods)])
-            }
+def _error_response(request: web.Request, error: Exception) -> web.Response:
+    match error:
+        case HttpError():
+            return plain_text(error.status, error.text, error.headers, reason=error.reason)
+        case web.HTTPMethodNotAllowed():
+            methods = (method for method in METHODS if method in error.allowed_methods)
+            allowed = {"Allow": ",".join(["OPTIONS", *methods])}
             if request.method == "OPTIONS":
                 return empty(allowed)
             return plain_text(405, f"method {request.method} not allowed", allowed)
-        text = UNKNOWN_PATH if error.status == 404 else error.text or error.reason
-        return plain_text(error.status, text)
-    except BadDefinition as error:
-        return plain_text(400, str(error))
-    except NodeError as error:
-        return node_error(error)
-    except (ConnectionError, TimeoutError):
-        raise
-    except msgspec.ValidationError as error:
-        log.exception(
-            "%s %s: a query result has an unexpected type", request.method, without_private_keys(request.path)
-        )
-        return plain_text(
-            500, f"a query result has an unexpected type: {error}; please report this bug", reason=INTERNAL
-        )
-    except Exception:
-        # Any other exception is a bug: the client gets a short text, the log the traceback.
-        log.exception("%s %s failed", request.method, without_private_keys(request.path))
-        return plain_text(500, "internal error: see the agent's log", reason=INTERNAL)
+        case web.HTTPException():
+            return plain_text(error.status, UNKNOWN_PATH if error.status == 404 else error.text or error.reason)
+        case BadDefinition():
+            return plain_text(400, str(error))
+        case NodeError():
+            return node_error(error)
+    # Any other exception is a bug: the client gets a short text, the log the traceback.
+    log.error("%s %s failed", request.method, without_private_keys(request.path), exc_info=error)
+    if isinstance(error, msgspec.ValidationError):
+        text = f"a query result has an unexpected type: {error}; please report this bug"
+        return plain_text(500, text, reason=INTERNAL)
+    return plain_text(500, "internal error: see the agent's log", reason=INTERNAL)
 
 
-async def _in_datacenter(ctx: Context, request: web.Request, handler: Next) -> web.StreamResponse:
-    """Run a request in the datacenter specified by ``?dc=``, its alias or the body; by default in this one."""
-    datacenter = request.query.get("datacenter") or request.query.get("dc", "")
+async def _handle(ctx: Context, request: web.Request, handler: Next) -> web.StreamResponse:
+    """Check a request, and run it in the datacenter that ``?dc=``, its alias or the body names; else in this one."""
+    # With ACLs, only requests without a token get this check, since a forged request cannot have one.
+    if ctx.access is None and (
+        rejection := cross_site_error(request.method, request.headers, ctx.options.allowed_hosts, tls=request.secure)
+    ):
+        return plain_text(403, rejection, reason="cross-site")
+    if _CONTROLS.search(request.path):
+        return plain_text(400, "the path contains a control character")
+    datacenter = ""
+    if query := request.query:
+        check_scope(query)
+        if "filter" in query:
+            await _load_filter_parser()
+        if query.get("peer"):
+            check_peer_request(request, ctx.datacenter)
+        datacenter = query.get("datacenter") or query.get("dc", "")
     migration = ctx.options.migration
     if migration is not None and not migration.is_off() and datacenter.lower() in ("", ctx.datacenter.lower()):
         forwarded = await migration.intercept(ctx, request)

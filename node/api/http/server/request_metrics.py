@@ -37,19 +37,14 @@ def count(method: str, match: Any, status: str) -> None:
     response_counter(method, match, status).add()
 
 
-def count_path(method: str, path: str, status: str) -> None:
-    """Count a response by its route's path."""
-    _REQUESTS.labels(method, path, status).add()
-
-
 def count_response(request: web.Request, response: web.StreamResponse, started_at: float) -> None:
     """Count a response, and record the time since ``started_at`` (monotonic) unless it is a blocking query or
     stream."""
     method = request.method
     path = path_of(request.match_info)
-    query = request.rel_url.raw_query_string
+    query = request.query
     _REQUESTS.labels(method, path, str(response.status)).add()
-    if isinstance(response, web.Response) and not ("index=" in query or "hash=" in query or "wait=" in query):
+    if isinstance(response, web.Response) and not ("index" in query or "hash" in query or "wait" in query):
         _SECONDS.labels(method, path).observe(time.monotonic() - started_at)
 
 

@@ -8,14 +8,21 @@ from aiohttp import web
 
 from node.api.http.requests.context import DENIAL, Context
 from node.api.http.requests.permit import COMMAND_AUTHORIZED, PRINCIPAL, require_permissions
-from node.backend.acl.commands import RunQuery, list_permissions, required_permissions, txn_permissions
+from node.backend.acl.commands import (
+    RunQuery,
+    always_permits,
+    list_permissions,
+    required_permissions,
+    txn_permissions,
+)
 from node.backend.acl.permissions import Permission, denial_message, first_missing, is_hidden
 from node.backend.acl.readable import visible_txn_outcome
 from node.backend.acl.tokens import Principal
 from node.backend.state_reads.views import canonical
 from node.errors import Refused
-from raftstate.acl import WRITE
 from raftstate.state import commands as c
+
+SESSIONS_MAX = 4096
 
 
 async def authorize_command(ctx: Context, request: web.Request, command: Any) -> None:
@@ -28,11 +35,25 @@ async def authorize_command(ctx: Context, request: web.Request, command: Any) ->
         raise Refused("Permission denied: an open endpoint tried to write; please report this bug", http_status=403)
     if principal.authorizer.allows_everything or request.get(COMMAND_AUTHORIZED):
         return
-    if isinstance(command, c.SessionRenew) and principal.authorizer.allows_all("session", WRITE):
-        return  # whichever node it belongs to, which would take a read on the leader to find out
+    if always_permits(principal.authorizer, command):
+        return
     if ctx.is_remote:
         return  # that datacenter checks the command against rows that this agent may not read
-    require_permissions(request, *await required_permissions(command, _cached_queries(ctx)))
+    if isinstance(command, c.SessionRenew):
+        permissions = ctx.session_permissions.get(command.id) or await _renewal_permissions(ctx, command)
+    else:
+        permissions = await required_permissions(command, _cached_queries(ctx))
+    require_permissions(request, *permissions)
+
+
+async def _renewal_permissions(ctx: Context, command: c.SessionRenew) -> tuple[Permission, ...]:
+    """Ask the leader for a session's node, which never changes."""
+    permissions = await required_permissions(command, _cached_queries(ctx))
+    if permissions:
+        if len(ctx.session_permissions) >= SESSIONS_MAX:
+            ctx.session_permissions.clear()
+        ctx.session_permissions[command.id] = permissions
+    return permissions
 
 
 async def denied_operations(ctx: Context, request: web.Request, ops: tuple[c.TxnOp, ...]) -> list[dict[str, Any]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import zlib
-from contextlib import nullcontext
+from functools import partial
 from typing import Any, TypeVar
 
 from aiohttp import web
@@ -17,15 +17,18 @@ from node.api.http.writes.certificate_keys import with_sealed_keys
 from node.api.http.writes.entry_limits import require_within_limits
 from node.api.http.writes.protocols import validate_protocols
 from node.api.http.writes.write_permissions import authorize_command
+from node.backend.fairness.large_writes import SMALL_BYTES_MAX
 from node.backend.fairness.scheduler import scheduler
 from node.config.input.consul_json import BadJson, loads
 from raftstate.model.values.input_warnings import warn
+from raftstate.state.commands import Batch, DeleteConfigEntry, SetConfigEntry, UpsertIntention
 from raftstate.state.request_ids import digest_of_request
 
 T = TypeVar("T")
 REQUEST_ID_HEADER = "X-Lictor-Request-Id"
 _UNWRITTEN_BYTES = web.RequestKey("lictor.unwritten_bytes", int)
 """The size of the decompressed body. The first write of a request is charged for it."""
+_CONFIGURATION = (SetConfigEntry, DeleteConfigEntry, UpsertIntention, Batch)
 _REQUEST_ID = re.compile(r"[A-Za-z0-9._:-]{8,128}")
 
 _CHARSET_PARAMETER = re.compile(r';\s*charset\s*=\s*"?([^\s";]+)', re.IGNORECASE)
@@ -60,14 +63,17 @@ async def write(ctx: Context, request: web.Request, command: Any, *, step: str =
     """
     if ctx.access is not None:
         await authorize_command(ctx, request, command)
-    await require_within_limits(ctx, command)
-    await validate_protocols(ctx, command)
-    command = await with_sealed_keys(ctx.backend, command)
+    if type(command) in _CONFIGURATION:
+        await require_within_limits(ctx, command)
+        await validate_protocols(ctx, command)
+        command = await with_sealed_keys(ctx.backend, command)
     id = request_id(request)
-    work = scheduler().current
+    apply = partial(ctx.unfiltered.apply, command, request_id=f"{id}/{step}" if id and step else id)
     size = request.pop(_UNWRITTEN_BYTES, 0)
-    async with nullcontext() if work is None else request.app[CONTEXT].large_writes.turn(work.party, size):
-        return (await ctx.unfiltered.apply(command, request_id=f"{id}/{step}" if id and step else id)).unwrap()
+    if size > SMALL_BYTES_MAX and (work := scheduler().current) is not None:
+        async with ctx.home.large_writes.turn(work.party, size):
+            return (await apply()).unwrap()
+    return (await apply()).unwrap()
 
 
 async def read_body(request: web.Request, limit: int) -> bytes:
@@ -76,17 +82,15 @@ async def read_body(request: web.Request, limit: int) -> bytes:
     Raises HttpError: 413 above ``limit`` bytes, 408 on a timeout, and 400 or 415 for an invalid or unsupported
     ``Content-Encoding``.
     """
-    body = await _read_body(request, limit)
+    if (request.content_length or 0) > limit:
+        raise _too_large(limit)
+    content: Any = request.content
+    body = content.read_all() if isinstance(content, Body) else await _receive_body(request, limit)
     request[_UNWRITTEN_BYTES] = len(body)
     return body
 
 
-async def _read_body(request: web.Request, limit: int) -> bytes:
-    if request.content_length is not None and request.content_length > limit:
-        raise _too_large(limit)
-    content: Any = request.content
-    if isinstance(content, Body):
-        return content.read_all()
+async def _receive_body(request: web.Request, limit: int) -> bytes:
     data = bytearray()
     try:
         async with asyncio.timeout(request.app[CONTEXT].options.body_timeout_s):

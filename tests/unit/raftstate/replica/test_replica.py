@@ -397,3 +397,16 @@ async def test_a_backup_replaces_the_state_on_every_server(tmp_path: Path) -> No
             await cluster.start(name)
         leader = await cluster.leader()
         assert registers(leader) == {**kept, "k": "after"}
+
+
+async def test_a_write_that_times_out_or_whose_server_fails_has_an_unknown_outcome(tmp_path: Path) -> None:
+    async with ReplicaCluster(tmp_path, 2) as cluster:
+        leader = await cluster.leader()
+        leader._running_core().timeout_multiplier = lambda: 1000.0
+        cluster.wire.isolate(leader.id)
+        patient = asyncio.create_task(leader.apply(command("r1", "k", "v"), timeout_s=60))
+        with pytest.raises(UnknownOutcome, match="no quorum confirmed"):
+            await leader.apply(command("r2", "k", "v"), timeout_s=0.01)
+        leader._driver.fail(OSError("the disk is gone"))
+        with pytest.raises(UnknownOutcome, match="stopped while"):
+            await patient

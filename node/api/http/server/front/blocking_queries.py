@@ -16,7 +16,7 @@ import logging
 from node.api.http.requests.body import Body, Parked
 from node.api.http.requests.options import wait_of
 from node.api.http.server.front.client import Client
-from node.api.http.server.front.heads import Head
+from node.api.http.server.front.heads import Head, parse_query
 from node.api.http.server.front.repeated_reads import StaleRead
 from node.api.http.server.request_metrics import count, status_of
 from node.backend.interface import WAIT_S_MAX
@@ -69,7 +69,7 @@ class ParkedQueries:
             return False  # the handler will get the same error and send the response
         if result is None or result.ends_wait(parked.min_index):
             return False
-        self._park(reader, head, parked, wait_of(head.message.url.query))
+        self._park(reader, head, parked, wait_of(parse_query(head.target.partition("?")[2])))
         return True
 
     def _park(self, reader: Client, head: Head, parked: Parked, wait_s: float) -> None:

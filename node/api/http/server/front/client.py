@@ -12,13 +12,13 @@ from node.api.http.server.front.heads import Head
 class Client(Protocol):
     """One open connection; `node.api.http.server.front.connection.Connection` is the implementation."""
 
-    @property
-    def peer(self) -> str:
-        """The client's IP address, or ``local`` on a Unix socket."""
+    peer: str
+    """The client's IP address, or ``local`` on a Unix socket."""
+    is_secure: bool
 
     @property
-    def closing(self) -> bool:
-        """Whether the listener is shutting down, so that the next response must close the connection."""
+    def transport(self) -> asyncio.Transport | None:
+        """None once the connection is lost."""
 
     @property
     def task(self) -> asyncio.Task[None] | None:

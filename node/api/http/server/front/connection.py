@@ -21,6 +21,7 @@ from node.api.http.server.front import repeated_reads as repeats
 from node.api.http.server.front.heads import HEAD_BYTES_MAX, Head, is_blocking_query
 from node.api.http.server.front.listener import HttpListener
 from node.api.http.server.front.repeated_headers import RequestStream
+from node.api.http.server.front.request import PlainRequest
 from node.api.http.server.front.responses import StreamHead, closing_response, encode, failure
 from node.api.http.server.request_metrics import path_of, status_of
 from raftstate.loop_load import LOOP
@@ -40,7 +41,7 @@ _EAGER: dict[str, Any] = {"eager_start": True} if sys.version_info >= (3, 12) el
 
 
 class Connection(asyncio.Protocol):
-    """The protocol of an accepted connection. It also gives aiohttp's request objects their peer and transport."""
+    """The protocol of an accepted connection."""
 
     __slots__ = (
         "_admitted",
@@ -50,7 +51,6 @@ class Connection(asyncio.Protocol):
         "_head",
         "_is_deferred",
         "_listener",
-        "_peer",
         "_read_paused",
         "_received",
         "_requests",
@@ -61,12 +61,15 @@ class Connection(asyncio.Protocol):
         "_transport",
         "_writable",
         "_write_paused",
+        "is_secure",
+        "peer",
     )  # fmt: skip
 
     def __init__(self, listener: HttpListener) -> None:
         self._listener = listener
         self._transport: asyncio.Transport | None = None
-        self._peer = ""
+        self.peer = ""
+        self.is_secure = False
         self._received: bytes | bytearray = b""
         """Received bytes that are not yet part of a request in progress."""
         self._searched = 0
@@ -95,33 +98,20 @@ class Connection(asyncio.Protocol):
         self._write_paused = False
         listener.head_deadlines.start(self)  # already during a TLS handshake, so that a drain waits for it
 
-    # Attributes that aiohttp's requests need from their protocol
-
     @property
     def transport(self) -> asyncio.Transport | None:
         return self._transport
-
-    @property
-    def ssl_context(self) -> Any:
-        return None if self._transport is None else self._transport.get_extra_info("sslcontext")
-
-    @property
-    def peername(self) -> Any:
-        return None if self._transport is None else self._transport.get_extra_info("peername")
-
-    @property
-    def sockname(self) -> Any:
-        return None if self._transport is None else self._transport.get_extra_info("sockname")
 
     # asyncio's callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         peer = transport.get_extra_info("peername")
-        self._peer = peer[0] if isinstance(peer, tuple) and peer else "local"
+        self.peer = peer[0] if isinstance(peer, tuple) and peer else "local"
+        self.is_secure = transport.get_extra_info("sslcontext") is not None
         local = transport.get_extra_info("sockname")
         rejection = self._listener.add_connection(
-            self, self._peer, local[0] if isinstance(local, tuple) and local else ""
+            self, self.peer, local[0] if isinstance(local, tuple) and local else ""
         )
         if rejection is None:
             self._admitted = True
@@ -159,7 +149,7 @@ class Connection(asyncio.Protocol):
             self._serve()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._listener.remove_connection(self, self._peer if self._admitted else None)
+        self._listener.remove_connection(self, self.peer if self._admitted else None)
         self._listener.parking.remove(self)
         self._transport = None
         self._received = b""
@@ -192,7 +182,7 @@ class Connection(asyncio.Protocol):
         try:
             while self._received and not (self._busy or self._write_paused or self._discarding):
                 intake = self._listener.read_intake if self._received[:3] == b"GET" else self._listener.write_intake
-                self._is_deferred = not intake.admits(self._serve, self._peer, self._received)
+                self._is_deferred = not intake.admits(self._serve, self.peer, self._received)
                 if self._is_deferred:
                     return
                 if self._aiohttp is not None or not self._start_request():
@@ -243,8 +233,6 @@ class Connection(asyncio.Protocol):
         self._busy = True
         if head.parked is not None and listener.parking.park_if_unchanged(self, head, listener.stale_read):
             return False
-        if listener.writes is not None and listener.writes.submit(head, body, self):
-            return False
         self._run_handler(head, Body(body))
         return not self._busy
 
@@ -289,7 +277,7 @@ class Connection(asyncio.Protocol):
         """
         listener = self._listener
         try:
-            response = await listener.handle(head, listener.request(head, body, self))
+            response = await listener.handle(head, PlainRequest(listener.app, head, body, self))
             encoded = encode(response, closing=listener.closing)
             if listener.caches_reads and body.recorded_query is not None:  # once the response has been sent
                 listener.loop.call_soon(repeats.store, head, body, cast(Any, response), not listener.acls_disabled)
@@ -313,7 +301,8 @@ class Connection(asyncio.Protocol):
             return
         self._busy = False
         self._send(response, close_after=close_after)
-        self._serve()
+        if self._received or self._read_paused:
+            self._serve()
 
     async def _stream(self, head: StreamHead, *, close_after: bool) -> None:
         """Send a long list as fast as the client reads it."""
@@ -345,7 +334,7 @@ class Connection(asyncio.Protocol):
         if logs_every_request():
             path = head.target.partition("?")[0]
             status = int(status_of(response))
-            self._listener.request_log.record(Exchange(head.method, path, path_of(head.match), self._peer, status))
+            self._listener.request_log.record(Exchange(head.method, path, path_of(head.match), self.peer, status))
 
     def rerun_handler(self, head: Head) -> None:
         """Run the handler of a parked request that has timed out."""
@@ -384,16 +373,6 @@ class Connection(asyncio.Protocol):
             self._aiohttp.data_received(passed)
 
     # Closing by the listener
-
-    @property
-    def peer(self) -> str:
-        """The client's IP address, or ``local`` on a Unix socket."""
-        return self._peer
-
-    @property
-    def closing(self) -> bool:
-        """Whether the listener is shutting down, so that the next response must close the connection."""
-        return self._listener.closing
 
     @property
     def task(self) -> asyncio.Task[None] | None:
@@ -444,7 +423,7 @@ class Connection(asyncio.Protocol):
         self._discarding = True
         if transport is None or transport.is_closing():
             return
-        self._listener.request_log.record_rejected_connection(self._peer, status, text)
+        self._listener.request_log.record_rejected_connection(self.peer, status, text)
         transport.write(closing_response(status, reason, text))
         if not self._listener.linger(self):
             transport.close()

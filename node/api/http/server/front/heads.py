@@ -12,12 +12,8 @@ from typing import Any
 from urllib.parse import unquote
 
 import httptools
-from aiohttp import HttpVersion11
-from aiohttp.http import RawRequestMessage
-from multidict import CIMultiDict, CIMultiDictProxy
+from multidict import CIMultiDict, CIMultiDictProxy, MultiDict, MultiDictProxy
 from yarl import URL
-
-from node.backend.acl.tokens import Principal
 
 HEAD_BYTES_MAX = 8000
 """Largest plain head; below aiohttp's limit for a single line."""
@@ -40,28 +36,17 @@ _NOT_PLAIN = frozenset(
 class ParsedHeaders:
     """The parsed header lines of a head; requests with the same bytes share one object."""
 
-    __slots__ = ("body_size", "headers", "looked_up_at", "may_write", "principal", "raw", "token", "token_hash")
+    __slots__ = ("body_size", "headers")
 
-    def __init__(self, headers: CIMultiDictProxy[str], raw: tuple[tuple[bytes, bytes], ...], body_size: int) -> None:
+    def __init__(self, headers: CIMultiDictProxy[str], body_size: int) -> None:
         self.headers = headers
-        self.raw = raw
         self.body_size = body_size
-        self.may_write: bool | None = None
-        """Whether a write with these headers may take the fast path of `writes.py`; None until checked."""
-        self.token = ""
-        """The secret in these headers; it is set together with ``token_hash``."""
-        self.token_hash: str | None = None
-        """The hash of the token in these headers; empty if there is none, and None until a write needs it."""
-        self.principal: Principal | None = None
-        """The token's principal, if it was known at ``looked_up_at`` (event loop time)."""
-        self.looked_up_at = -1.0
 
 
 class Head:
     """The head of a plain request; requests with the same bytes share one object."""
 
     __slots__ = (
-        "_message",
         "body_size",
         "cached_response",
         "fields",
@@ -81,26 +66,12 @@ class Head:
         self.size = len(raw)
         """Bytes of the head, including the empty line."""
         self.body_size = fields.body_size
-        self._message: RawRequestMessage | None = None
         self.match: Any = None
         """The route, set by `routing.py`."""
         self.cached_response: Any = None
         """The cached response for this head; see `repeated_reads.py`."""
         self.parked: Any = None
         """The query that a request with this head last waited for; see `blocking_queries.py`."""
-
-    @property
-    def message(self) -> RawRequestMessage:
-        """The head in aiohttp's form."""
-        if self._message is None:
-            path, _, query = self.target.partition("?")
-            url = URL.build(path=path, query_string=query, encoded=True)
-            headers = self.fields.headers
-            raw = self.fields.raw
-            self._message = RawRequestMessage(
-                self.method, self.target, HttpVersion11, headers, raw, False, None, False, False, url
-            )
-        return self._message
 
 
 class _Collector:
@@ -154,7 +125,7 @@ def parse_head(data: bytes) -> Head | None:
     body_size = _body_size(headers.get("Content-Length"))
     if body_size is None or (body_size and method == b"GET"):
         return None
-    fields = ParsedHeaders(CIMultiDictProxy(headers), tuple(collector.fields), body_size)
+    fields = ParsedHeaders(CIMultiDictProxy(headers), body_size)
     return Head(method.decode("ascii"), collector.url.decode("ascii"), fields, data)
 
 
@@ -165,6 +136,13 @@ def _body_size(length: str | None) -> int | None:
     if not length.isdigit() or len(length) > 8 or int(length) > BODY_BYTES_MAX:
         return None
     return int(length)
+
+
+def parse_query(query: str) -> MultiDictProxy[str]:
+    """Return the parameters of a query string."""
+    if "%" in query or "+" in query:
+        return URL.build(query_string=query, encoded=True).query
+    return MultiDictProxy(MultiDict([pair.partition("=")[::2] for pair in query.split("&") if pair]))
 
 
 def is_blocking_query(target: str) -> bool:

@@ -5,20 +5,18 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 from collections.abc import Mapping
-from typing import Any, cast
+from typing import Any
 
 from aiohttp import web
 
-from node.api.http.requests.body import Body
 from node.api.http.requests.context import CONTEXT
 from node.api.http.server.front.blocking_queries import ParkedQueries
 from node.api.http.server.front.client import Client
 from node.api.http.server.front.guards import Admission, Deadlines, FrontOptions
-from node.api.http.server.front.heads import Head, HeadCache, is_blocking_query
+from node.api.http.server.front.heads import HeadCache, is_blocking_query
 from node.api.http.server.front.intake import Intake
 from node.api.http.server.front.repeated_reads import StaleRead
 from node.api.http.server.front.routing import Router
-from node.api.http.server.front.writes import FastWrites
 from node.backend.interface import QueryResult
 from node.host.draining import drain
 
@@ -32,7 +30,7 @@ def _no_stale_read(name: str, params: Mapping[str, Any]) -> QueryResult | None:
 
 
 class HttpListener:
-    """Limits, caches, parked queries and pending writes of one listener."""
+    """Limits, caches and parked queries of one listener."""
 
     def __init__(
         self,
@@ -41,13 +39,13 @@ class HttpListener:
         options: FrontOptions,
         streams: tuple[str, ...],
         stale_read: StaleRead | None,
-        writes: FastWrites | None,
         *,
         acls_disabled: bool,
     ) -> None:
         self.acls_disabled = acls_disabled
         """Whether ACLs are disabled, so that a response depends only on the request head."""
         self.loop = asyncio.get_running_loop()
+        self.app = app
         self.handle = Router(app).handle
         self.create_aiohttp_protocol = server
         self._aiohttp_handler = server.request_handler
@@ -55,14 +53,12 @@ class HttpListener:
         self._streams = streams
         self._aiohttp_requests = 0
         """How many requests that will end soon aiohttp is handling."""
-        self._create_request = cast(Any, server.request_factory)
         self.caches_reads = stale_read is not None
         self.stale_read: StaleRead = stale_read or _no_stale_read
         self.parking = ParkedQueries()
         self.read_intake = Intake()
         self.write_intake = Intake()
         """Separate, so that a session renewal does not wait behind a burst of reads."""
-        self.writes = writes
         self.request_log = app[CONTEXT].request_log
         self.heads = HeadCache(streams)
         self.closing = False
@@ -78,10 +74,6 @@ class HttpListener:
         self._deadlines = (
             self.head_deadlines, self.body_deadlines, self.idle_deadlines, self.write_deadlines, self._lingering,
         )  # fmt: skip
-
-    def request(self, head: Head, body: Body, connection: Client) -> web.Request:
-        """Return the request in the form that handlers take."""
-        return cast(web.Request, self._create_request(head.message, body, connection, None, None))
 
     async def _handle_for_aiohttp(self, request: web.BaseRequest) -> web.StreamResponse:
         ends_soon = not (request.path.startswith(self._streams) or is_blocking_query(request.raw_path))
@@ -135,13 +127,10 @@ class HttpListener:
         fast_path = [item for item in self.connections if not item.served_by_aiohttp()]
         tasks = [item.task for item in fast_path if item.task is not None]
         for connection in fast_path:
-            if connection.task is None and not (self.writes and self.writes.pending(connection)):
+            if connection.task is None:
                 connection.close()
-        deadline = self.loop.time() + timeout_s
         if tasks:
             await asyncio.wait(tasks, timeout=timeout_s)
-        if self.writes:
-            await self.writes.drain(deadline - self.loop.time())
         for connection in fast_path:
             connection.cancel()
         if tasks:

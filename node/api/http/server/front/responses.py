@@ -16,13 +16,11 @@ _BODILESS = frozenset({204, 304})
 
 def head_bytes(status: int, reason: str, headers: Mapping[str, str]) -> bytes:
     """Return the status line and headers. Raises ValueError if a name or value contains a line break."""
-    text = f"HTTP/1.1 {status} {reason}\r\n"
-    for name, value in headers.items():
-        text += name + ": " + value + "\r\n"
-    line_count = len(headers) + 1
+    text = "\r\n".join([f"HTTP/1.1 {status} {reason}", *map(": ".join, headers.items()), "\r\n"])
+    line_count = len(headers) + 2
     if text.count("\n") != line_count or text.count("\r") != line_count or "\x00" in text:
         raise ValueError("a header name or value contains a line break")
-    return (text + "\r\n").encode()
+    return text.encode()
 
 
 class StreamHead(bytes):
@@ -36,10 +34,11 @@ def encode(response: web.StreamResponse, *, closing: bool) -> tuple[bytes, bool]
     if not isinstance(response, (web.Response, StreamedList)) or response.prepared:
         raise TypeError(f"{type(response).__name__} is a streamed response; mark its route with streams=True")
     body = response.body if isinstance(response, web.Response) else None
-    if body is not None and not isinstance(body, bytes | bytearray):
+    if body is not None and not isinstance(body, (bytes, bytearray)):
         raise TypeError(f"cannot encode a response body of type {type(body).__name__}")
     headers = response.headers
-    if response.status in _BODILESS:
+    status = response.status
+    if status in _BODILESS:
         body = None
         headers.popall("Content-Length", None)
     elif type(response) is StreamedList:
@@ -54,17 +53,11 @@ def encode(response: web.StreamResponse, *, closing: bool) -> tuple[bytes, bool]
     if closing:
         headers.setdefault("Connection", "close")
     closes = headers.get("Connection", "").lower() == "close"
-    head = head_bytes(response.status, response.reason, headers)
+    head = head_bytes(status, response.reason, headers)
     if type(response) is StreamedList:
         head = StreamHead(head)
         head.body = response
     return head + body if body else head, closes
-
-
-def json_ok(body: bytes) -> bytes:
-    """Return a 200 JSON response, identical to what `encode` returns for a keep-alive connection."""
-    lines = f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\nDate: {rfc822_formatted_time()}\r\n"
-    return f"HTTP/1.1 200 OK\r\n{lines}Server: {SERVER_SOFTWARE}\r\n\r\n".encode() + body
 
 
 def closing_response(status: int, reason: str, text: str) -> bytes:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from functools import partial
 from typing import Any, cast
 
@@ -13,9 +12,7 @@ from node.api.http.server.front.connection import LONG_HEAD_BYTES_MAX, Connectio
 from node.api.http.server.front.guards import FrontOptions
 from node.api.http.server.front.listener import HttpListener
 from node.api.http.server.front.long_heads import handle_if_bounded
-from node.api.http.server.front.writes import CommandBuilder, FastWrites
 from node.api.http.server.middleware import guard
-from node.backend.interface import Submitting
 
 AIOHTTP_IDLE_S = 120.0
 """aiohttp closes its own connections this long after the last response, unless a complete head has arrived."""
@@ -29,7 +26,6 @@ class FrontRunner(web.AppRunner):
         app: web.Application,
         options: FrontOptions,
         streams: tuple[str, ...],
-        builders: Mapping[tuple[str, str], CommandBuilder],
     ) -> None:
         # A handler is cancelled when its client hangs up: a blocking query ends, and the end of a sidecar's stream
         # is seen at once.
@@ -45,7 +41,6 @@ class FrontRunner(web.AppRunner):
         )
         self._options = options
         self._streams = streams
-        self._builders = builders
         self._listener: HttpListener | None = None
         self._factory: Any = None
 
@@ -63,15 +58,12 @@ class FrontRunner(web.AppRunner):
     async def setup(self) -> None:
         """Create the listener."""
         await super().setup()
-        # The fast paths for writes and repeated reads bypass the middleware, so they are enabled only if all
-        # middleware is known. With ACLs, a cached response is used only after its token has been checked again.
+        # Cached responses bypass the middleware, so they are enabled only if all middleware is known.
         ctx = self.app[CONTEXT]
         backend = ctx.unfiltered
-        expected = [guard] if ctx.access is None else [guard, ctx.enforcer]
-        is_standard = list(self.app.middlewares) == expected
+        is_standard = list(self.app.middlewares) == [guard]
         acls_disabled = is_standard and ctx.access is None
         stale_read = backend.query_now if is_standard else None
-        writes = FastWrites(ctx, backend, self._builders) if is_standard and isinstance(backend, Submitting) else None
         server = cast(web.Server, super().server)
         server.request_handler = partial(handle_if_bounded, server.request_handler)
         self._listener = HttpListener(
@@ -80,7 +72,6 @@ class FrontRunner(web.AppRunner):
             self._options,
             self._streams,
             stale_read,
-            writes,
             acls_disabled=acls_disabled,
         )
         self._factory = partial(Connection, self._listener)

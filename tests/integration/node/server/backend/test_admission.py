@@ -65,7 +65,6 @@ class Leader:
     async def refusal(self, command: c.Command) -> str:
         """Write as an agent of any release does; return why that is rejected."""
         request = ApplyRequest(f"request-{id(command)}-{self.log.index}", msgspec.Raw(to_msgpack(command)))
-        assert not self.writes.submit_raw(request, 5.0, print), "the shortcut has no admission"
         refusal = decode(await self.writes.apply_raw(request, 5.0), ApplyReply).refusal
         return refusal[1] if refusal is not None else ""
 
@@ -108,7 +107,6 @@ async def test_an_oversized_entry_does_not_reach_the_log() -> None:
     assert "too large" in await leader.refusal(batch_of([HTTP, TOO_MANY_HOSTS]))
     assert "too large" in await leader.refusal(c.UpsertIntention(intention, resolve=False))
     assert "too large" in await leader.refusal(batch_of(nested_splitters(40)))
-    assert not leader.writes.submit(set_entry(TOO_MANY_HOSTS), print)
     refusal = (await leader.writes.apply(set_entry(TOO_MANY_HOSTS))).refusal
     assert refusal is not None
     assert leader.log.index == 0

@@ -65,7 +65,7 @@ class Link:
         await asyncio.sleep(1)
 
     async def read(self, mode: ReadMode = "stale", key: str = "a") -> Any:
-        return (await self.backend.query("kv.get", {"key": key}, mode=mode)).raw
+        return (await self.backend.query("kv.keys", {"prefix": key}, mode=mode)).raw
 
     async def fill_cache(self) -> None:
         for _ in range(2):
@@ -91,7 +91,7 @@ async def test_the_cache_is_never_older_than_another_read() -> None:
     await link.fill_cache()
     link.write("new")
     await link.read("default", key="b")
-    assert link.backend.query_now("kv.get", {"key": "a"}) is None
+    assert link.backend.query_now("kv.keys", {"prefix": "a"}) is None
     assert await link.read() == "new"
     assert link.reads[-1].seen_index == link.index
 
@@ -116,10 +116,10 @@ async def test_the_cache_bridges_an_outage_and_then_catches_up() -> None:
     link.server, link.known_leader = "", False
     await link.notify()
     link.write("new")
-    result = await link.backend.query("kv.get", {"key": "a"}, mode="stale")
+    result = await link.backend.query("kv.keys", {"prefix": "a"}, mode="stale")
     assert (result.raw, result.known_leader, result.last_contact_ms) == ("old", False, 9000)
     link.server, link.known_leader = "server-2", True
     await asyncio.sleep(1)
     await link.notify()
-    result = await link.backend.query("kv.get", {"key": "a"}, mode="stale")
+    result = await link.backend.query("kv.keys", {"prefix": "a"}, mode="stale")
     assert (result.raw, result.known_leader, result.last_contact_ms) == ("new", True, 0)

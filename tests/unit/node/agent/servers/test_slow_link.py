@@ -46,13 +46,13 @@ async def connected(directory: Path, methods: Methods, *, old_server: bool = Fal
 
 @pytest.mark.parametrize(("request_body", "response"), [(b"", LARGE), (LARGE, b"")], ids=["read", "write"])
 async def test_a_small_call_overtakes_a_large_one(tmp_path: Path, request_body: bytes, response: bytes) -> None:
-    methods, finished = Methods(), []
+    methods = Methods()
     methods.add_immediate("large", lambda _: response)
     methods.add_immediate("small", lambda _: b"small")
     async with connected(tmp_path, methods) as (_, _, connection):
-        connection.start_call("large", request_body, PATIENCE_S, finished.append)
-        connection.start_call("small", b"", PATIENCE_S, finished.append)
-        await eventually(lambda: len(finished) == 2)
+        large = asyncio.create_task(connection.call("large", request_body, PATIENCE_S))
+        small = asyncio.create_task(connection.call("small", b"", PATIENCE_S))
+        finished = [await call for call in asyncio.as_completed([large, small])]
     assert [len(body) for body in finished] == [len(b"small"), len(response)]
 
 

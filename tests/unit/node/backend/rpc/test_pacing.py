@@ -9,15 +9,22 @@ from contextlib import aclosing
 
 import pytest
 
-from node.backend.rpc import call_timer
 from node.backend.rpc.client import ClientConnection
 from node.backend.rpc.frames import Credit, End, Item, Part, Response, encode_frame
 from node.backend.rpc.methods import Call, Methods
-from node.backend.rpc.pacing import PART_BYTES, WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, PartSender, is_exempt
+from node.backend.rpc.pacing import (
+    PART_BYTES,
+    TRANSFER_S_MAX,
+    WINDOW_BYTES_MAX,
+    WINDOW_BYTES_MIN,
+    PartSender,
+    is_exempt,
+)
 from node.backend.rpc.server import ServerConnection
 from node.errors import TimedOut, Unreachable
 from node.security.tls.contexts import Peer
 from node.tasks import Tasks
+from raftstate.timeouts import TICK_S
 from tests.support.promises import PATIENCE_S
 
 LARGE = bytes(range(256)) * 16384
@@ -164,16 +171,14 @@ async def test_the_timeout_does_not_include_queueing_or_transfer(link: Link) -> 
 
     calls = [link.call("zeros", b"20000", 1234) for _ in range(40)]
     calls += [asyncio.ensure_future(first_item()), link.call("echo", LARGE, 1234)]
-    calls.append(without_task := asyncio.get_running_loop().create_future())
-    link.client.start_call("echo", LARGE, 1234, without_task.set_result)
     now = asyncio.get_running_loop().time()
     while link.down.delivered < WINDOW_BYTES_MIN + 2 * PART_BYTES:
         await link.step()
-    waiting = [timer._handle.when() - now for timer in link.client._timers.values()]
+    waiting = [tick * TICK_S - now for tick in link.client._timeouts._ticks.values()]
     assert len(waiting) > 20
-    assert min(waiting) > 1234 + call_timer.TRANSFER_S_MAX - 1
+    assert min(waiting) > 1234 + TRANSFER_S_MAX - 1
     await link.finish(asyncio.gather(*calls))
-    assert not link.client._timers
+    assert not link.client._timeouts
 
 
 async def test_a_broken_connection_is_reported_without_an_error_number(link: Link) -> None:
@@ -189,7 +194,7 @@ async def test_a_transfer_and_the_wait_after_it_are_limited(link: Link, monkeypa
         await link.finish(link.call("hang", LARGE, timeout_s=0.05))
     with pytest.raises(TimedOut):
         await link.finish(anext(link.client.stream("hang", b"", timeout_s=0.05)))
-    monkeypatch.setattr(call_timer, "TRANSFER_S_MAX", 0.0)
+    monkeypatch.setattr("node.backend.rpc.client.TRANSFER_S_MAX", 0.0)
     with pytest.raises(TimedOut):
         await link.finish(link.call("large", timeout_s=0.05), pause_s=0.005)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any, cast
 
-from node.backend.interface import Applied
+from node.backend.protocol.wire import ApplyReply, encode
 from node.backend.state_reads.store_reads import StoreReads
 from node.server.backend.backend import ServerBackend
 from raftstate.replica.types import ReadStamp
@@ -18,8 +18,8 @@ from tests.support.server_parts import server_writes
 class FarAhead:
     """The way to a leader that has applied more than this server."""
 
-    async def run(self, *_: Any, **__: Any) -> Applied:
-        return Applied(9)
+    async def run(self, *_: Any, **__: Any) -> bytes:
+        return encode(ApplyReply(9))
 
 
 async def test_only_writes_that_may_change_permissions_delay_a_token_check() -> None:

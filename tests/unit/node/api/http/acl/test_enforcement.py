@@ -14,7 +14,7 @@ from dnslib import RCODE, DNSRecord
 from msgspec.structs import replace
 
 from node.api.dns.server import DnsServer
-from node.api.http.endpoints.table import routes_by_name
+from node.api.http.endpoints.table import all_routes
 from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret
 from node.errors import NoLeader
 from raftstate.model.rows.acl import ANONYMOUS_ID
@@ -46,8 +46,8 @@ async def test_identities_grant_what_a_service_and_a_node_need(tmp_path: Path) -
 async def test_an_endpoint_without_declared_permissions_is_denied(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    routes = {name: replace(route, access=None) for name, route in routes_by_name().items()}
-    monkeypatch.setattr("node.api.http.app.routes_by_name", lambda: routes)
+    routes = [replace(route, access=None) for route in all_routes()]
+    monkeypatch.setattr("node.api.http.app.all_routes", lambda: routes)
     async with guarded(tmp_path) as node:
         status, text, _ = await ask(node, "GET", "/v1/catalog/nodes", ROOT)
         assert (status, "declares no required permissions" in text) == (403, True)

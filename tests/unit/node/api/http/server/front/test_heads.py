@@ -11,6 +11,7 @@ from node.api.http.endpoints.table import all_routes
 from node.api.http.requests.body import Body
 from node.api.http.server.front.connection import Connection
 from node.api.http.server.front.heads import HEAD_BYTES_MAX, Head, HeadCache, parse_head
+from node.api.http.server.front.request import PlainRequest
 from node.api.http.server.front.routing import Router
 from tests.unit.node.api.http.server.front.support_front import both
 
@@ -30,7 +31,7 @@ def test_every_streaming_route_is_known_to_the_listener() -> None:
 async def test_the_routes_found_are_the_ones_that_aiohttp_finds(tmp_path: Path) -> None:
     async with both(tmp_path) as (node, _, _):
         app = node.runner.app
-        router = Router(app)
+        router, found = Router(app), set()
         paths = [route.path.replace("{id}", "x").partition("{")[0] for route in all_routes()]
         paths += [
             "/v1/kv/a/b",
@@ -45,15 +46,12 @@ async def test_the_routes_found_are_the_ones_that_aiohttp_finds(tmp_path: Path) 
             for method in ("GET", "PUT", "POST", "DELETE"):
                 head = parse_head(f"{method} {path} HTTP/1.1\r\nHost: a\r\n\r\n".encode())
                 assert head is not None
-                request = node.runner.listener.request(head, Body(b""), Connection(node.runner.listener))
+                request = PlainRequest(app, head, Body(b""), Connection(node.runner.listener))
                 theirs = await app.router.resolve(request)
-                for _ in range(2):
-                    ours = await router.match(request)
-                    assert (ours.route.handler, dict(ours)) == (theirs.route.handler, dict(theirs)) or (
-                        ours.http_exception is not None
-                        and theirs.http_exception is not None
-                        and ours.http_exception.status == theirs.http_exception.status
-                    ), (method, path)
+                if (ours := router.known_match(head)) is not None:
+                    assert (ours.route, dict(ours)) == (theirs.route, dict(theirs)), (method, path)
+                    found.add(path)
+        assert {"/v1/kv/a/b", "/v1/session/renew/x", "/v1/health/service/a/b"} <= found
 
 
 def test_the_cache_of_heads_is_bounded() -> None:
@@ -128,7 +126,7 @@ def test_cached_header_lines_do_not_depend_on_the_request_line() -> None:
     def told(head: Head | None) -> object:
         if head is None:
             return None
-        return head.method, head.target, head.body_size, head.size, head.raw, repr(head.message)
+        return head.method, head.target, head.body_size, head.size, head.raw, repr(head.fields.headers)
 
     taken = 0
     for warm in FIRST_LINES:
@@ -149,10 +147,10 @@ def test_a_plain_head_is_parsed() -> None:
     data = b"PUT /v1/kv/a?x=1 HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\nConnection: Keep-Alive\r\nX:  y \r\n\r\n"
     head = parse_head(data)
     assert head is not None
-    assert (head.size, head.body_size, head.message.method, head.message.path) == (
+    assert (head.size, head.body_size, head.method, head.target) == (
         len(data),
         5,
         "PUT",
         "/v1/kv/a?x=1",
     )
-    assert head.message.headers["x"] == "y"
+    assert head.fields.headers["x"] == "y"
