@@ -29,7 +29,7 @@ from benchmarks.support.http_load import run_load
 KEYS = 512
 SESSIONS = 64
 INSTANCES = 3
-WARM_UP_S = 0.2
+WARM_UP_S = 0.5
 VALUE = b"x" * 256
 RULES = """
 key_prefix "app/" { policy = "write" }
@@ -71,7 +71,7 @@ REQUESTS: dict[str, Callable[[int, str], Request]] = {
     "read": lambda n, _: Request("GET", f"kv/app/read/{n % KEYS}/value"),
     "consistent": lambda n, _: Request("GET", f"kv/app/read/{n % KEYS}/value?consistent"),
     "renew": lambda _, session: Request("PUT", f"session/renew/{session}"),
-    "stale": lambda n, _: Request("GET", f"kv/app/read/{n % KEYS}/value?stale"),
+    "stale": lambda n, _: Request("GET", f"kv/app/read/{n % SESSIONS}/value?stale"),
     "list": lambda n, _: Request("GET", f"kv/app/read/{n % KEYS}/?recurse"),
     "health": lambda n, _: Request("GET", f"health/service/web-{n % SESSIONS}?passing"),
     "register": lambda n, _: Request("PUT", "catalog/register", json.dumps(_registration("web", n)).encode()),

@@ -6,8 +6,8 @@ All simulated agents run in this process, each with its own certificate, connect
 registers itself and its instances with checks, and watches what a real agent watches (its catalog and health rows,
 and the CA roots) plus three services, one of which all agents watch. Reports registrations per second, memory and CPU
 per server, the time for a change to reach the last agent, and the time to recover after all connections break at
-once. For each phase it also reports the CPU seconds of each server and of the simulation, which share cores, and any
-agents marked dead. Every agent needs a file descriptor here and on one server: see `ulimit -n`.
+once and after the leader dies. It also reports the CPU seconds of each server and of the simulation, which share
+cores, and any agents marked dead. Every agent needs a file descriptor here and on one server: see `ulimit -n`.
 """
 
 from __future__ import annotations
@@ -188,6 +188,12 @@ async def change(agents: list[Agent], port: int, *, timeout_s: float = 120.0) ->
     return time.perf_counter() - began
 
 
+async def kill_leader(stage: Mesh, agents: list[Agent], timeout_s: float) -> float:
+    """Return the seconds from the leader's death until a change has reached all agents."""
+    await asyncio.to_thread(lambda: stage.supervisor.kill(stage.supervisor.leader()))
+    return round(await change(agents, 1001, timeout_s=timeout_s), 1)
+
+
 class Stopwatch:
     """What each phase took: time, CPU seconds of each server and of the simulation, and leaders lost."""
 
@@ -262,6 +268,9 @@ async def measure(stage: Mesh, options: argparse.Namespace) -> dict[str, Any]:
             await change(agents, 1000, timeout_s=options.heal_timeout)
         found["rss_mib_healed"] = rss_mib(servers)
         await asyncio.sleep(options.settle)
+        found["dead_after_heal"] = len(dead.ever)
+        found["leader_death_s"] = await kill_leader(stage, agents, options.heal_timeout)
+        await asyncio.sleep(3 * config.liveness.node_ttl_s)
         found["dead_ever"] = len(dead.ever)
     finally:
         await dead.stop()

@@ -41,10 +41,6 @@ class _ResourceRules:
         self.min_access = self.min_access_below("")
         self.max_access = max(self.inherited(""), *self.prefixes.values(), *self.exact.values(), DENY)
 
-    def access(self, name: str) -> int:
-        access = self.exact.get(name)
-        return self.inherited(name) if access is None else access
-
     def inherited(self, name: str) -> int:
         """Return the access that prefix rules grant for a name."""
         prefixes, size = self.prefixes, len(name)
@@ -78,7 +74,12 @@ class Authorizer:
     def allows(self, resource: str, name: str, access: int) -> bool:
         """Whether ``access`` to the named resource is granted. ``name`` is "" for a singleton resource."""
         names = self._names[resource]
-        return names.min_access >= access or names.access(name) >= access
+        if names.min_access >= access:
+            return True
+        if names.max_access < access:
+            return False
+        exact = names.exact.get(name)
+        return (names.inherited(name) if exact is None else exact) >= access
 
     def allows_below(self, resource: str, prefix: str, access: int) -> bool:
         """Whether ``access`` is granted for every possible name that begins with ``prefix``."""

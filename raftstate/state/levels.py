@@ -41,6 +41,8 @@ def keep_level(restored: Store, replaced: Store) -> None:
 
 def required_level(command: Any) -> RequiredLevel:
     """Return the level that a command needs; `NO_LEVEL` if every server can apply it."""
+    if not isinstance(command, (Batch, SetConfigEntry, Txn)):
+        return level_required_by_value(command)
     requirements = [level_required_by_value(command)]
     changes = [change.command for change in command.changes] if isinstance(command, Batch) else [command]
     requirements += [_entry_level(item) for item in changes if isinstance(item, SetConfigEntry)]

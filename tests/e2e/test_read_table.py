@@ -12,6 +12,7 @@ import aiohttp
 import pytest
 import pytest_asyncio
 
+from raftstate.state.result import SMALL_ROWS_MAX
 from tests.support.federation import Datacenter, Federation, Response
 from tests.support.peering import clusters, export, peer, wait_until
 from tests.support.promises import PATIENCE_S
@@ -127,6 +128,16 @@ async def test_a_cached_read_that_must_be_revalidated_is_current(fed, source):
     await read.set_port(2)
     response = await read.get(headers={"Cache-Control": "must-revalidate"})
     assert (ports_of(response), response.headers["X-Cache"]) == ([2], "MISS")
+
+
+@pytest.mark.parametrize("source", SOURCES)
+async def test_a_large_result_is_complete_in_every_mode(fed, source):
+    read = await prepare(fed, source, "")
+    services = ({"ID": f"i{number}", "Service": read.service, "Port": 1} for number in range(SMALL_ROWS_MAX))
+    operations = [{"Service": {"Verb": "set", "Node": read.service, "Service": service}} for service in services]
+    await read.owner.put("/v1/txn", operations)
+    for mode in CONSISTENCY:
+        await wait_until(read._replace(url=read.url + mode).ports, [1] * (SMALL_ROWS_MAX + 1))
 
 
 @pytest.mark.slow

@@ -18,7 +18,7 @@ from node.backend.acl.tokens import Principal, principal_of
 from node.backend.interface import QueryResult
 from node.backend.protocol.declarations import spec_of
 from node.backend.protocol.reports import TapRequest
-from node.backend.protocol.wire import OperatorRequest, QueryRequest, SubscribeRequest, encode
+from node.backend.protocol.wire import QUERY, OperatorRequest, QueryRequest, SubscribeRequest, encode
 from node.backend.rpc.methods import Call
 from node.errors import BadRequest, Refused
 from node.multicluster.federation.access import RemoteAccess
@@ -93,7 +93,7 @@ class Behind:
         self.result = QueryResult(1, True, 0, [] if is_list else None)
         return self.result
 
-    async def start_query(self, name: str, *options: Any) -> QueryResult:
+    async def start_query(self, name: str, *options: Any, forwarded: bool) -> QueryResult:
         return await self.query(name)
 
     def describe(self, result: QueryResult) -> str:
@@ -152,7 +152,7 @@ def query_attempts(name: str) -> dict[str, Attempt]:
         async def attempt(token: str) -> str:
             behind, request = Behind(), QueryRequest(name, params, token=secret(token))
             with patch.multiple("node.server.rpc.queries", as_reply=behind.as_reply, encode=str):
-                return await server(token, behind).query(call(peer, request))
+                return await server(token, behind).methods.unary[QUERY](call(peer, request))
 
         return attempt
 

@@ -104,6 +104,7 @@ class QueryCache:
         self._send_query = send_query
         self._queries: dict[str, tuple[CachedQuery, asyncio.Task[None]]] = {}
         self._first_reads: OrderedDict[str, float] = OrderedDict()
+        self._loop = asyncio.get_running_loop()
         self._tasks = Tasks("query cache")
 
     def __len__(self) -> int:
@@ -117,7 +118,7 @@ class QueryCache:
         If there is room, the query is added to the cache when `follow` is set or when it is read twice in a short
         time. `token` is the ACL token secret that the result depends on, if any.
         """
-        now = asyncio.get_running_loop().time()
+        now = self._loop.time()
         key = canonical(name, params) + token
         existing = self._queries.get(key)
         if existing is not None:
@@ -142,13 +143,12 @@ class QueryCache:
         existing = self._queries.get(canonical(name, params) + token)
         if existing is None:
             return None
-        existing[0].used_at = asyncio.get_running_loop().time()
+        existing[0].used_at = self._loop.time()
         return existing[0]
 
     async def _run(self, key: str, query: CachedQuery) -> None:
-        loop = asyncio.get_running_loop()
         try:
-            while query.waiters or loop.time() - query.used_at < IDLE_TIMEOUT_S:
+            while query.waiters or self._loop.time() - query.used_at < IDLE_TIMEOUT_S:
                 if query.is_outdated and not query.waiters:  # further changes are of no interest to anyone
                     query.wanted.clear()
                     await wait_for_event(query.wanted, IDLE_TIMEOUT_S)

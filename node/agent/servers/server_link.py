@@ -131,8 +131,10 @@ class ServerLink:
 
     def last_contact_ms(self) -> int:
         """Return how stale the server's data may be, in milliseconds: Consul's ``X-Consul-LastContact``."""
+        if self._connection is not None:
+            return self._reported_contact_ms
         since_ms = int((asyncio.get_running_loop().time() - self._last_response_at) * 1000)
-        return self._reported_contact_ms + (since_ms if self._connection is None else 0)
+        return self._reported_contact_ms + since_ms
 
     def start(self) -> None:
         """Start looking for a server."""

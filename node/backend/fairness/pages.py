@@ -144,6 +144,8 @@ def pages_of(rows: Sequence[Any]) -> list[Page]:
 async def select(rows: Sequence[Any], keep: Callable[[Any], bool]) -> list[Any]:
     """Return the rows that ``keep`` accepts. A page that loses no row is reused."""
     if not isinstance(rows, PagedRows):
+        if len(rows) <= BATCH_ROWS:
+            return list(filter(keep, rows))
         return [row async for batch in batches(rows) for row in batch if keep(row)]
     pages = []
     for page in rows.pages:

@@ -53,7 +53,8 @@ class Ledger:
 
     def of(self, party: Party) -> Usage:
         """Return the record to add a party's cost to. Do not keep it across a wait."""
-        self._rotate()
+        if time.monotonic() // PERIOD_S != self._period:
+            self._rotate()
         usage = self._usage.get(party)
         if usage is None:
             if len(self._usage) >= PARTIES_MAX:

@@ -12,9 +12,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable
-from dataclasses import replace
 
 import msgspec
+from msgspec.structs import replace
 
 from node.backend.fairness.pages import PagedRows
 from node.backend.interface import WAIT_S_MAX, QueryResult

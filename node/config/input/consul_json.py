@@ -133,8 +133,7 @@ def convert(value: Any, kind: type[T], *, may_need_strip: bool = True) -> T:
 
     ``may_need_strip``: whether a string may have leading or trailing whitespace, which is stripped from names.
     """
-    exact = None if may_need_strip else _exact_for(cast(Any, kind))
-    if exact is not None and exact(value):
+    if not may_need_strip and _exact_for(cast(Any, kind))(value):
         try:
             return msgspec.convert(value, kind)
         except (msgspec.ValidationError, ValueError, RecursionError):
@@ -322,17 +321,14 @@ def _field_problem(key: str, value: Any, fields: dict[str, tuple[str, Any, bool]
 _Exact = Callable[[Any], bool]
 
 
-class _NeedsConversion(Exception):
-    """This type needs conversion even if its keys are exact: it contains durations, or it is recursive."""
-
-
 @lru_cache(maxsize=256)
-def _exact_for(kind: Any) -> _Exact | None:
-    """Return a predicate for whether all of a value's keys are spelled as in ``kind``; None means always fold."""
-    try:
-        return _exact(kind, ()) or _always
-    except _NeedsConversion:
-        return None
+def _exact_for(kind: Any) -> _Exact:
+    """Return a predicate for whether a value needs no conversion: exact keys, and no durations or recursion."""
+    return _exact(kind, ()) or _always
+
+
+def _never(_: Any) -> bool:
+    return False
 
 
 def _always(_: Any) -> bool:
@@ -345,13 +341,13 @@ def _exact(hint: Any, within: tuple[Any, ...]) -> _Exact | None:
     arguments = get_args(hint)
     if origin is Annotated:
         if DURATION in hint.__metadata__:
-            raise _NeedsConversion
+            return _never
         return is_clean_host if hint.__metadata__[0] in (HOST, ADDRESS, TAGGED_ADDRESS) else None
     if origin in (types.UnionType, Union):
         return _exact(next((argument for argument in arguments if argument is not type(None)), Any), within)
     if _is_struct(hint):
         if hint in within:
-            raise _NeedsConversion
+            return _never
         return _exact_struct(hint, (*within, hint))
     if origin in (list, tuple, set, frozenset) and (item := _exact(arguments[0], within)) is not None:
         return partial(_exact_items, item)

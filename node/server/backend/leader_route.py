@@ -49,6 +49,7 @@ class LeaderRoute:
         self._unreachable = unreachable
         self._exclusion = ""
         self._changed = asyncio.Event()
+        self._loop = asyncio.get_running_loop()
         replica.on_leader(self._on_leader)
 
     def _on_leader(self, leader: str | None) -> None:
@@ -95,12 +96,12 @@ class LeaderRoute:
         `forwarded`: the request was already forwarded, so this server handles it or reports that it is not the
         leader. If any attempt of a `write` may have reached the log, a final failure becomes UnknownOutcome.
         """
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + timeout_s
+        loop = self._loop
+        started_at = loop.time()
+        deadline = started_at + timeout_s
         outcome_unknown = False
         busy_attempts = 0
         failures = 0
-        quorum_check_at = loop.time() + NO_QUORUM_WAIT_S
         while (remaining_s := deadline - loop.time()) > 0:
             self._changed.clear()
             try:
@@ -124,7 +125,7 @@ class LeaderRoute:
                 raise failure
             if forwarded:
                 raise failure
-            if loop.time() >= quorum_check_at and (outage := self.lost_quorum()):
+            if loop.time() >= started_at + NO_QUORUM_WAIT_S and (outage := self.lost_quorum()):
                 raise (
                     UnknownOutcome()
                     if outcome_unknown

@@ -63,7 +63,7 @@ class _Window(msgspec.Struct):
 
 
 def logs_every_request() -> bool:
-    """Whether requests that succeed are logged. Fast paths check this before they build an `Exchange`."""
+    """Whether requests that succeed are logged. Check this before building an `Exchange`."""
     return log.isEnabledFor(logging.DEBUG)
 
 

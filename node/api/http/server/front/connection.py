@@ -1,6 +1,6 @@
 """A client's HTTP connection.
 
-This fast path serves plain requests, one at a time: ordinary HTTP/1.1 requests, as
+It serves plain requests, one at a time: ordinary HTTP/1.1 requests, as
 :mod:`node.api.http.server.front.heads` defines them. Any other request hands the connection over to aiohttp's
 protocol permanently.
 """

@@ -47,8 +47,7 @@ def encode(response: web.StreamResponse, *, closing: bool) -> tuple[bytes, bool]
         headers["Content-Length"] = str(len(body) if body else 0)
     if body:
         headers.setdefault("Content-Type", "application/octet-stream")
-    if "Date" not in headers:
-        headers["Date"] = rfc822_formatted_time()
+    headers.setdefault("Date", rfc822_formatted_time())
     headers.setdefault("Server", SERVER_SOFTWARE)
     if closing:
         headers.setdefault("Connection", "close")
