@@ -44,7 +44,7 @@ async def ask(method: str, body: object, peer: Peer) -> None:
         async for _ in rpc.subscribe(call):
             pass
     else:
-        await getattr(rpc, method)(call)
+        await (rpc.methods.unary.get(method) or getattr(rpc, method))(call)
 
 
 def written(command: object) -> ApplyRequest:
