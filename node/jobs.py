@@ -39,6 +39,8 @@ class ServerJob(Job):
     SECURING = "securing", Scope.PROCESS
     EXPULSION = "expulsion", Scope.PROCESS
     OWN_EXPULSION = "own-expulsion", Scope.PROCESS
+    CA_ROTATION = "ca-rotation", Scope.PROCESS
+    CERTIFICATE_RECORDS = "certificate-records", Scope.PROCESS
     LEAF_TTL = "leaf-ttl", Scope.PROCESS
     EXTERNAL_CA = "external-ca", Scope.PROCESS
     ACME_ORDERS = "acme-orders", Scope.PROCESS

@@ -83,6 +83,29 @@ tests:
               summary: "s3 is 20000 log entries behind"
               action: "Check that server's log and its connection to the leader"
 
+  - name: the node CA is due in 30 days, and the mesh CA is overdue
+    interval: 5m
+    input_series:
+      - {series: 'lictor_ca_rotation_seconds{instance="a", ca="node"}', values: "2592000x4"}
+      - {series: 'lictor_ca_expires_seconds{instance="a", ca="node"}', values: "8640000x4"}
+      - {series: 'lictor_ca_rotation_seconds{instance="a", ca="mesh"}', values: "-1x4"}
+      - {series: 'lictor_ca_expires_seconds{instance="a", ca="mesh"}', values: "8640000x4"}
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: LictorCaRotationAhead
+        exp_alerts:
+          - exp_labels: {severity: info, ca: node}
+            exp_annotations:
+              summary: "The node CA is due for rotation in 30d 0h 0m 0s"
+              action: "Nothing yet: the current CA stays trusted until it expires. See docs/tasks/ca-rotation.md"
+      - eval_time: 15m
+        alertname: LictorCaNotRotated
+        exp_alerts:
+          - exp_labels: {severity: warning, ca: mesh}
+            exp_annotations:
+              summary: "The mesh CA expires in 100d 0h 0m 0s, and was not rotated"
+              action: "lictor status shows why"
+
   - name: a gateway's certificate ends in six days, another in thirty
     interval: 5m
     input_series:

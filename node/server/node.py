@@ -9,7 +9,7 @@ import asyncio
 import hashlib
 import logging
 from collections.abc import Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import Any
 
@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from node.backend.acl.tokens import AgentTokens, TokenResolver, create_token_resolver, initial_management_token
 from node.backend.overload.limits import ConfiguredLimits
 from node.backend.protocol.access_settings import AccessDefaults, access_defaults
+from node.backend.protocol.ca_rpcs import GetCaSchedules
 from node.backend.protocol.consensus_rpcs import BeginRepair, GetConsensus, GetUnreachable
 from node.backend.protocol.host_rpcs import AwaitHeartbeat, Expel
 from node.backend.protocol.operator_rpcs import (
@@ -82,8 +83,10 @@ from node.server.backend.writes import ServerWrites
 from node.server.duties import periodic
 from node.server.duties.leader_duties import LeaderDuties
 from node.server.hosts.agent_reports import REPORT_INTERVAL_S, AgentReports, TokenRequirement
+from node.server.hosts.expired_certificates import ExpiredCertificates
 from node.server.hosts.expulsion import Expulsion
 from node.server.hosts.host_admission import HostAdmission
+from node.server.keys.automatic_rotation import AutomaticRotation
 from node.server.keys.cluster_keys import ClusterKeys
 from node.server.keys.key_repair import KeyRepair
 from node.server.keys.leaf_ttl import apply_leaf_ttl
@@ -499,6 +502,9 @@ class ServerNode:
             lambda: self.listener.connections,
         )
         handlers.add(ReplaceLeakedNodeCa, self._replace_leaked_node_ca)
+        rotation = AutomaticRotation(lambda: self.nodes.store, authority, self.certificates, self.clocks)
+        handlers.add(GetCaSchedules, rotation.schedules)
+        self._expired = ExpiredCertificates(self.backend, self.certificates, self.audit_log.events)
         self.expulsion = Expulsion(
             self.backend, self.nodes, lambda: self.listener.connections, lambda: self._admission.policy
         )
@@ -546,6 +552,8 @@ class ServerNode:
         return {
             ServerJob.LOAD_MONITOR: components.make_load_monitor(core).run,
             ServerJob.SERVER_CLOCKS: partial(self.clocks.run, clock),
+            ServerJob.CA_ROTATION: partial(rotation.run, lambda: self.duties.leading),
+            ServerJob.CERTIFICATE_RECORDS: self._expired.record_uses,
             ServerJob.LEAF_TTL: partial(apply_leaf_ttl, authority, config.leaf_ttl_s, node.data_dir),
             ServerJob.RAFT_ADDRESS: partial(periodic.keep_address_current, self._member, self.replica, handlers),
             ServerJob.ACME_ORDERS: partial(orders.run, self.replica.watches),
@@ -593,6 +601,8 @@ class ServerNode:
             is_restore_pending=self._files.restore_pending.exists,
             cluster_id=lambda: self.replica.cluster_id,
             joining=self._join_endpoint(),
+            renewal_methods=self._expired.methods,
+            on_connected=self._expired.note_use,
             link_endpoint=self._link_endpoint,
         )
 
@@ -678,7 +688,10 @@ class ServerNode:
     # -- certificates ----------------------------------------------------------------------------------------------
 
     async def _renew(self, csr_pem: str) -> CertificateReply:
-        return self.certificates.issue(csr_pem, self._member.name, SERVER, self.backend.host_id)
+        outlasts_s = 0
+        with suppress(PkiError):  # a damaged certificate is renewed too
+            outlasts_s = int(self.renewal.expires_at.timestamp())
+        return self.certificates.issue(csr_pem, self._member.name, SERVER, self.backend.host_id, outlasts_s)
 
     def _use_renewed_certificate(self) -> None:
         """Use the renewed certificate for new connections."""

@@ -672,6 +672,40 @@ class ExpelHost(Command, frozen=True):
     """The IDs of the hosts that are connected under this name, which may not be recorded."""
 
 
+class ExpelEphemeralHost(Command, frozen=True):
+    """Expel the ephemeral host of a node that has stayed down. Result: whether the node has such a host."""
+
+    since_level: ClassVar[int] = 6
+    node: str
+    has_leaves: bool = True
+    """Whether its service certificates may still be valid, and so must be revoked."""
+
+
+class ForgetHost(Command, frozen=True):
+    """Delete the row of an expelled host. Result: whether it existed."""
+
+    since_level: ClassVar[int] = 6
+    id: str
+
+
+class RecordCertificate(Command, frozen=True):
+    """Record the node certificate that a client agent uses. Result: whether it is a later one."""
+
+    since_level: ClassVar[int] = 6
+    id: str
+    node: str
+    expires_at: int
+
+
+class RenewExpiredCertificate(Command, frozen=True):
+    """Decide on the renewal of an expired node certificate, and leave a record in the audit log. Result: True."""
+
+    since_level: ClassVar[int] = 6
+    id: str
+    node: str
+    expires_at: int
+
+
 class StartMigration(Command, frozen=True):
     """Start a live migration from Consul, or update the addresses of its servers. Result: True."""
 

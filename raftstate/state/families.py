@@ -32,6 +32,7 @@ from raftstate.state import (
     exports,
     exposed_keys,
     external,
+    host_certificates,
     hosts,
     intentions,
     kv,
@@ -298,6 +299,8 @@ FAMILIES: dict[str, Family] = {
         commands={
             c.AddJoinToken: hosts.put_join_token, c.DeleteJoinToken: hosts.delete_join_token,
             c.AdmitHost: hosts.admit, c.RecordHost: hosts.record, c.ExpelHost: hosts.expel,
+            c.ExpelEphemeralHost: hosts.expel_ephemeral, c.ForgetHost: hosts.forget,
+            c.RecordCertificate: host_certificates.record, c.RenewExpiredCertificate: host_certificates.renew_expired,
         },
         queries={"hosts.bans": hosts.bans},
     ),

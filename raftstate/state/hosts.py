@@ -9,6 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from raftstate.model.levels import without_unused_fields
 from raftstate.model.rows.acl import ANONYMOUS_ID, Token, expired
 from raftstate.model.rows.hosts import (
     Host,
@@ -34,6 +35,7 @@ BANS = ("host-bans",)
 NAMES_MAX = 64
 RECORDED_LEVEL = 4
 """From this feature level on, every host that has ACL tokens is recorded. 0.5.0 omitted a cluster's first server."""
+_UNKNOWN_TIME = "unknown"
 _UNKNOWN = "name:"
 """Starts the ID of the row that bans a name whose certificates were never recorded."""
 
@@ -42,6 +44,9 @@ class JoinTokens(Table[str, StoredJoinToken]):
     """Join tokens by name."""
 
     name, row_type, keyed_by, since_level = "join-tokens", StoredJoinToken, "name", 3
+
+    def digest_input(self, key: str, row: StoredJoinToken) -> Any:
+        return without_unused_fields(row)
 
 
 class Hosts(Table[str, Host]):
@@ -52,6 +57,9 @@ class Hosts(Table[str, Host]):
     def __init__(self, undo_log: UndoLog) -> None:
         super().__init__(undo_log)
         self.by_name: dict[str, dict[str, Host]] = {}
+
+    def digest_input(self, key: str, row: Host) -> Any:
+        return without_unused_fields(row)
 
     def groups(self, row: Host) -> Iterable[Group[str, Host]]:
         return [(self.by_name, name) for name in dict.fromkeys(row.names)]
@@ -109,7 +117,7 @@ def admit(step: Step, command: c.AdmitHost) -> bool:
         if token is None or token.problem(command.now_s):
             raise Refused(NOT_ADMITTED, f"this join token {token.problem(command.now_s) if token else 'was revoked'}")
         step.put(step.store.of(JoinTokens), replace(token, uses=token.uses + 1), JOIN_TOKENS)
-        host = replace(host, join_token=token.name, node_prefix=token.node_prefix)
+        host = replace(host, join_token=token.name, node_prefix=token.node_prefix, ephemeral=token.ephemeral)
         _release_name(step, command.node)
     for row in command.acl_tokens:
         acl.upsert(step, c.UpsertToken(row))
@@ -163,7 +171,7 @@ def expel(step: Step, command: c.ExpelHost) -> dict[str, Any]:
     live = live if found else [Host(_UNKNOWN + command.node, (command.node,))]
     tokens_before = len(store.tokens.rows)
     for host in live:
-        _ban(step, host)
+        _ban(step, replace(host, ephemeral=False))  # an operator's ban is never forgotten
     names = {command.node, *(name for host in live for name in host.names)}
     names = {name for name in names if all(host.expelled_at for host in hosts.named(name))}
     for token in in_order(store.tokens.rows):
@@ -180,6 +188,33 @@ def expel(step: Step, command: c.ExpelHost) -> dict[str, Any]:
     }
 
 
+def ephemeral_host(store: Store, node: str) -> Host | None:
+    """Return the ephemeral host that has this name now."""
+    hosts = store.of(Hosts).named(node)
+    return next((host for host in hosts if host.ephemeral and not host.expelled_at and host.names[-1] == node), None)
+
+
+def unregistered_ephemeral_nodes(store: Store) -> set[str]:
+    """Return the names of the ephemeral hosts that have left the catalog, or have never reached it."""
+    hosts = (host for host in store.of(Hosts).rows.values() if host.ephemeral and not host.expelled_at)
+    return {host.names[-1] for host in hosts if not any(name in store.nodes.rows for name in host.names)}
+
+
+def expel_ephemeral(step: Step, command: c.ExpelEphemeralHost) -> bool:
+    """Ban a node's ephemeral host, revoke its credentials, and remove the node."""
+    host = ephemeral_host(step.store, command.node)
+    if host is None:
+        return False
+    _ban(step, host, has_leaves=command.has_leaves)
+    catalog.deregister_node(step, c.DeregisterNode(command.node))
+    return True
+
+
+def forget(step: Step, command: c.ForgetHost) -> bool:
+    """Delete a host's row."""
+    return step.remove(step.store.of(Hosts), command.id)
+
+
 def _is_agent_token(token: Token, names: set[str]) -> bool:
     """Whether a token grants nothing but the node identities of these nodes."""
     others = token.policies or token.roles or token.service_identities or token.templated_policies
@@ -188,19 +223,18 @@ def _is_agent_token(token: Token, names: set[str]) -> bool:
     )
 
 
-def _ban(step: Step, host: Host) -> None:
+def _ban(step: Step, host: Host, *, has_leaves: bool = True) -> None:
     if not host.expelled_at:
-        step.put(step.store.of(Hosts), replace(host, expelled_at=step.at or "unknown"), BANS)
-        _revoke_credentials(step, [host])
+        step.put(step.store.of(Hosts), replace(host, expelled_at=step.at or _UNKNOWN_TIME), BANS)
+        _revoke_credentials(step, [host], has_leaves=has_leaves)
 
 
-def _revoke_credentials(step: Step, hosts: Iterable[Host]) -> None:
-    ids = set()
-    for host in hosts:
-        if _is_host_id(host.id):
-            ids.add(host.id)
-            reason = expulsion_reason("".join(host.names[-1:]))
-            certificate_authority.revoke(step, c.Revoke("serial", host_pattern(host.id), reason=reason))
+def _revoke_credentials(step: Step, hosts: Iterable[Host], *, has_leaves: bool = True) -> None:
+    hosts = [host for host in hosts if _is_host_id(host.id)]
+    for host in hosts if has_leaves else ():
+        reason = expulsion_reason("".join(host.names[-1:]))
+        certificate_authority.revoke(step, c.Revoke("serial", host_pattern(host.id), reason=reason))
+    ids = {host.id for host in hosts}
     for accessor_id in sorted(accessor for id in ids for accessor in step.store.tokens.by_host_id.get(id, ())):
         acl.delete(step, c.DeleteToken(accessor_id))
 
@@ -276,11 +310,23 @@ def unrecorded_hosts(store: Store) -> dict[str, str]:
     return nodes
 
 
+def latest_expulsion(store: Store) -> datetime.datetime:
+    """Return when a host was last expelled; the epoch if that is not known."""
+    times = {host.expelled_at for host in store.of(Hosts).rows.values()} - {"", _UNKNOWN_TIME}
+    return datetime.datetime.fromisoformat(max(times, default="1970-01-01T00:00:00Z"))
+
+
 def revocations_before(store: Store, time: datetime.datetime) -> list[str]:
     """Return the revoked serial patterns of the hosts that were expelled before a time."""
     expelled = (host for host in store.of(Hosts).rows.values() if host.expelled_at and _is_host_id(host.id))
     patterns = (host_pattern(host.id) for host in expelled if expired(host.expelled_at, time))
     return [pattern for pattern in patterns if ("serial", "", pattern) in store.revocations.rows]
+
+
+def ephemeral_hosts_before(store: Store, time: datetime.datetime) -> list[Host]:
+    """Return the ephemeral hosts that were expelled before a time."""
+    hosts = store.of(Hosts).rows.values()
+    return [host for host in hosts if host.ephemeral and host.expelled_at and expired(host.expelled_at, time)]
 
 
 def bans(store: Store) -> ReadResult:

@@ -13,13 +13,14 @@ from typing import Any
 import jwt
 import pytest
 
-from node.security.ca import signing
+from node.server.keys import automatic_rotation
 from tests.support.advice import commands_in
-from tests.support.diagnosis import diagnose
+from tests.support.clocks import set_day
 from tests.support.federation import Datacenter
 from tests.support.gateways import certificate_for
 from tests.support.linked_mesh import Workload
 from tests.support.peering import clusters
+from tests.support.rpc import eventually
 from tests.support.small_mesh import poll
 
 pytestmark = pytest.mark.slow
@@ -65,14 +66,30 @@ async def test_only_tokens_in_use_are_reported(tmp_path: Path) -> None:
         await poll(lambda: findings(us), lambda found: found == expected[1:])
 
 
-async def test_a_rotation_replaces_a_root_that_expires(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(signing, "ROOT_DAYS", 5)
+async def test_both_cas_can_be_rotated_by_hand_after_they_expire(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(automatic_rotation, "INTERVAL_S", 3600.0)
     async with clusters(tmp_path, us={}) as made:
         us = made["us"]
-        await poll(lambda: advised(us), lambda found: found == [["ca", "rotate"]])
-        monkeypatch.undo()
-        await run(us, "ca", "rotate")
+        await eventually((await us.leader()).certificates.ca)
+        set_day(monkeypatch, 3700)
+        commands = [["ca", "rotate"], ["tls", "ca", "rotate"]]
+        await poll(lambda: advised(us), lambda found: all(words in found for words in commands))
+        for words in commands:
+            await run(us, *words)
         await poll(lambda: findings(us), lambda found: found == [])
+
+
+async def test_gauges_follow_an_automatic_rotation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def days() -> list[int]:
+        gauges = (await made["us"].get("/v1/agent/metrics"))["Gauges"]
+        return sorted(round(row["Value"] / DAY_S) for row in gauges if row["Name"].startswith("lictor.ca."))
+
+    async with clusters(tmp_path, us={}) as made:
+        await poll(days, lambda found: found == [2434, 2434, 3650, 3650])
+        set_day(monkeypatch, 2650)
+        await poll(days, lambda found: found == [1000, 1000, 2434, 2434, 3650, 3650])
 
 
 async def test_the_jwt_of_a_kubernetes_auth_method(tmp_path: Path) -> None:
@@ -90,9 +107,3 @@ async def test_the_jwt_of_a_kubernetes_auth_method(tmp_path: Path) -> None:
             ("reviewer-jwt-expires", "problem", "the ServiceAccountJWT of auth method past"),
             ("reviewer-jwt-expires", "warning", "the ServiceAccountJWT of auth method soon"),
         ]
-
-
-@pytest.mark.parametrize(("days", "severities"), [(30, []), (3, ["warning"]), (-1, ["problem"])])
-def test_the_root_certificate(days: int, severities: list[str]) -> None:
-    problems = diagnose(root_expires=time.time() + days * DAY_S).problems
-    assert [(item.code, item.severity) for item in problems] == [("root-expires", name) for name in severities]

@@ -329,22 +329,6 @@ async def test_a_host_that_an_older_backup_knows_only_by_its_tokens_can_be_expel
         assert (await call_operator(leader.backend, Expel("first")))["Tokens"] == 2
 
 
-async def test_a_revocation_is_dropped_long_after_its_certificates_expired(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async with secured(tmp_path) as (_, leader):
-        token = await create(leader)
-        files = [await joined_files(token, name, tmp_path / name) for name in ("a", "b")]
-        for name in ("a", "b"):
-            await call_operator(leader.backend, Expel(name))
-        assert len(leader.nodes.store.revocations.rows) == 2
-        monkeypatch.setattr("node.server.hosts.expulsion.REVOCATION_KEPT_S_MIN", 0.0)
-        monkeypatch.setattr(leader.backend.authority, "leaf_ttl_s", lambda: 0.0)
-        await call_operator(leader.backend, Expel("b"))
-        assert not leader.nodes.store.revocations.rows
-        assert not await is_accepted(leader, files[0], "a")
-
-
 async def test_an_expelled_server_leaves_raft(tmp_path: Path) -> None:
     async with secured(tmp_path, servers=3) as (made, leader):
         follower = await made.follower()

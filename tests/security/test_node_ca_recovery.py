@@ -4,7 +4,6 @@ import datetime
 import shutil
 
 import pytest
-from cryptography.hazmat.primitives import hashes
 
 from node.backend.rpc.client import dial
 from node.errors import Unreachable
@@ -17,7 +16,8 @@ from raftstate.state.certificate_authority import active_root
 from raftstate.state.commands import KVSet
 from tests.e2e.test_node_backups import pieces_of
 from tests.security.test_joining import QUICK
-from tests.support.cluster import cluster
+from tests.support.clocks import set_day
+from tests.support.cluster import Cluster, cluster, make_config
 from tests.support.promises import PATIENCE_S
 from tests.support.rpc import eventually
 
@@ -54,7 +54,6 @@ async def test_servers_that_are_rebuilt_with_a_replaced_ca_replace_it_again(tmp_
         for _ in range(2):
             then = utc_now() - YEAR
             rotated = rotated.start_rotation(then).advance_rotation(then).advance_rotation(then)
-        TlsFiles(tls_dir).ca_key.unlink()  # or the server would share its own CA again
         assert await leader.certificates._write(rotated, leader.certificates._row)
         backup = await backup_of(leader)
     async with cluster(tmp_path / "rebuilt", servers=1, extra=QUICK) as made:
@@ -87,12 +86,16 @@ async def test_nodes_with_certificates_from_the_future_connect_and_renew_them(tm
         )
 
 
-async def test_a_certificate_from_an_expired_ca_is_rejected(tmp_path):
-    async with cluster(tmp_path / "cluster", servers=1) as made:
-        files = TlsFiles(shutil.copytree(made.config.tls_dir, tmp_path / "tls"))
-        _, key = pki.load_ca(files)
-        expired = pki.self_signed(key, pki.CA_NAME_PREFIX, (utc_now() - 2 * YEAR, utc_now() - YEAR))
-        files.ca.write_bytes(pki.certificate_pem(expired.sign(key, hashes.SHA256())))
-        address = "127.0.0.1", made.config.node("server-1").rpc_port
+async def test_a_certificate_expires_with_its_ca(tmp_path, monkeypatch):
+    monkeypatch.setattr(pki, "NODE_DAYS", 2 * pki.CA_DAYS)
+    config = make_config(tmp_path, 1, 0)
+    files = TlsFiles(config.tls_dir)
+    files.ca_key.unlink()
+    server = await Cluster(config).start_server("server-1")
+    try:
+        set_day(monkeypatch, pki.CA_DAYS + 1)
+        address = "127.0.0.1", server.node.rpc_port
         with pytest.raises(Unreachable, match="has expired"):
             await dial(address, client_context(files, "server-1", ALPN_RPC), "dc1", timeout_s=PATIENCE_S)
+    finally:
+        await server.stop()

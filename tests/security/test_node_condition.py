@@ -13,6 +13,7 @@ import aiohttp
 import msgspec
 import pytest
 
+from node.errors import Refused
 from node.processes.startup.host_services import HostServices
 from node.security.tls import certificates as pki
 from node.security.tls.node_warnings import OFFSET_S_MAX, HostClock
@@ -74,6 +75,7 @@ async def test_an_expired_certificate_is_logged_once_at_either_end(
         monkeypatch.setattr(pki, "NODE_DAYS", -1)
         monkeypatch.setattr(pki, "LONG_SKEW", datetime.timedelta(days=3))
         pki.issue_node_cert(made.config.tls_dir, "client-1", "client", "dc1")
+        monkeypatch.setattr("node.agent.servers.node.request_renewal", AsyncMock(side_effect=Refused("refused")))
         await made.start_client("client-1")
         await eventually(lambda: len([line for line in caplog.messages if "reject this node's" in line]) == 1)
     lines = [line for line in caplog.messages if "expired" in line]

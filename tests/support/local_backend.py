@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, cast
 from node.backend.interface import APPLY_TIMEOUT_S, Applied, Contact, QueryResult, ReadMode, ViewEvent
 from node.backend.protocol import canary_rpcs, reports
 from node.backend.protocol import operator_rpcs as rpcs
+from node.backend.protocol.ca_rpcs import GetCaSchedules
 from node.backend.protocol.declarations import RPCS, OperatorRpc, decode_rpc
 from node.backend.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.backend.protocol.load_rpcs import GetLoad, Load
@@ -90,6 +91,7 @@ class LocalBackend:
             RemoveInstance: self.external.remove,
             ListExternal: self.external.list_nodes,
             GetReviewerExpiries: self.logins.reviewer_expiries,
+            GetCaSchedules: lambda _: asyncio.sleep(0, []),
             GetLoad: lambda _: asyncio.sleep(0, self.load),
             canary_rpcs.StartCanary: self.canaries.start,
             canary_rpcs.ChangeCanary: self.canaries.change,

@@ -58,6 +58,8 @@ def ca_status(args: Args) -> None:
         print_json(status)
     elif not status["Step"]:
         echo("One CA signs the nodes' certificates. No rotation is in progress.")
+        if until := status["OldTrustedUntil"]:
+            echo(f"It was rotated automatically. The old CA stays trusted until {until}.")
     else:
         step = (
             "1 of 2: distributing the new CA certificate to all nodes"

@@ -18,6 +18,7 @@ _LIMITS = (
     Flag("services", "the services for which a joining host gets ACL tokens", "NAME,…"),
     Flag("node-prefix", "admit only nodes whose names start with this", "PREFIX"),
     Flag("max-uses", "how many hosts may join (default: any number)", "N", parse=whole_number),
+    Flag("ephemeral", "expel its hosts when they are deregistered as dead", switch=True),
 )
 _JOIN = Flag(
     "join", "a DNS name of the servers, so that the token outlasts them; may be repeated", "HOST:PORT", many=True
@@ -36,6 +37,8 @@ def _body(args: Args, api: Api) -> dict[str, Any]:
         body["Name"] = args.text("name") or f"{role}-{os.urandom(4).hex()}"
         body["Services"] = [name.strip() for name in args.text("services").split(",") if name.strip()]
         body |= {"NodePrefix": args.text("node-prefix"), "MaxUses": args.number("max-uses")}
+    if args.boolean("ephemeral"):
+        body["Ephemeral"] = True
     return body
 
 
@@ -66,7 +69,7 @@ def _with_servers(token: str, names: list[str]) -> str:
     _JOIN,
     _JSON,
     *API_FLAGS,
-    example="-name web-pool -services web -node-prefix web- -ttl never > join.token",
+    example="-name web-pool -services web -ephemeral -ttl never > join.token",
 )
 def create(args: Args) -> None:
     """Create a token that lets hosts or other datacenters join.
@@ -80,6 +83,9 @@ def create(args: Args) -> None:
     join_token = api.hosts.create_join_token(body)
     if "Name" in body and "Name" not in join_token:
         raise CliError("the agent runs a release that cannot store or limit join tokens: upgrade it")
+    if "Ephemeral" in body and "Ephemeral" not in join_token:
+        api.hosts.revoke_join_token(body["Name"])
+        raise CliError("the agent runs a release without ephemeral hosts: upgrade it")
     if names:
         join_token["Token"] = _with_servers(join_token["Token"], names)
     make_stdout_private()
@@ -120,10 +126,11 @@ def list_tokens(args: Args) -> None:
             f"{row['Uses']} of {row['MaxUses']}" if row["MaxUses"] else row["Uses"],
             row["ExpirationTime"] or "never",
             row["Status"],
+            "ephemeral" if row.get("Ephemeral") else "permanent",
         )
         for row in tokens
     ]
-    columns = ("Name", "Role", "Node prefix", "Services", "Uses", "Expires", "Status")
+    columns = ("Name", "Role", "Node prefix", "Services", "Uses", "Expires", "Status", "Hosts")
     print_table(columns, rows, empty="No join token is stored.")
 
 

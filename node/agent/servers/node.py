@@ -12,6 +12,7 @@ from node.agent.servers.access_settings import AccessSettings
 from node.agent.servers.backend import RpcBackend
 from node.agent.servers.certificate import ClientCertificate
 from node.agent.servers.clone_guard import CloneGuard
+from node.agent.servers.expired_certificate import request_renewal
 from node.agent.servers.known_servers import KnownServers
 from node.agent.servers.server_link import ServerLink
 from node.backend.acl.tokens import AgentTokens
@@ -83,6 +84,7 @@ class ClientNode:
         )
         self.node_warnings = NodeWarnings(self.renewal, self.clock)
         self.link.trust = lambda: self.renewal.version
+        self.link.lockout = self.renewal.lockout
         self.link.on_reply = self._on_heartbeat_reply
         self.link.sends_tokens = lambda: agent_tokens is None or agent_tokens.has_all_secrets
         self._on_heartbeat = on_heartbeat
@@ -101,8 +103,12 @@ class ClientNode:
         self.link.reconnect("this node has a new certificate")
 
     async def _request_certificate(self, csr_pem: str, name: str = "") -> CertificateReply:
-        connection = await self.link.connection(CERTIFICATE_TIMEOUT_S)
-        body = await connection.call(CERTIFICATE, encode(CertificateRequest(csr_pem, name)), CERTIFICATE_TIMEOUT_S)
+        request = encode(CertificateRequest(csr_pem, name))
+        if not self.link.known_leader and self.renewal.has_expired:
+            body = await request_renewal(self.link.known, self._context(), self.config.datacenter, request)
+        else:
+            connection = await self.link.connection(CERTIFICATE_TIMEOUT_S)
+            body = await connection.call(CERTIFICATE, request, CERTIFICATE_TIMEOUT_S)
         return decode(body, CertificateReply)
 
     def _on_heartbeat_reply(self, reply: HeartbeatReply, sent_s: float, received_s: float) -> None:

@@ -108,6 +108,8 @@ class ServerLink:
         """Whether calls carry tokens. False while the agent has only its token's hash, saved by an older release."""
         self.trust: Callable[[], str] = lambda: ""
         """Returns the version of the trusted node CAs that this node uses."""
+        self.lockout: Callable[[], str] = lambda: ""
+        """Returns why the servers must reject this node, if it knows."""
         self.on_reply: Callable[[HeartbeatReply, float, float], None] = lambda reply, sent_s, received_s: None
         """Called with each heartbeat response, and the wall clock times before and after the call."""
         self.known_leader = False
@@ -162,7 +164,8 @@ class ServerLink:
                         return connection
                     self._connected.clear()
         except TimeoutError:
-            reason = f"no server can be reached: {self._failures[0]}" if self._failures else ""
+            cause = self.lockout() or "".join(self._failures[:1])
+            reason = f"no server can be reached: {cause}" if cause else ""
             raise Unreachable(reason) from None
 
     @asynccontextmanager
@@ -384,6 +387,7 @@ class ServerLink:
 
     async def _heartbeat_loop(self, connection: ClientConnection) -> None:
         """Send heartbeats, and replace a server that does not respond or knows no leader."""
+        context = self._context
         leaderless_beats = 0
         silent_since = float("-inf")
         move_at = asyncio.get_running_loop().time() + REBALANCE_S * random.uniform(0.75, 1.25)
@@ -418,7 +422,8 @@ class ServerLink:
             record_success()
             interval_s = max(self._liveness.heartbeat_s, min(reply.beat_every_s, HEARTBEAT_INTERVAL_S_MAX))
             await asyncio.sleep(interval_s * random.uniform(0.8, 1.2))
-            if len(self.known.current()) > 1 and asyncio.get_running_loop().time() > move_at:
+            is_renewed = self._context is not context  # the servers record a certificate when it is used
+            if (is_renewed or len(self.known.current()) > 1) and asyncio.get_running_loop().time() > move_at:
                 self.move(connection, "rebalancing")
                 return
 

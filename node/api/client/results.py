@@ -209,6 +209,7 @@ class CARoot(TypedDict, total=False):
     NotAfter: str
     ExternalChain: str
     ConsulChain: list[str]
+    RenewedAt: str
     CreateIndex: int
     ModifyIndex: int
 
@@ -1563,6 +1564,7 @@ class RootRow(TypedDict, total=False):
     NotAfter: str
     ExternalChain: str
     ConsulChain: list[str]
+    RenewedAt: str
     IntermediateCerts: list[str] | None
     CreateIndex: int
     ModifyIndex: int

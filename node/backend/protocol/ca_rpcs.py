@@ -1,4 +1,4 @@
-"""The operator RPCs for the external CA that signs the mesh's root."""
+"""The operator RPCs for the CAs' schedules, and for the external CA that signs the mesh's root."""
 
 from __future__ import annotations
 
@@ -11,12 +11,40 @@ from node.backend.protocol.declarations import (
     Callers,
     OperatorRpc,
     Retry,
+    Reveals,
     Spec,
 )
 
 
 def _change(name: str) -> Spec:
     return Spec(name, Callers.DATACENTERS, OPERATOR_WRITE, Retry.IDEMPOTENT, on_leader=True, timeout_s=SLOW_S)
+
+
+MESH = "mesh"
+NODE = "node"
+
+
+class CaSchedule(TypedDict):
+    """When a CA expires and is rotated. Times are in seconds since the epoch."""
+
+    Name: str
+    """`MESH` or `NODE`."""
+    Now: float
+    """The servers' median time, so that one wrong clock does not make a CA look expired."""
+    Starts: float
+    Expires: float
+    RotatesAt: float
+    Obstacle: str
+    """Why it cannot be rotated automatically now; empty if it can."""
+    Remedy: str
+    PreviousExpires: float
+    """The expiry of the CA that an automatic rotation has replaced, while that is trusted; otherwise 0."""
+
+
+class GetCaSchedules(OperatorRpc[list[CaSchedule]], frozen=True):
+    """Return one server's view of both CAs. Their certificates are public."""
+
+    spec = Spec("ca.schedules", Callers.DATACENTERS, None, Retry.SAFE, reveals=Reveals.NOTHING, for_any_request=True)
 
 
 class ExternalCaStatus(TypedDict):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 from msgspec.structs import replace
 
@@ -34,6 +34,8 @@ class JoinTokenInfo(TypedDict):
     Uses: int
     MaxUses: int
     Status: str
+    Ephemeral: NotRequired[bool]
+    """Releases up to 0.7.0 omit it."""
 
 
 class NewJoinToken(JoinTokenInfo):
@@ -54,6 +56,7 @@ class StoreJoinToken(OperatorRpc[NewJoinToken], frozen=True):
     services: tuple[str, ...] = ()
     uses_max: int = 0
     request_id: str = ""
+    ephemeral: bool = False
 
     @classmethod
     def spec_for(cls, params: Params) -> Spec:

@@ -404,7 +404,8 @@ class RotationStatus(TypedDict):
     WaitsFor: list[str]
     """Nodes that have not completed the step yet."""
     OldTrustedUntil: str
-    """The earliest time at which the old CA is dropped; empty unless the step is ``retire``, and after a leak."""
+    """The earliest time at which the old CA is dropped, in the step ``retire`` or after an automatic rotation. Empty
+    after a leak."""
 
 
 class GetRotationStatus(OperatorRpc[RotationStatus], frozen=True):

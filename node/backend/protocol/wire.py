@@ -297,6 +297,7 @@ SERVERS_ONLY = frozenset({
     "SetPeering", "DeletePeering", "ForgetPeering", "DeleteGlobalLoginTokens",
     "SetKeyState", "Reseal", "SetExternalCa",
     "AddJoinToken", "DeleteJoinToken", "AdmitHost", "RecordHost", "ExpelHost",
+    "ExpelEphemeralHost", "ForgetHost", "RecordCertificate", "RenewExpiredCertificate",
     "StartMigration", "SetMigrationPhase", "MirrorRoots", "MirrorNode", "MirrorToken", "StageHandover",
     "EndMigration", "DelegateMigration", "RequestHandover", "AdvanceHandover", "RetireConsulRoot",
     "SetCanary", "DeleteCanary",

@@ -42,7 +42,7 @@ from node.errors import (
     UntrustedServer,
     from_wire,
 )
-from node.security.tls.contexts import ALPN_LINK, ALPN_RPC, ALPN_RPC_PACED, Peer, peer_of
+from node.security.tls.contexts import ALPN_LINK, ALPN_RENEWAL, ALPN_RPC, ALPN_RPC_PACED, Peer, peer_of
 from node.security.tls.validity import CertificateExpired
 from proxy.net.adoption import adopt_transport
 from raftstate.model.values.address import host_port
@@ -391,7 +391,7 @@ async def handshake(
             if sni:
                 cause = "does not know this peering, or is a mesh gateway without a route for it"
                 raise OtherCluster(f"{server_label} {cause}") from None
-            if protocol == ALPN_RPC:
+            if protocol in (ALPN_RPC, ALPN_RENEWAL):
                 raise OtherCluster(f"{server_label} {OTHER_CLUSTER}") from None
             raise NoLink(f"{server_label} {NO_LINK}") from None
         kind = UntrustedServer if isinstance(error, ssl.SSLCertVerificationError) else Unreachable

@@ -27,14 +27,16 @@ from node.security.tls.contexts import (
     ALPN_PEER,
     ALPN_PROBE,
     ALPN_RAFT,
+    ALPN_RENEWAL,
     ALPN_RPC,
     ALPN_RPC_PACED,
     Peer,
     cluster_offered,
     link_origin,
+    named_peer,
     peer_of,
 )
-from node.security.tls.validity import EXPIRED
+from node.security.tls.validity import EXPIRED, trust_anchor
 from node.tasks import Tasks
 from proxy.logs.limited_log import BurstLog, LimitedLog
 from proxy.net.hello import ALERT_BUSY, ALERT_OTHER_CLUSTER, HELLO_BYTES_MAX, alpn_offered, bytes_needed
@@ -145,16 +147,22 @@ class Listener:
         is_restore_pending: Callable[[], bool] = lambda: False,
         cluster_id: Callable[[], str] = lambda: "",
         joining: JoinEndpoint | None = None,
+        renewal_methods: Callable[[str], Methods] = lambda ca: Methods(),
+        on_connected: Callable[[Peer], None] = lambda peer: None,
         link_endpoint: Callable[[str], LinkEndpoint] | None = None,
         divert: Callable[[socket.socket, str, tuple[str, ...]], bool] | None = None,
     ) -> None:
         """``link_endpoint`` gets the origin that a link claims, and raises PkiError to reject it.
+
+        ``renewal_methods`` gets the CA of a certificate that may have expired, and returns what its node may call.
 
         ``divert`` gets a client's socket, address and ALPN values before the handshake. If it returns True, it has
         taken over the socket.
         """
         self._link_endpoint = link_endpoint
         self._divert = divert
+        self._renewal_methods = renewal_methods
+        self._on_connected = on_connected
         self._cluster_id = cluster_id
         self._is_banned = is_banned
         self._has_leader = has_leader
@@ -424,15 +432,18 @@ class Listener:
             self._handshakes -= 1
             self._queue.ended(ticket)
             self._schedule()
-        if pending.joins:
-            self._serve_joining(pending.address, transport, early)
-            return
         try:
             ssl_object = transport.get_extra_info("ssl_object")
-            if pending.link is not None:
+            if pending.joins and self.joining is not None:
+                peer = Peer(pending.address, "joining", self._datacenter)
+                self._serve_joining(peer, self.joining.methods, transport, early)
+            elif pending.link is not None:
                 early.hand_over(transport, pending.link.accept(ssl_object))
             elif pending.is_probe:
                 self._answer_probe(peer_of(ssl_object, self._datacenter), transport)
+            elif ssl_object.selected_alpn_protocol() == ALPN_RENEWAL:
+                peer = named_peer(ssl_object, self._datacenter)
+                self._serve_joining(peer, self._renewal_methods(trust_anchor(ssl_object)), transport, early)
             else:
                 self._serve(peer_of(ssl_object, self._datacenter), transport, early)
         except PkiError as error:
@@ -444,14 +455,13 @@ class Listener:
             return self.joining.context
         return self.context if pending.link is None else pending.link.context
 
-    def _serve_joining(self, address: str, transport: Any, early: EarlyData) -> None:
-        if self.joining is None or len(self._joins) >= JOINING_MAX:
-            self._log_rejection(address, f"{JOINING_MAX} hosts are already joining")
-            transport.abort()
-            return
+    def _serve_joining(self, peer: Peer, methods: Methods, transport: Any, early: EarlyData) -> None:
+        """Serve a host that has no valid certificate. Raises PkiError."""
+        if len(self._joins) >= JOINING_MAX:
+            raise PkiError(f"{JOINING_MAX} hosts are already joining")
         connection = ServerConnection(
-            Peer(address, "joining", self._datacenter),
-            self.joining.methods,
+            peer,
+            methods,
             self._calls,
             inflight_max=1,
             blocked=self._blocked,
@@ -494,6 +504,7 @@ class Listener:
                 paced=protocol == ALPN_RPC_PACED,
             )
             self._connections.add(connection)
+            self._on_connected(peer)
             early.hand_over(transport, connection)
         elif protocol in (*RAFT_PROTOCOLS, ALPN_NOTICES) and self._accept_raft is not None:
             if peer.role != SERVER:

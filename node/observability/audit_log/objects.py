@@ -15,6 +15,7 @@ _OTHER_TARGETS: dict[type, str] = {
     c.DeregisterNode: "node/{0.node}",
     c.RenameNode: "node/{0.node}",
     c.ExpelHost: "node/{0.node}",
+    c.RenewExpiredCertificate: "node/{0.node}",
     c.DeregisterService: "service/{0.service_id}",
     c.DeregisterCheck: "check/{0.node}/{0.check_id}",
     c.SessionCreate: "session/{0.session.id}",

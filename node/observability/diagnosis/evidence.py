@@ -10,7 +10,7 @@ from functools import cached_property
 from msgspec.structs import replace
 
 from node.backend.protocol.audit_log_rpcs import ServerStatus
-from node.backend.protocol.ca_rpcs import ExternalCaStatus
+from node.backend.protocol.ca_rpcs import CaSchedule, ExternalCaStatus
 from node.backend.protocol.consensus_rpcs import Consensus, ProbedServer
 from node.backend.protocol.key_rpcs import ProtectionStatus
 from node.backend.protocol.load_rpcs import Load
@@ -156,8 +156,7 @@ class Evidence:
     """None if no migration is in progress, or the token may not read its status."""
     upgrade: PendingUpgrade | None = None
     """None if no upgrade waits to be finalized, or the token may not read that."""
-    root_expires: float | None = None
-    """When the mesh CA's active root certificate expires."""
+    ca_schedules: Sequence[CaSchedule] = ()
     reviewer_expiries: Mapping[str, float] = field(default_factory=dict)
     """By Kubernetes auth method: when its ``ServiceAccountJWT`` expires."""
     trusted_clusters: frozenset[str] = frozenset()

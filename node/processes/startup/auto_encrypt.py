@@ -24,9 +24,11 @@ from node.host.files import write_private
 from node.host.x509 import key_pem
 from node.security.ca.policy import LOCAL_NAMES
 from node.security.ca.signing import new_key
+from node.security.tls.expiry import require_better
 from node.security.tls.pem_files import KeyPair
 from proxy.net.jobs import rounds
 from raftstate.backoff import Backoff
+from raftstate.clock import utc_now
 
 log = logging.getLogger("lictor.node")
 
@@ -52,6 +54,7 @@ async def renew_certificate(
         root = active_root()
         try:
             pair = await _request(backend, leaves, (*LOCAL_NAMES, *node.auto_encrypt_names))
+            await asyncio.to_thread(require_better, pair.certificate.decode(), Path(node.https_cert_file), utc_now())
             for context in contexts:
                 pair.load_into(context)
             await asyncio.to_thread(write_private, Path(node.https_cert_file), pair.key + pair.certificate)

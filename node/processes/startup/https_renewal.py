@@ -16,7 +16,7 @@ from node.errors import NodeError, PkiError
 from node.host.files import write_private
 from node.security.tls.certificates import create_csr
 from node.security.tls.contexts import TlsFiles
-from node.security.tls.expiry import parse, read_certificates, summary_of
+from node.security.tls.expiry import parse, read_certificates, require_better, summary_of
 from node.security.tls.https_names import server_names
 from node.security.tls.pem_files import KeyPair
 from node.security.tls.renewal import RENEWAL_FRACTION
@@ -38,6 +38,7 @@ async def renew_certificate(config: ClusterConfig, node: NodeConfig, backend: Ba
     for _ in rounds():
         try:
             pair = await _request(config, node, backend)
+            await asyncio.to_thread(require_plausible, pair.certificate.decode(), file, ca_file, utc_now())
             pair.load_into(tls)
             await asyncio.to_thread(write_private, file, pair.key + pair.certificate)
         except (NodeError, OSError) as error:
@@ -48,6 +49,13 @@ async def renew_certificate(config: ClusterConfig, node: NodeConfig, backend: Ba
         await asyncio.sleep(CHECK_INTERVAL_S)
         while not await asyncio.to_thread(is_due, file, ca_file, utc_now()):  # noqa: ASYNC110 - the clock may jump
             await asyncio.sleep(CHECK_INTERVAL_S)
+
+
+def require_plausible(new_pem: str, file: Path, ca_file: Path, now: datetime.datetime) -> None:
+    """Raise PkiError if the current certificate should stay, because a clock is wrong."""
+    if file.exists() and now < summary_of(ca_file).not_before:
+        raise PkiError("by this host's clock, the node CA is not valid yet; keeping the current certificate")
+    require_better(new_pem, file, now)
 
 
 def is_due(file: Path, ca_file: Path, now: datetime.datetime) -> bool:

@@ -134,7 +134,8 @@ def cross_sign(new_root: CARoot, old: Signer, trust_domain: str, now: datetime.d
     new = x509.load_pem_x509_certificate(new_root.root_cert.encode())
     key = new.public_key()
     assert isinstance(key, ec.EllipticCurvePublicKey)
-    validity = now - SKEW, min(new.not_valid_after_utc, old.certificate.not_valid_after_utc)
+    not_before = min(now - SKEW, old.certificate.not_valid_before_utc)  # the old root may have expired
+    validity = not_before, min(new.not_valid_after_utc, old.certificate.not_valid_after_utc)
     certificate = (
         _ca_builder(new.subject, old.certificate.subject, key, key_id_of(new), validity, trust_domain)
         .add_extension(old.authority_key_id, critical=False)
@@ -144,7 +145,9 @@ def cross_sign(new_root: CARoot, old: Signer, trust_domain: str, now: datetime.d
 
 
 def sign_leaf(plan: LeafPlan, signer: Signer, *, now: datetime.datetime, ttl_s: float, serial: int) -> str:
-    """Return a leaf in PEM. It expires no later than its root."""
+    """Return a leaf in PEM. It expires no later than its root. Raises SigningError if that has expired."""
+    if signer.certificate.not_valid_after_utc <= now:
+        raise SigningError(f"by the leader's clock, the root expired at {signer.root.not_after}: see `lictor status`")
     identity = plan.spiffe_id
     names = [x509.NameAttribute(NameOID.COMMON_NAME, plan.common_name)]
     if plan.instance:

@@ -39,6 +39,8 @@ CA_NAME_PREFIX = "Lictor node CA"
 """The prefix of a node CA's common name."""
 CA_DAYS = 3650
 NODE_DAYS = 730
+GRACE = datetime.timedelta(days=30)
+"""The lifetime of a certificate from an expired CA. Servers need one to elect the leader that rotates it."""
 COMMON_NAME_MAX = 64
 """The X.520 limit. Peers check the certificate's SANs, not its subject."""
 
@@ -69,22 +71,25 @@ def generate_ca(
 def generate_successor(
     ca: x509.Certificate, now: datetime.datetime
 ) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
-    """Create a CA to replace one. It has the same name if it can, so that the old one can `cross_sign` it."""
+    """Create a CA to replace one. It has the same name if it can, so that the old one can `cross_sign` it.
+
+    It starts no later than the old one, so it stays valid if this clock turns out to be ahead.
+    """
     if not key_id_of(ca):  # OpenSSL tells CAs with the same name apart only by their key IDs
         return generate_ca(now)
     key = ec.generate_private_key(ec.SECP256R1())
-    validity = now - LONG_SKEW, now + datetime.timedelta(days=CA_DAYS)
+    validity = min(now - LONG_SKEW, ca.not_valid_before_utc), now + datetime.timedelta(days=CA_DAYS)
     return _ca_builder(ca.subject, key.public_key(), validity).sign(key, hashes.SHA256()), key
 
 
-def cross_sign(
-    key: ec.EllipticCurvePublicKey, old: x509.Certificate, old_key: ec.EllipticCurvePrivateKey
-) -> x509.Certificate:
+def cross_sign(new: x509.Certificate, old: x509.Certificate, old_key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
     """Return the intermediate certificate with which a node that trusts only the old CA accepts a new CA's key.
 
     A node CA has a path length of 0, which allows only intermediates with its own name (RFC 5280, section 4.2.1.9).
     """
-    builder = _ca_builder(old.subject, key, (old.not_valid_before_utc, old.not_valid_after_utc))
+    key = new.public_key()
+    assert isinstance(key, ec.EllipticCurvePublicKey)
+    builder = _ca_builder(old.subject, key, (new.not_valid_before_utc, new.not_valid_after_utc))
     issuer_id = x509.AuthorityKeyIdentifier(key_id_of(old), None, None)
     return builder.add_extension(issuer_id, critical=False).sign(old_key, hashes.SHA256())
 
@@ -163,12 +168,18 @@ def sign_node(
     datacenter: str,
     now: datetime.datetime,
     host_id: str = "",
+    outlasts_s: int = 0,
 ) -> x509.Certificate:
-    """Return a node's certificate. Raises PkiError for an invalid name or role."""
+    """Return a node's certificate. Raises PkiError for an invalid name or role.
+
+    ``outlasts_s``: the end of the certificate that it replaces, in seconds since the epoch. The new one ends later,
+    so a clock in the past cannot replace a good certificate with an expired one.
+    """
     require_node(node, role)
     names = [x509.DNSName(name) for name in node_names(node, role, datacenter)]
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-    return _sign(ca, ca_key, public_key, node, names, now, usages, serial=new_serial(host_id))
+    days = max(NODE_DAYS, (outlasts_s + 2 - now.timestamp()) / 86400)
+    return _sign(ca, ca_key, public_key, node, names, now, usages, days, new_serial(host_id))
 
 
 def host_id_of_file(certificate: Path) -> str:
@@ -184,12 +195,13 @@ def _sign(
     names: Sequence[x509.GeneralName],
     now: datetime.datetime,
     usages: list[x509.ObjectIdentifier],
-    days: int | None = None,
+    days: float | None = None,
     serial: int = 0,
 ) -> x509.Certificate:
     """Return a certificate that is valid for ``days``; None means the lifetime of a node certificate."""
     end = now + datetime.timedelta(days=NODE_DAYS if days is None else days)
-    validity = now - LONG_SKEW, min(end, ca.not_valid_after_utc)
+    limit = ca.not_valid_after_utc if now < ca.not_valid_after_utc else now + GRACE
+    validity = now - LONG_SKEW, min(end, limit)
     return (
         certificate_builder(_subject(subject), ca.subject, public_key, validity, serial, ca=False)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)

@@ -39,6 +39,8 @@ ALPN_CLUSTER = "lictor-cluster/"
 rejects the connection. Servers of version 0.1.0 ignore it."""
 ALPN_JOIN = "lictor-join/1"
 """Used by hosts that have a join token but no certificate yet."""
+ALPN_RENEWAL = "lictor-renewal/1"
+"""Used by client agents whose certificates have expired. They can only ask for a new one."""
 ALPN_LINK = "lictor-link/1"
 """RPC between the servers of two clusters."""
 ALPN_LINK_FROM = "lictor-link-from/"
@@ -59,6 +61,8 @@ class Peer:
     datacenter: str
     host_id: str = field(default="", compare=False)
     """See `raftstate.model.rows.hosts`."""
+    expires_at: int = field(default=0, compare=False)
+    """The end of its certificate, in seconds since the epoch."""
 
 
 class TlsFiles(msgspec.Struct, frozen=True):
@@ -153,7 +157,7 @@ def _context(purpose: int, files: TlsFiles, node: str, alpn: list[str], trusted:
 
 def server_context(files: TlsFiles, node: str) -> ssl.SSLContext:
     """TLS 1.3, client certificate required; offers raft and RPC."""
-    protocols = [*RAFT_PROTOCOLS, ALPN_NOTICES, ALPN_RPC_PACED, ALPN_RPC]
+    protocols = [*RAFT_PROTOCOLS, ALPN_NOTICES, ALPN_RPC_PACED, ALPN_RPC, ALPN_RENEWAL]
     context = _context(ssl.PROTOCOL_TLS_SERVER, files, node, protocols)
     context.num_tickets = 0  # no resumption: every connection must present its certificate
     return context
@@ -204,6 +208,13 @@ def cluster_offered(protocols: Iterable[str]) -> str:
 
 def peer_of(ssl_object: Any, datacenter: str) -> Peer:
     """Return the node named in a verified peer certificate. Raises PkiError unless it is a node of `datacenter`."""
+    peer = named_peer(ssl_object, datacenter)
+    require_unexpired(ssl_object)
+    return peer
+
+
+def named_peer(ssl_object: Any, datacenter: str) -> Peer:
+    """Like `peer_of`, but the certificate may have expired."""
     certificate = ssl_object.getpeercert() or {}
     names = [value for kind, value in certificate.get("subjectAltName", ()) if kind == "DNS"]
     for role in ROLES:
@@ -212,8 +223,8 @@ def peer_of(ssl_object: Any, datacenter: str) -> Peer:
         if f"{role}.{datacenter}.lictor" in names and len(nodes) == 1 and not name_problem(nodes[0]):
             if len(names) != 2:
                 break
-            require_unexpired(ssl_object)
-            return Peer(nodes[0], role, datacenter, host_id_of(int(certificate.get("serialNumber", "0"), 16)))
+            host_id = host_id_of(int(certificate.get("serialNumber", "0"), 16))
+            return Peer(nodes[0], role, datacenter, host_id, int(ssl.cert_time_to_seconds(certificate["notAfter"])))
     # The message does not advise a new certificate: the connection may have reached the wrong datacenter.
     raise PkiError(
         f"peer certificate is for {names or 'nobody'}, not for a single node of datacenter {datacenter!r}"

@@ -153,6 +153,21 @@ def datacenter_error(files: TlsFiles, node: str, datacenter: str) -> WrongDatace
         return None
 
 
+def require_better(new_pem: str, current: Path, now: datetime.datetime) -> None:
+    """Raise PkiError if a certificate that is invalid by this host's clock would replace an unexpired one."""
+    try:
+        if summary_of(current).not_after <= now:
+            return
+    except PkiError:
+        return
+    new = parse(ssl.PEM_cert_to_DER_cert(_PEM.findall(new_pem)[0]))
+    if not new.not_before <= now < new.not_after:
+        raise PkiError(
+            f"the new one is valid from {new.not_before:%Y-%m-%d %H:%M} to {new.not_after:%Y-%m-%d %H:%M} UTC, so "
+            "the clocks of this host and the server differ; keeping the current one until they agree"
+        )
+
+
 def expiry_warning(not_after: datetime.datetime, now: datetime.datetime) -> str:
     """Return a warning if the certificate has expired or expires within `WARN_DAYS`; otherwise ""."""
     moment = f"{not_after:%Y-%m-%d %H:%M} UTC"

@@ -7,6 +7,9 @@ the step.
 
 In a routine rotation, the old CA cross-signs the new one, so a node that has missed the first step can still connect
 and renew its certificate. A leaked CA vouches for nothing.
+
+An automatic rotation relies on that cross-signature alone. It has one step, and so waits for no node. The old CA
+stays trusted for years, without its key.
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ from node.errors import PkiError
 from node.host.x509 import key_pem
 from node.security.ca.key_ring import KeyRing
 from node.security.ca.policy import LeafRejected, parse_csr, verified_public_key
+from node.security.ca.schedule import overlap
 from node.security.ca.sealing import VERSION, seal, unseal
 from node.security.tls.certificates import (
     CA_DAYS,
@@ -64,19 +68,37 @@ class NodeCa(msgspec.Struct, frozen=True):
     next_signs_since: str = ""
     """In the first step of a rotation that is repeated after a restore: the backup's `signs_since`."""
     cross_signed: str = ""
-    """In the second step of a routine rotation: the intermediate that follows each node certificate, PEM."""
+    """While a replaced CA is trusted: the intermediates that follow each node certificate, PEM."""
     leaked: tuple[str, ...] = ()
     """The fingerprints of the trusted CAs whose keys have leaked."""
+    previous: str = ""
+    """The certificate of the CA that an automatic rotation has replaced, while it is still trusted. PEM."""
+
+    @property
+    def signer(self) -> x509.Certificate:
+        return _certificate(self.trusted[0])
+
+    @property
+    def _all_trusted(self) -> tuple[str, ...]:
+        return (*self.trusted, self.previous) if self.previous else self.trusted
+
+    def has_trusted(self, der: bytes) -> bool:
+        """Whether a CA is trusted, or was before a rotation."""
+        return der in self.certificates or trust_version([der]) in self.retired
+
+    def vouches_for(self, pem: str) -> bool:
+        """Whether a CA is trusted, and its key has not leaked."""
+        return _fingerprint(pem) in set(map(_fingerprint, self._all_trusted)).difference(self.leaked)
 
     @property
     def bundle(self) -> str:
         """The text of ``ca.pem``."""
-        return "".join(self.trusted)
+        return "".join(self._all_trusted)
 
     @property
     def certificates(self) -> list[bytes]:
         """The trusted certificates, DER."""
-        return [_certificate(pem).public_bytes(Encoding.DER) for pem in self.trusted]
+        return [_certificate(pem).public_bytes(Encoding.DER) for pem in self._all_trusted]
 
     @property
     def version(self) -> str:
@@ -105,19 +127,26 @@ class NodeCa(msgspec.Struct, frozen=True):
         return cls((certificate_pem(certificate).decode(),), key_pem(key).decode())
 
     def issue(
-        self, csr_pem: str, node: str, role: str, datacenter: str, now: datetime.datetime, host_id: str = ""
+        self,
+        csr_pem: str,
+        node: str,
+        role: str,
+        datacenter: str,
+        now: datetime.datetime,
+        host_id: str = "",
+        outlasts_s: int = 0,
     ) -> str:
         """Return a node's certificate for the key in a CSR, as PEM. Raises PkiError."""
         public = _public_key(csr_pem)
         certificate = sign_node(
-            _certificate(self.trusted[0]), _private_key(self.key), public, node, role, datacenter, now, host_id
+            self.signer, _private_key(self.key), public, node, role, datacenter, now, host_id, outlasts_s
         )
         return certificate_pem(certificate).decode() + self.cross_signed
 
     def issue_https(self, csr_pem: str, names: Sequence[str], now: datetime.datetime) -> str:
         """Return a certificate for the HTTPS API, as PEM. Raises PkiError."""
         public = _public_key(csr_pem)
-        certificate = sign_https(_certificate(self.trusted[0]), _private_key(self.key), public, names, now)
+        certificate = sign_https(self.signer, _private_key(self.key), public, names, now)
         return certificate_pem(certificate).decode() + self.cross_signed
 
     # -- rotation --------------------------------------------------------------------------------------------------
@@ -135,14 +164,14 @@ class NodeCa(msgspec.Struct, frozen=True):
         """Return the first step of a rotation. Raises PkiError if one is in progress."""
         if self.rotating:
             raise PkiError("a rotation of the node CA is in progress: wait until it has finished")
-        certificate, key = generate_ca(now) if self.leaked else generate_successor(_certificate(self.trusted[0]), now)
+        certificate, key = generate_ca(now) if self.leaked else generate_successor(self.signer, now)
         trusted = (*self.trusted, certificate_pem(certificate).decode())
         return replace(self, trusted=trusted, next_key=key_pem(key).decode(), rotation_id=rotation_id)
 
     def after_leak(self, now: datetime.datetime, rotation_id: str = "") -> NodeCa:
         """Return the state in which all trusted CAs are to be replaced. A rotation in progress finishes first."""
         leaked = replace(
-            self, leaked=tuple(map(_fingerprint, self.trusted)), cross_signed="", rotation_id=rotation_id
+            self, leaked=tuple(map(_fingerprint, self._all_trusted)), cross_signed="", rotation_id=rotation_id
         )
         return leaked if self.rotating else leaked.start_rotation(now, rotation_id)
 
@@ -167,8 +196,31 @@ class NodeCa(msgspec.Struct, frozen=True):
         old, new = map(_certificate, self.trusted)
         if self.leaked or new.subject != old.subject:
             return ""
-        new_key = _private_key(self.next_key).public_key()
-        return certificate_pem(cross_sign(new_key, old, _private_key(self.key))).decode()
+        return certificate_pem(cross_sign(new, old, _private_key(self.key))).decode() + self.cross_signed
+
+    def renewed(self, now: datetime.datetime) -> NodeCa:
+        """Return the result of an automatic rotation. Raises PkiError if a manual one is in progress."""
+        signing = self.without_previous().start_rotation(now).advance_rotation(now)
+        new, old = signing.trusted
+        return replace(signing, trusted=(new,), previous=old, retired=signing._replaced)
+
+    @property
+    def previous_certificate(self) -> x509.Certificate | None:
+        return _certificate(self.previous) if self.previous else None
+
+    @property
+    def previous_trusted_until(self) -> datetime.datetime | None:
+        """When `previous` is dropped: at its expiry, or as much later as its rotation was overdue.
+
+        So hosts can return after a late rotation too, and a clock that jumps past the expiry locks none out.
+        """
+        previous = self.previous_certificate
+        if previous is None or self.rotating:  # a manual rotation drops it
+            return None
+        return datetime.datetime.fromisoformat(self.signs_since) + overlap(previous)
+
+    def without_previous(self) -> NodeCa:
+        return replace(self, previous="", cross_signed="")
 
     @property
     def _replaced(self) -> tuple[str, ...]:
@@ -182,6 +234,8 @@ class NodeCa(msgspec.Struct, frozen=True):
             return None
         own = self.trusted[0]
         if saved.next_key and saved.trusted[0] == own:
+            return saved
+        if saved.previous and saved.trusted == self.trusted and not self.signs_since:  # rebuilt from its key alone
             return saved
         if _fingerprint(own) not in saved._replaced:
             return None

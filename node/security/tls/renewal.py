@@ -1,6 +1,8 @@
 """Renewal of a running node's certificate, at two thirds of its lifetime and when the node CA changes.
 
-A certificate that was issued while a clock ran ahead is renewed too.
+A certificate that is not valid yet is renewed too. Nobody can tell whether the clock was wrong then or is wrong now,
+so the servers issue one that is valid in both cases (`node.security.tls.certificates.sign_node`).
+
 If the servers cannot issue certificates, because none of them has the CA's key, only expiry warnings are logged.
 """
 
@@ -12,21 +14,31 @@ import importlib
 import logging
 import random
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any
 
 import msgspec
 
 from node.errors import NodeError, PkiError
 from node.security.tls.contexts import TlsFiles
-from node.security.tls.expiry import adopted_trust_version, datacenter_error, expiry_warning, summary_of
+from node.security.tls.expiry import (
+    adopted_trust_version,
+    datacenter_error,
+    expiry_warning,
+    require_better,
+    summary_of,
+)
 from node.security.tls.wrong_datacenter import WrongDatacenter
 from node.tasks import wait_for_event
 from proxy.net.jobs import rounds
+from raftstate.backoff import Backoff
 from raftstate.clock import utc_now
 
 log = logging.getLogger("lictor.certificates")
 
-CHECK_INTERVAL_S = 3600.0
+CHECK_INTERVAL_S = 30.0
+"""Short, because the clock may jump."""
+RETRY_S_MIN = 2.0
 RETRY_S_MAX = 300.0
 RENEWAL_FRACTION = 2 / 3
 
@@ -64,6 +76,8 @@ class CertificateRenewal:
         self.version = adopted_trust_version(files, node)
         """Version of the trusted CAs that this node uses."""
         self.warning = ""
+        self.failure = ""
+        """Why the last renewal has failed."""
         self._warned_on: datetime.date | None = None
         self.wrong_datacenter: WrongDatacenter | None = datacenter_error(files, node, datacenter)
         """Set if the certificate in use is for another datacenter."""
@@ -87,38 +101,65 @@ class CertificateRenewal:
         """When the certificate expires."""
         return summary_of(self._files.cert(self._node)).not_after
 
+    @property
+    def has_expired(self) -> bool:
+        """Raises PkiError if the certificate cannot be read."""
+        return self.expires_at <= utc_now()
+
     async def run(self) -> None:
         """Renew the certificate whenever it is due."""
-        attempts = 0
+        backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
         for _ in rounds():
             self._wake.clear()
-            delay_s = CHECK_INTERVAL_S
-            if self._announced and self._is_due():
-                if self.version != self._announced:
-                    await asyncio.sleep(random.uniform(0.0, self._spread_s))
-                try:
-                    await self._renew()
-                except (NodeError, OSError) as error:
-                    log.warning("cannot renew the node's certificate yet: %s", error)
-            # Retry if renewal failed, or if the signing server had not seen the CA change yet.
-            attempts = attempts + 1 if self._announced and self._is_due() else 0
-            if attempts:
-                delay_s = min(RETRY_S_MAX, 2.0**attempts) * random.uniform(0.5, 1.0)
+            self.failure = await self._attempt() if self._is_due() else ""
             self._warn()
-            await wait_for_event(self._wake, delay_s)
+            if self._is_due():  # it has failed, or the signing server had not seen the CA change yet
+                await wait_for_event(self._wake, backoff.next_s())
+            else:
+                backoff.reset()
+                await wait_for_event(self._wake, CHECK_INTERVAL_S)
+
+    @property
+    def _has_ca_changed(self) -> bool:
+        return self._announced not in ("", self.version)
 
     def _is_due(self) -> bool:
         try:
             summary = summary_of(self._files.cert(self._node))
         except PkiError:
-            return True
+            return bool(self._announced)
+        if not self._announced:  # no announcement reaches a node whose certificate has expired
+            return summary.not_after <= utc_now()
         renew_at = summary.not_before + (summary.not_after - summary.not_before) * RENEWAL_FRACTION
-        return self.version != self._announced or not summary.not_before <= utc_now() < renew_at
+        return self._has_ca_changed or not summary.not_before <= utc_now() < renew_at
+
+    async def _attempt(self) -> str:
+        """Try to renew the certificate; return why that has failed."""
+        if self._has_ca_changed:
+            await asyncio.sleep(random.uniform(0.0, self._spread_s))
+        try:
+            await self._renew()
+        except (NodeError, OSError) as error:
+            if str(error) != self.failure:
+                log.warning("cannot renew the node's certificate yet: %s", error)
+            return str(error)
+        return ""
+
+    def lockout(self) -> str:
+        """Return why the servers reject this node, if that is because of its certificate's expiry."""
+        with suppress(PkiError):
+            if self.has_expired:
+                now = utc_now()
+                reading = f"this host's clock reads {now:%Y-%m-%d %H:%M} UTC"
+                return f"{expiry_warning(self.expires_at, now)} ({reading}). Renewal: {self.failure or 'pending'}"
+        return ""
 
     async def _renew(self) -> None:
         certificates: Any = await asyncio.to_thread(importlib.import_module, "node.security.tls.certificates")
         key, csr = await asyncio.to_thread(certificates.create_csr, self._node)
         reply = await self._sign_csr(csr)
+        if not self._has_ca_changed:  # or one wrong clock could hold up the replacement of a leaked CA
+            require_better(reply.certificate, self._files.cert(self._node), utc_now())
         await asyncio.to_thread(certificates.install, self._files, self._node, key, reply.certificate, reply.trusted)
         self.version = adopted_trust_version(self._files, self._node)
         self.wrong_datacenter = datacenter_error(self._files, self._node, self._datacenter)
@@ -139,4 +180,4 @@ class CertificateRenewal:
             log.warning("%s: %s", self.warning, _ADVICE)
 
 
-_ADVICE = "issue a new one with `lictor tls cert create` and restart the node, or rejoin it with a join token"
+_ADVICE = "if the clock is right and no renewal follows, see docs/tasks/node-certificates.md#troubleshooting"

@@ -23,6 +23,7 @@ from node.jobs import ServerJob
 from node.security.ca.signing import rfc3339
 from node.server.backend.backend import ServerBackend
 from node.server.backend.dead_servers import DeadServers
+from node.server.duties import gone_hosts
 from node.server.duties.liveness import (
     ALIVE_OUTPUT,
     DEAD_OUTPUT,
@@ -59,7 +60,7 @@ from raftstate.state.commands import (
     ReplicateObjects,
     SessionDestroy,
 )
-from raftstate.state.hosts import Hosts
+from raftstate.state.hosts import Hosts, unregistered_ephemeral_nodes
 from raftstate.state.levels import HOLD_KEY
 
 log = logging.getLogger("lictor.leader")
@@ -114,6 +115,8 @@ class LeaderDuties:
         """The clock of `session_deadlines`: nobody can renew a session while the leader is stalled."""
         self._monitored = MonitoredNodes()
         self._dead_since: dict[str, float] = {}
+        self._unregistered: set[str] = set()
+        """The ephemeral hosts that were not in the catalog at the last slow tick. They count as down."""
         self._servers: dict[str, tuple[bool, float, str]] = {}
         """(healthy, loop time, RFC 3339 time) of each server's last health change."""
         self.dead_servers = DeadServers(lambda: self._store, self.write)
@@ -238,11 +241,14 @@ class LeaderDuties:
 
     async def _delete_expired_credentials(self) -> None:
         for _ in rounds():
+            self._unregistered = unregistered_ephemeral_nodes(self._store)
             await asyncio.sleep(SLOW_TICK_S)
             try:
                 await self._require_agreed_clock()  # deletions cannot be undone
                 await self._authority.retire_old_roots()
                 await self._delete_ended_tokens()
+                for command in gone_hosts.cleanup(self._store, utc_now(), self._authority.leaf_ttl_s()):
+                    await self.write(command)
             except (NodeError, RaftError) as error:
                 log.warning("leader: %s", error)
 
@@ -279,7 +285,8 @@ class LeaderDuties:
         for node in self._detector.failed(monitored.alive, now, delay_s):
             self._set_status(node, CRITICAL, DEAD_OUTPUT)
             monitored.invalidate()  # if the status write fails, the node gets a full deadline again
-        self._reap_nodes(monitored.critical, now)
+        self._unregistered = {node for node in self._unregistered if node not in self._store.nodes.rows}
+        self._reap_nodes(monitored.critical | self._unregistered, now)
         self._expire_sessions(self._session_clock.read(now), delay_s)
         self._track_server_health(now)
 
@@ -291,8 +298,15 @@ class LeaderDuties:
             since = self._dead_since.setdefault(node, now)
             if now - since >= self._liveness.deregister_after_s:
                 self._dead_since[node] = now
-                log.warning("liveness: deregistered %s, which has been down for %g s", node, now - since)
-                self._tasks.spawn(self._propose(DeregisterNode(node)))
+                self._unregistered.discard(node)
+                self._remove_node(node, now - since)
+
+    def _remove_node(self, node: str, down_s: float) -> None:
+        servers = [member.id for member in self._replica.members()]
+        command = gone_hosts.removal(self._store, node, servers, has_leaves=down_s < self._authority.leaf_ttl_s())
+        action = "deregistered" if isinstance(command, DeregisterNode) else "expelled the ephemeral host"
+        log.warning("liveness: %s %s, which has been down for %g s", action, node, down_s)
+        self._tasks.spawn(self._propose(command))
 
     # -- servers -----------------------------------------------------------------------------------------------------
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import datetime
 import logging
 import time
 from collections.abc import Callable, Iterable
@@ -19,21 +18,17 @@ from node.security.tls.contexts import Peer
 from node.server.backend.backend import ServerBackend
 from node.server.membership.known_nodes import KnownNodes
 from proxy.net.jobs import rounds
-from raftstate.clock import utc_now
 from raftstate.errors import RaftError
 from raftstate.model.rows.cluster_keys import DONE
 from raftstate.state import hosts
 from raftstate.state.cluster_keys import key_state
-from raftstate.state.commands import ExpelHost, Unrevoke
+from raftstate.state.commands import ExpelHost
 from raftstate.state.table import in_order
 
 log = logging.getLogger("lictor.certificates")
 
 WATCH_WAIT_S = 300.0
 RETRY_S = 0.5
-REVOCATION_KEPT_S_MIN = 30 * 24 * 3600.0
-FORGOTTEN_MAX = 16
-"""How many old revocations one expulsion deletes."""
 
 
 class Expulsion:
@@ -97,7 +92,6 @@ class Expulsion:
         if raft_id:
             await replica.membership.remove(raft_id, force=request.force)
         log.warning("node CA: %s was expelled", node)
-        await self._forget_old_revocations()
         warnings = self._ways_back(result["JoinTokens"])
         if raft_id or has_served or any(peer.role == SERVER for peer in peers):
             warnings.append(
@@ -110,14 +104,6 @@ class Expulsion:
             "Tokens": result["Tokens"],
             "Warnings": warnings,
         }
-
-    async def _forget_old_revocations(self) -> None:
-        """Keep the list that every proxy receives short: the certificates of long-gone hosts have expired."""
-        store = self._nodes.store
-        kept_s = max(REVOCATION_KEPT_S_MIN, 2 * self._backend.authority.leaf_ttl_s())
-        before = utc_now() - datetime.timedelta(seconds=kept_s)
-        for pattern in hosts.revocations_before(store, before)[:FORGOTTEN_MAX]:
-            await self._backend.apply(Unrevoke("serial", pattern))
 
     def _ways_back(self, used_tokens: list[str]) -> list[str]:
         """Return how an expelled host could join again, each with the remedy."""

@@ -84,6 +84,7 @@ class JoinTokens:
                     join_token_secret_name(request.name), random.token_hex(SECRET_BYTES)
                 ),
                 request_id=request.request_id,
+                ephemeral=request.ephemeral,
             )
             (await self._apply(AddJoinToken(row, int(now_s)))).unwrap()
         token = replace(self._token(row), servers=self._nodes.server_addresses())
@@ -195,4 +196,5 @@ def _info(row: StoredJoinToken) -> JoinTokenInfo:
         "Uses": row.uses,
         "MaxUses": row.uses_max,
         "Status": row.problem(time.time()).partition(" ")[2] or "valid",
+        "Ephemeral": row.ephemeral,
     }

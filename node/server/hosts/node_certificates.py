@@ -169,9 +169,8 @@ class NodeCertificates:
         return "".join(map(ssl.DER_cert_to_PEM_cert, read_certificates(self._files.ca)))
 
     def _trusts(self, ca: NodeCa) -> bool:
-        """Whether this server's files contain one of the CA's certificates. If not, an operator replaced the CA."""
-        own = set(read_certificates(self._files.ca))
-        return any(certificate in own for certificate in ca.certificates)
+        """Whether this server's files contain the CA or one of its predecessors. If not, an operator replaced it."""
+        return any(map(ca.has_trusted, read_certificates(self._files.ca)))
 
     async def share_key(self) -> None:
         """Share the CA's key with the other servers, if it is in this server's files and they lack it."""
@@ -195,13 +194,13 @@ class NodeCertificates:
 
     # -- issuing ---------------------------------------------------------------------------------------------------
 
-    def issue(self, csr_pem: str, node: str, role: str, host_id: str) -> CertificateReply:
+    def issue(self, csr_pem: str, node: str, role: str, host_id: str, outlasts_s: int = 0) -> CertificateReply:
         """Return a certificate for a node. Raises Refused, PkiError."""
         ca = self.ca()
         if ca is None:
             raise Refused(NO_KEY, http_status=409)
         now = utc_now()
-        certificate = ca.issue(csr_pem, node, role, self._config.datacenter, now, host_id)
+        certificate = ca.issue(csr_pem, node, role, self._config.datacenter, now, host_id, outlasts_s)
         log.info("node CA: issued a certificate for %s (%s)", node, role)
         return CertificateReply(certificate, ca.bundle)
 
@@ -218,7 +217,7 @@ class NodeCertificates:
             if name in self._store().nodes.rows or self._alive(name):
                 raise Refused(f"there is another node called {name}: if it is gone, remove it first", http_status=409)
             await self.share_key()  # see `create_join_token`
-        issued = self.issue(request.csr_pem, name, call.peer.role, call.peer.host_id)
+        issued = self.issue(request.csr_pem, name, call.peer.role, call.peer.host_id, call.peer.expires_at)
         if name != call.peer.node and level_of(self._store()) >= RecordHost.since_level:
             (await self._apply(RecordHost(call.peer.host_id, call.peer.node, name))).unwrap()
         return encode(issued)
@@ -343,6 +342,19 @@ class NodeCertificates:
         log.warning("node CA: rotation started; the new CA is trusted in addition to the old one")
         return {"Trusted": len(rotating.trusted)}
 
+    async def rotate_automatically(self) -> None:
+        """Replace the CA in one step, and keep trusting the old one. Raises NodeError."""
+        if (ca := self.ca()) is not None and await self._write(ca.renewed(utc_now()), self._row):
+            log.warning("node CA: rotated automatically; the old CA stays trusted")
+
+    async def drop_previous(self) -> None:
+        """Stop trusting the CA that an automatic rotation has replaced, if its time is over. Raises NodeError."""
+        ca = self.ca()
+        if ca is None or (until := ca.previous_trusted_until) is None or utc_now() < until:
+            return
+        if await self._write(ca.without_previous(), self._row):
+            log.warning("node CA: the old CA has expired, and is no longer trusted")
+
     async def repeat_rotation(self, saved_row: KVEntry | None) -> None:
         """After a restore: if the servers were rebuilt with a CA that the backup had replaced, replace it again."""
         if saved_row is None or not saved_row.value:
@@ -369,7 +381,7 @@ class NodeCertificates:
         ca = self.ca()
         if ca is None:
             raise Refused(NO_KEY, http_status=409)
-        until = self._old_trusted_until(ca)
+        until = self._old_trusted_until(ca) or ca.previous_trusted_until
         step = "trust" if ca.next_key else "retire"
         return {
             "Step": step if ca.rotating else "",

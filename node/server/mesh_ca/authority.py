@@ -11,6 +11,7 @@ import logging
 import re
 import uuid
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from datetime import datetime
 from typing import Any, Protocol
 
 import msgspec
@@ -50,6 +51,19 @@ RETIRE_MARGIN_S = 3600.0
 """An old root stays trusted this much longer than the longest leaf that it may have signed."""
 ACKNOWLEDGEMENT_WAIT_S = 7 * 24 * 3600.0
 """How long after a rotation the old roots are kept for a linked cluster that has not stored the new one."""
+
+
+def previous_root(roots: tuple[CARoot, ...]) -> CARoot | None:
+    """Return the root that an automatic rotation has replaced, until it expires. ``roots`` has the newest first."""
+    if len(roots) > 1 and roots[0].renewed_at and utc_now() < datetime.fromisoformat(roots[1].not_after):
+        return roots[1]
+    return None
+
+
+def _unexpired(pems: Iterable[str]) -> str:
+    """Join certificates. Some clients reject a chain with an expired one, even if they do not need it."""
+    now = utc_now()
+    return "".join(pem for pem in pems if now < x509.load_pem_x509_certificate(pem.encode()).not_valid_after_utc)
 
 
 class Apply(Protocol):
@@ -196,6 +210,20 @@ class MeshCa:
             )
             return root
 
+    async def rotate_automatically(self) -> None:
+        """Activate a new root, and keep trusting the old one until it expires. Raises NodeError.
+
+        The new root starts when the old one did, so it stays valid if the servers' clocks turn out to be ahead.
+        """
+        async with self._roots_lock:
+            old = self.active_signer()
+            now = utc_now()
+            key = new_key()
+            root = create_root(self._roots().trust_domain, key, now, now - old.certificate.not_valid_before_utc)
+            signer = Signer.load(replace(root, renewed_at=rfc3339(now)), key_pem(key))
+            await self._add_root(old, signed=Signed(signer, ""))
+            log.warning("ca: rotated automatically to root %s; the old one ends at %s", root.id, old.root.not_after)
+
     async def _add_root(
         self, old: Signer | None, request_id: str | None = None, signed: Signed | None = None
     ) -> CARoot:
@@ -224,7 +252,7 @@ class MeshCa:
         return added or next((stored for stored in roots if stored.active), root)
 
     async def retire_old_roots(self) -> None:
-        """Remove roots whose leaves have all expired. The leader calls it from time to time."""
+        """Remove roots whose leaves have all expired, except the `previous_root`. The leader calls it regularly."""
         roots = self._roots().roots
         active = next((root for root in roots if root.active), None)
         if active is None or self._roots().is_migrating:
@@ -237,17 +265,19 @@ class MeshCa:
                 "other until then: run `lictor ca rotate`",
                 rfc3339(active_since),
             )
-        if len(roots) == 1 or age_s < self.leaf_ttl_s() + RETIRE_MARGIN_S:
+        if active.renewed_at:
+            age_s = (utc_now() - datetime.fromisoformat(active.renewed_at)).total_seconds()
+        ended = [root for root in roots[1:] if root is not previous_root(roots)]
+        if not ended or age_s < self.leaf_ttl_s() + RETIRE_MARGIN_S:
             return
         if behind := self._clusters_without(active):
             if age_s < ACKNOWLEDGEMENT_WAIT_S:
                 return
             names = ", ".join(map(describe_cluster, behind))
             log.warning("ca: calls to and from %s will fail until the new root can be sent there", names)
-        for root in roots:
-            if not root.active:
-                (await self._apply(RetireCARoot(root_id=root.id))).unwrap()
-                log.warning("ca: retired root %s", root.id)
+        for root in ended:
+            (await self._apply(RetireCARoot(root_id=root.id))).unwrap()
+            log.warning("ca: retired root %s", root.id)
 
     def _clusters_without(self, root: CARoot) -> list[str]:
         """Return the linked clusters that have not acknowledged a root."""
@@ -257,15 +287,17 @@ class MeshCa:
     def _intermediates(self, roots: tuple[CARoot, ...]) -> str:
         """Return the cross-signed certificates that a new leaf needs. ``roots`` has the newest first.
 
-        A linked cluster may have missed several rotations. The chain then reaches back to the oldest root.
+        A linked cluster may have missed several rotations, and a client an automatic one. The chain then reaches back
+        to the oldest root.
         """
-        needed = roots[:-1] if len(roots) > 2 and self._clusters_without(roots[0]) else roots[:-1][:1]
-        return "".join(pem for root in needed for pem in root.intermediate_certs)
+        reaches_back = len(roots) > 2 and (roots[1].renewed_at or self._clusters_without(roots[0]))
+        needed = roots[:-1] if reaches_back else roots[:-1][:1]
+        return _unexpired(pem for root in needed for pem in root.intermediate_certs)
 
     def _intermediates_for_clients(self, roots: tuple[CARoot, ...]) -> str:
         """Like `_intermediates`, for ingress and API clients, which may trust only Consul's root."""
         chain = self._intermediates(roots)
-        return chain + "".join(pem for pem in roots[0].consul_chain if pem not in chain)
+        return chain + _unexpired(pem for pem in roots[0].consul_chain if pem not in chain)
 
     # -- leaves ----------------------------------------------------------------------------------------------------
 

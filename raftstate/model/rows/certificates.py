@@ -13,7 +13,7 @@ from raftstate.model.wire import Row, Wire
 class CARoot(Row, frozen=True):
     """A root certificate in the trust bundle. Exactly one root is active (signs new leaves)."""
 
-    field_levels: ClassVar[Mapping[str, int]] = {"external_chain": 3, "consul_chain": 5}
+    field_levels: ClassVar[Mapping[str, int]] = {"external_chain": 3, "consul_chain": 5, "renewed_at": 6}
     id: str
     """Lower-case hex SHA-1 of the certificate, with ``:`` between bytes, as in Consul."""
     name: str
@@ -31,6 +31,8 @@ class CARoot(Row, frozen=True):
     consul_chain: tuple[str, ...] = ()
     """After a migration: the cross-signed certificates from this root to Consul's, which clients may have in their
     CA files. Proxies do not trust that root."""
+    renewed_at: str = ""
+    """When an automatic rotation created it. Its predecessor then stays trusted until it expires."""
 
 
 class CARoots(Wire, frozen=True):

@@ -10,6 +10,8 @@ from __future__ import annotations
 import hashlib
 import re
 import uuid
+from collections.abc import Mapping
+from typing import ClassVar
 
 from raftstate.model.wire import Row
 
@@ -24,8 +26,9 @@ _TOKEN_DESCRIPTION = re.compile(r"Host (.+): (management|dns|service/\S+)")
 
 
 class Host(Row, frozen=True):
-    """A host that has joined, was renamed, has requested a service certificate, or was expelled."""
+    """A host that has joined, connected, or requested a service certificate, or that was expelled."""
 
+    field_levels: ClassVar[Mapping[str, int]] = {"certificate_expires_at": 6, "expired_renewals": 6, "ephemeral": 6}
     id: str
     names: tuple[str, ...] = ()
     """The node names in its certificates, the newest last."""
@@ -34,11 +37,18 @@ class Host(Row, frozen=True):
     node_prefix: str = ""
     """That token's limit, which also applies to later names."""
     expelled_at: str = ""
+    certificate_expires_at: int = 0
+    """The end of the latest node certificate that a client agent has used, in seconds since the epoch."""
+    expired_renewals: int = 0
+    """How often it has renewed an expired one."""
+    ephemeral: bool = False
+    """Whether it is expelled when it stays down, and forgotten once its certificates have expired."""
 
 
 class StoredJoinToken(Row, frozen=True):
     """A join token that can be listed, limited and revoked."""
 
+    field_levels: ClassVar[Mapping[str, int]] = {"ephemeral": 6}
     name: str
     id: int
     """What a joining host sends to identify it."""
@@ -54,6 +64,8 @@ class StoredJoinToken(Row, frozen=True):
     sealed_secret: bytes = b""
     request_id: str = ""
     """Identifies the request that created it, so that a retry is recognized."""
+    ephemeral: bool = False
+    """See `Host.ephemeral`."""
 
     def problem(self, now_s: float) -> str:
         """Return why it admits no more hosts; empty if it does."""

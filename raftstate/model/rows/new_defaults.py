@@ -87,6 +87,11 @@ DELETE_SERVICE_TOKENS = NewDefault(
     "on a server, lictor services remove keeps the token of a service's last instance, so it stays valid",
     "docs/tasks/services.md",
 )
+RENEW_EXPIRED_CERTIFICATES = NewDefault(
+    "renew-expired-certificates",
+    "a host whose node certificate expires while it is off must join again with a new token",
+    "docs/concepts/security.md",
+)
 NEW_DEFAULTS = {
     item.name: item
     for item in (
@@ -99,6 +104,7 @@ NEW_DEFAULTS = {
         KUBERNETES_SERVICE_ROUTING,
         WAIT_FOR_APP,
         DELETE_SERVICE_TOKENS,
+        RENEW_EXPIRED_CERTIFICATES,
     )
 }
 CREATED_BY_0_7 = (

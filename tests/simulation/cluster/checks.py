@@ -100,14 +100,14 @@ def check_recovery(world: World) -> None:
     eventually(Invariant.RELEASE, partial(world.locks.require_released, world.a_server(), world.retired), UPDATE_S)
     eventually(Invariant.RELEASE, partial(world.locks.require_expired, world.a_server()))
     if KERNEL.skipped_s:  # otherwise no certificate is old enough
-        eventually(Invariant.RENEWAL, partial(_require_certificates, world.a_server()))
+        eventually(Invariant.RENEWAL, partial(require_certificates, world.a_server()))
     for host in world.hosts:
         eventually(Invariant.TTL, partial(ttl_checks.remove_expired, host), UPDATE_S)
     if world.mesh.is_allowed:
         eventually(Invariant.ALL_CLEAR, partial(_require_all_clear, world), ALL_CLEAR_S)
 
 
-def _require_certificates(host: Host) -> None:
+def require_certificates(host: Host) -> None:
     """Calls may use a session that is already open, but the probes of ``lictor why`` need a new handshake."""
     process = host.execute(["why", "web", "api"])
     require(process.exit_code != BAD_CERTIFICATE, process.stdout.getvalue())

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
 
-from tests.simulation.cluster import canary, checks, draining, faults, host_events, operations, sizes
+from tests.simulation.cluster import canary, checks, decades, draining, faults, host_events, operations, sizes
 from tests.simulation.cluster.installations import ConsulFlags, Installation, Setup
 
 CANDIDATES = 5000
@@ -24,6 +24,9 @@ CHECKS = {
         draining.check_drain,
         sizes.check_churn,
         canary.check_canary,
+        decades.check_decades,
+        decades.check_long_outage,
+        decades.check_wrong_boots,
     )
 }
 

@@ -64,7 +64,7 @@ def check_churn(world: World) -> None:
         for _ in range(2):  # these fill the caches
             _churn(world, host)
         sleep(IDLE_S)
-        before = _measure(world)
+        before = measure(world)
         for _ in range(ROUNDS):
             _churn(world, host)
         sleep(IDLE_S)
@@ -97,13 +97,13 @@ def _run_job(host: Host, name: str) -> None:
 def _require_no_growth(world: World, before: Counter[tuple[str, str]]) -> None:
     grown = [
         f"{owner}: {name} has grown by {count}"
-        for (owner, name), count in (_measure(world) - before).items()
+        for (owner, name), count in (measure(world) - before).items()
         if count > GROWTH_MAX
     ]
     require(not grown, "\n".join([f"after {ROUNDS} rounds of churn:", *sorted(grown)]))
 
 
-def _measure(world: World) -> Counter[tuple[str, str]]:
+def measure(world: World) -> Counter[tuple[str, str]]:
     """Return each program's sizes, summed over the hosts: client agents move between servers with their watches."""
     sizes: Counter[tuple[str, str]] = Counter()
     for host in world.hosts:

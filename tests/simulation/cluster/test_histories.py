@@ -120,6 +120,18 @@ def test_a_server_with_a_damaged_journal_repairs_itself(simulate: Simulate) -> N
     assert "is repairing itself from the leader" in simulate("replay 1 --steps damage_disk:leader:1")
 
 
+def test_a_cluster_runs_for_25_years_without_an_operator(simulate: Simulate) -> None:
+    output = simulate("replay 28 --steps check_decades:leader:1")
+    assert output.count("node CA: rotated automatically") == output.count("rotated automatically to root") == 3
+    assert output.count("renewed the expired certificate") == 4
+    assert output.count("expelled the ephemeral host") == 25
+
+
+@pytest.mark.parametrize("step", ["check_long_outage", "check_wrong_boots"])
+def test_a_cluster_recovers_from_years_of_downtime_or_clock_error(simulate: Simulate, step: str) -> None:
+    simulate(f"replay 28 --steps {step}:leader:1")
+
+
 def test_bad_canaries_are_withdrawn_although_the_leader_dies(simulate: Simulate) -> None:
     assert simulate("replay 1 --steps check_canary:agent:1").count(" is withdrawn after ") == 3
 

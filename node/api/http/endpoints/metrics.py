@@ -19,7 +19,7 @@ from node.api.http.requests.context import AGENT_READ, Context, Routes
 from node.api.http.responses.agent import AgentMetrics
 from node.api.http.responses.respond import json_response
 from node.backend.fairness.subtasks import gather
-from node.backend.protocol.ca_rpcs import ExternalCaStatus, GetExternalCa
+from node.backend.protocol.ca_rpcs import CaSchedule, ExternalCaStatus, GetCaSchedules, GetExternalCa
 from node.backend.protocol.key_rpcs import GetProtection
 from node.backend.protocol.operator_rpcs import (
     AutopilotHealth,
@@ -81,6 +81,9 @@ HELP_TEXTS = {
     "lictor.replication.healthy": "Whether this secondary datacenter is replicating: 1 or 0 (leader only).",
     "lictor.replication.lag_seconds": "Time since this secondary's copy was last known to be current (leader only).",
     "lictor.backup.age_seconds": "Time since `lictor snapshot agent` last succeeded (servers only).",
+    "lictor.ca.expires_seconds": "Time until the mesh's root or the node CA expires (servers only).",
+    "lictor.ca.rotation_seconds": "Time until a CA is due for rotation; negative if that is overdue (servers only).",
+    "lictor.ca.previous_expires_seconds": "Time until an automatically replaced CA expires (servers only).",
     "lictor.ca.external_expires_seconds": "Time until the external CA's chain for the root expires (servers only).",
     "lictor.ca.external_healthy": "Whether that chain is valid, and Vault accessible if used: 1 or 0 (servers only).",
     "lictor.state.rows": "Rows of the replicated state, by table (servers only).",
@@ -121,6 +124,7 @@ async def gauges(ctx: Context) -> list[Sample]:
         samples += await _peering_gauges(ctx)
         if (protection := await try_operator(ctx, GetProtection())) and (backup := protection["LastBackup"]):
             samples.append(Sample("lictor.backup.age_seconds", max(0.0, time.time() - backup["Time"])))
+        samples += _ca_gauges(await try_operator(ctx, GetCaSchedules()) or ())
         samples += _external_ca_gauges(await try_operator(ctx, GetExternalCa()))
         if status and status["state"] == "leader":
             samples += _autopilot_gauges(await try_operator(ctx, GetAutopilotHealth()))
@@ -233,6 +237,15 @@ def _replication_gauges(status: ReplicationStatus | None) -> Iterator[Sample]:
         yield Sample("lictor.replication.healthy", float(status["State"] == REPLICATING))
         if status["LagMs"] is not None:
             yield Sample("lictor.replication.lag_seconds", status["LagMs"] / 1000)
+
+
+def _ca_gauges(schedules: Iterable[CaSchedule]) -> Iterator[Sample]:
+    for ca in schedules:
+        labels = (("ca", ca["Name"]),)
+        yield Sample("lictor.ca.expires_seconds", ca["Expires"] - ca["Now"], labels)
+        yield Sample("lictor.ca.rotation_seconds", ca["RotatesAt"] - ca["Now"], labels)
+        if ca["Now"] < ca["PreviousExpires"]:
+            yield Sample("lictor.ca.previous_expires_seconds", ca["PreviousExpires"] - ca["Now"], labels)
 
 
 def _external_ca_gauges(ca: ExternalCaStatus | None) -> Iterator[Sample]:

@@ -49,6 +49,8 @@ class JoinTokenBody(Wire, frozen=True):
     node_prefix: str = ""
     services: tuple[str, ...] = ()
     max_uses: int = 0
+    ephemeral: bool = False
+    """Expels its hosts when they are deregistered as dead."""
 
 
 @routes.add("PUT", "/v1/operator/join-token", body=JoinTokenBody, response=JoinTokenResponse)
@@ -61,10 +63,14 @@ async def join_token(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise BadRequest(f"TTL: {error}") from None
     if body.name:
         limits = body.node_prefix, body.services, body.max_uses
-        rpc = StoreJoinToken(body.name, body.role, ttl_s, *limits, request_id(request) or "")
-        return json_response(await call_operator(ctx.backend, rpc))
-    if body.node_prefix or body.services or body.max_uses:
-        raise BadRequest("NodePrefix, Services and MaxUses need a Name, because only a stored token can be limited")
+        rpc = StoreJoinToken(body.name, body.role, ttl_s, *limits, request_id(request) or "", body.ephemeral)
+        token = await call_operator(ctx.backend, rpc)
+        if body.ephemeral and not token.get("Ephemeral"):  # a leader of 0.7.0 ignores it
+            await call_operator(ctx.backend, RevokeJoinToken(body.name))
+            raise BadRequest("Ephemeral needs release 0.8.0 on all servers: finish the upgrade first")
+        return json_response(token)
+    if body.node_prefix or body.services or body.max_uses or body.ephemeral:
+        raise BadRequest("NodePrefix, Services, MaxUses and Ephemeral need a Name, because they need a stored token")
     return json_response(await call_operator(ctx.backend, CreateJoinToken(body.role, ttl_s)))
 
 

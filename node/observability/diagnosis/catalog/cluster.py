@@ -247,9 +247,6 @@ REVIEWER_EXPIRES = Code(
     "the ServiceAccountJWT of auth method {name} {expires} on {date}, and logins fail from then on",
     "replace it with the token of a kubernetes.io/service-account-token Secret, which does not expire",
 )
-ROOT_EXPIRES = Code(
-    "root-expires", "certificate", WARNING, "the mesh CA's root certificate {expires} on {date}", "lictor ca rotate"
-)
 EXTERNAL_CA = Code("external-ca", "certificate", NOTE, "{issuer} signs the mesh CA's root, with {left} left")
 EXTERNAL_CA_FAILING = Code(
     "external-ca-failing", "certificate", WARNING,

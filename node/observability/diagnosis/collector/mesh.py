@@ -7,14 +7,13 @@ import time
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from datetime import datetime
 
 import msgspec
 
 from node.backend.fairness.subtasks import gather
 from node.backend.overload.callers import load_request
 from node.backend.protocol.audit_log_rpcs import GetAuditLogStatus, ServerStatus
-from node.backend.protocol.ca_rpcs import GetExternalCa
+from node.backend.protocol.ca_rpcs import CaSchedule, GetCaSchedules, GetExternalCa
 from node.backend.protocol.consensus_rpcs import Consensus, GetConsensus
 from node.backend.protocol.declarations import A, OperatorRpc, call_operator
 from node.backend.protocol.external_rpcs import NO_AGENT, ExternalNode, ListExternal
@@ -152,8 +151,8 @@ async def collect_mesh(collector: Collector, no_leader: str = "", *, probe: bool
     if no_leader or not collector.sees_everything:
         return replace(evidence, gaps=["there is no leader" if no_leader else RESTRICTED]), census
     evidence = await _without_remote_entries(collector, evidence)
-    evidence, (root, reviewers) = await gather(_declared(collector, evidence), _expiries(collector))
-    evidence = replace(evidence, root_expires=root, reviewer_expiries=reviewers)
+    evidence, (schedules, reviewers) = await gather(_declared(collector, evidence), _expiries(collector))
+    evidence = replace(evidence, ca_schedules=schedules, reviewer_expiries=reviewers)
     return (await with_probes(collector, evidence) if probe else evidence), census
 
 
@@ -460,16 +459,16 @@ async def _endpoints_on(collector: Collector, ports: Iterable[int]) -> frozenset
     return frozenset((row.dial_address(), row.service.port) for rows in services.values() for row in rows)
 
 
-async def _expiries(collector: Collector) -> tuple[float | None, dict[str, float]]:
-    """Return when the mesh CA's root expires, and each auth method's reviewer JWT."""
-    roots = (await collector.unfiltered.query("connect.roots", mode="stale")).decode(CARoots).roots
-    not_after = next((root.not_after for root in roots if root.active), "")
-    root_expires = datetime.fromisoformat(not_after).timestamp() if not_after else None
+async def _expiries(collector: Collector) -> tuple[list[CaSchedule], dict[str, float]]:
+    """Return when the CAs expire, and each auth method's reviewer JWT."""
+    schedules: list[CaSchedule] = []
+    with suppress(Unsupported, Refused):  # up to 0.7.0
+        schedules = await call_operator(collector.unfiltered, GetCaSchedules())
     reviewers: dict[str, float] = {}
     if collector.may_read("acl"):
         with suppress(Unsupported, Refused):  # an older server does not know the RPC
             reviewers = await call_operator(collector.unfiltered, GetReviewerExpiries())
-    return root_expires, reviewers
+    return schedules, reviewers
 
 
 async def _health(collector: Collector, query: str, names: Sequence[str]) -> Rows:

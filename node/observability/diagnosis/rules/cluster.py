@@ -134,7 +134,7 @@ def hosts(evidence: Evidence) -> Iterator[Finding]:
 
 @rule
 def expiring_credentials(evidence: Evidence) -> Iterator[Finding]:
-    """The tokens in use and the root certificate, if they expire soon. Agents report an expired token themselves."""
+    """The tokens in use, if they expire soon. Agents report an expired token themselves."""
     now = evidence.now
     for item in evidence.traffic.expiring_tokens:
         if now < item.expires < now + EXPIRY_WARNING_S:
@@ -147,12 +147,11 @@ def expiring_credentials(evidence: Evidence) -> Iterator[Finding]:
                 name=item.name,
                 date=expiry_date(item.expires),
             )
-    reviewers = [(codes.REVIEWER_EXPIRES, *item) for item in evidence.reviewer_expiries.items()]
-    for code, name, expires in (*reviewers, (codes.ROOT_EXPIRES, "", evidence.root_expires)):
-        if expires is not None and expires < now + EXPIRY_WARNING_S:
+    for name, expires in evidence.reviewer_expiries.items():
+        if expires < now + EXPIRY_WARNING_S:
             severity = WARNING if now < expires else STOPPED
             verb = "expires" if now < expires else "expired"
-            yield code(severity, name=name, expires=verb, date=expiry_date(expires))
+            yield codes.REVIEWER_EXPIRES(severity, name=name, expires=verb, date=expiry_date(expires))
 
 
 @rule

@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+import datetime
+import random
 import ssl
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
+from node.errors import PkiError
+from node.security.ca.schedule import rotation_time
 from node.security.tls.certificates import create_csr, create_node_ca, install
 from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context, server_context
-from node.security.tls.expiry import adopted_trust_version
+from node.security.tls.expiry import adopted_trust_version, require_better, summary_of
 from node.security.tls.node_ca import NodeCa
 from raftstate.clock import utc_now
+
+YEAR = datetime.timedelta(days=365)
 
 
 @pytest.fixture
@@ -85,3 +91,47 @@ def test_a_certificate_from_the_old_ca_is_outdated_although_the_new_one_has_its_
     files = node_of(first, tmp_path / "node")
     files.ca.write_text(signing.bundle)
     assert adopted_trust_version(files, "node") == ""
+
+
+def test_an_automatic_rotation_keeps_the_old_ca_until_it_expires(first: NodeCa, tmp_path: Path) -> None:
+    absent = node_of(first, tmp_path / "absent")
+    ca = first.renewed(rotation_time(first.signer))
+    renewed = node_of(ca, tmp_path / "renewed")
+    assert connects(absent, renewed)
+    assert connects(renewed, absent)
+    assert ca.previous_trusted_until == first.signer.not_valid_after_utc
+    assert not connects(absent, node_of(ca.without_previous(), tmp_path / "later"))
+    assert NodeCa(ca.trusted, ca.key).rotation_to(ca) == ca, "servers that are rebuilt from a backup trust it too"
+
+
+def test_a_manual_rotation_ends_an_automatic_one(first: NodeCa, tmp_path: Path) -> None:
+    absent = node_of(first, tmp_path / "absent")
+    ca = first.renewed(utc_now())
+    assert ca.vouches_for(first.bundle)
+    assert not ca.after_leak(utc_now()).vouches_for(first.bundle)
+    signing = ca.start_rotation(utc_now()).advance_rotation(utc_now())
+    assert connects(absent, node_of(signing, tmp_path / "signing"))
+    assert not signing.advance_rotation(utc_now()).vouches_for(first.bundle)
+
+
+def test_no_clock_makes_a_renewal_end_before_the_good_certificate(first: NodeCa, tmp_path: Path) -> None:
+    file = node_of(first, tmp_path).cert("node")
+    good_until = summary_of(file).not_after
+    _, csr = create_csr("node")
+    rng = random.Random(1)
+    for _ in range(30):
+        now = utc_now() + rng.uniform(-1, 1) * rng.choice((0.1, 3, 50)) * YEAR
+        outlasts_s = int(summary_of(file).not_after.timestamp())
+        file.write_text(first.issue(csr, "node", "client", "dc1", now, outlasts_s=outlasts_s))
+        assert summary_of(file).not_after > max(good_until, now)
+
+
+@pytest.mark.parametrize("years", [-3, 1])
+def test_a_certificate_from_another_time_replaces_only_an_expired_one(
+    first: NodeCa, tmp_path: Path, years: int
+) -> None:
+    file = node_of(first, tmp_path).cert("node")
+    issued = first.issue(create_csr("node")[1], "node", "client", "dc1", utc_now() + years * YEAR)
+    with pytest.raises(PkiError, match="keeping the current one"):
+        require_better(issued, file, utc_now())
+    require_better(issued, file, utc_now() + 5 * YEAR)

@@ -20,9 +20,11 @@ from node.server.duties.leader_duties import SLOW_TICK_S, LeaderDuties
 from raftstate.model.rows import new_defaults
 from raftstate.model.rows.acl import Token
 from raftstate.model.rows.certificates import CARoot
+from raftstate.model.rows.hosts import StoredJoinToken, accessor_id_for
 from raftstate.model.rows.kv import Session
 from raftstate.state import commands as c
 from raftstate.state.envelope import any_command
+from raftstate.state.hosts import is_banned
 from tests.support.state_log import Log
 from tests.support.virtual_time import in_virtual_time, loop_clock
 
@@ -38,6 +40,7 @@ class Server:
 
     id = node = host_id = "server-1"
     members = tuple
+    leaf_ttl_s = 3600.0
 
     def __init__(self) -> None:
         self.log = Log()
@@ -54,7 +57,7 @@ class Server:
         self.duties = LeaderDuties(
             self,
             self,
-            AsyncMock(),
+            AsyncMock(leaf_ttl_s=lambda: self.leaf_ttl_s),
             Liveness(node_ttl_s=NODE_TTL_S, deregister_after_s=DEREGISTER_AFTER_S),
             require_agreed_clock=self.require_agreed_clock,
             is_secondary=lambda: self.is_secondary,
@@ -258,3 +261,30 @@ async def test_only_a_cluster_created_by_0_7_keeps_deleting_service_tokens(recor
         await server.lead()
         added = b" delete-service-tokens" if recorded == new_defaults.CREATED_BY_0_7 else b""
         assert server.store.kv.rows[new_defaults.KEY].value == recorded + added
+
+
+@pytest.mark.parametrize("leaves_catalog", [False, True])
+@pytest.mark.parametrize(
+    ("ephemeral", "leaf_ttl_s", "revocations"), [(False, 3600, 0), (True, 3600, 1), (True, 30, 0)]
+)
+@in_virtual_time
+async def test_only_an_ephemeral_host_is_expelled_when_it_stays_down(
+    leaves_catalog, ephemeral, leaf_ttl_s, revocations
+):
+    async with leader() as server:
+        server.leaf_ttl_s = leaf_ttl_s
+        host_id = "ab" * 8
+        token = Token(accessor_id_for(host_id, bytes(8)), "0" * 64)
+        server.log.do(c.AddJoinToken(StoredJoinToken("pool", 1, ephemeral=ephemeral), 0))
+        server.log.do(c.AdmitHost(host_id, "n1", 1, 0, (token,)))
+        server.log.node("n1")
+        await server.heartbeats(int(SLOW_TICK_S + DEREGISTER_AFTER_S))
+        if leaves_catalog:
+            server.log.do(c.DeregisterNode("n1"))
+        await asyncio.sleep(DEREGISTER_AFTER_S - 1)
+        assert token.accessor_id in server.store.tokens.rows
+        await asyncio.sleep(SLOW_TICK_S + 2 if leaves_catalog else 2 * NODE_TTL_S)
+        assert server.health == "deregistered"
+        assert is_banned(server.store, host_id, "n1") == ephemeral
+        assert (token.accessor_id not in server.store.tokens.rows) == ephemeral
+        assert len(server.store.revocations.rows) == revocations

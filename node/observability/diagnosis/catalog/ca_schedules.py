@@ -1,0 +1,40 @@
+"""The codes for the expiry and the automatic rotation of the two CAs."""
+
+from __future__ import annotations
+
+from node.observability.diagnosis.findings import NOTE, WARNING, Code
+
+ROOT_EXPIRES = Code(
+    "root-expires",
+    "certificate",
+    WARNING,
+    "the mesh CA's root certificate {expires} on {date}, and is not rotated automatically, because {reason}",
+    "{fix}",
+)
+NODE_CA_EXPIRES = Code(
+    "node-ca-expires",
+    "certificate",
+    WARNING,
+    "the node CA {expires} on {date}, and is not rotated automatically, because {reason}",
+    "{fix}",
+)
+CA_ROTATION_AHEAD = Code(
+    "ca-rotation-ahead",
+    "certificate",
+    NOTE,
+    "the {name} CA will be rotated automatically on {date}. The current one stays trusted until {until}",
+)
+OLD_CA_EXPIRES = Code(
+    "old-ca-expires",
+    "certificate",
+    NOTE,
+    "the {name} CA was rotated automatically, and the old one expires on {date}. Clients with a copy of it need "
+    "{source} by then",
+)
+CLOCK_BEFORE_CA = Code(
+    "clock-before-ca",
+    "warning",
+    WARNING,
+    "the servers' clocks read {now}, but the {name} CA is not valid until {date}",
+    "set the clocks, preferably with NTP. If they are right, the CA is from a wrong clock: {fix}",
+)
