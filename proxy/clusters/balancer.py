@@ -35,6 +35,9 @@ FAILING_RATE = 0.25
 """The share of its last ten or so responses that must be 5xx for an instance to count as failing."""
 CHANCE_MAX = 0.00001
 """``peak_ewma`` ignores consecutive 5xx responses that are more likely than this, at the instance's usual rate."""
+STRAINED_RATE = 0.03
+STRAINED_DOUBLINGS_MAX = 2
+"""While more calls fail, the others may lack room, so ``peak_ewma`` tries an unreachable instance every 4 s."""
 OVERPROVISIONING_FACTOR = 1.4
 """While at least 1/1.4 (71%) of the nearby instances are usable, they get all calls. Below that, calls spill over."""
 SLOW_START_MIN_WEIGHT = 0.1
@@ -447,6 +450,8 @@ class Balancer:
         if instance.failures < options.failures_to_eject:
             return False
         instance.failures = 0 if options.passive_health_check else instance.failures
+        if not options.passive_health_check and self.shares.budget.failure_rate > STRAINED_RATE:
+            instance.ejections = min(instance.ejections, STRAINED_DOUBLINGS_MAX)
         return self._eject(instance, now, options)
 
     def _eject(self, instance: Instance, now: float, options: BalancerOptions) -> bool:

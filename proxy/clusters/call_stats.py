@@ -12,10 +12,13 @@ from typing import Final
 FADE_S: Final = 12.0
 """The time in which a sample's weight falls to 1/e."""
 LATENCY_SAMPLES_MAX: Final = 20.0
+SERVED_SAMPLES_MAX: Final = 8.0
 OUTCOME_SAMPLES_MAX: Final = 50.0
 FAILURE_SAMPLES: Final = 300.0
 LATENCY_OFFSET_S: Final = 0.01
 """Added to every latency, so that scheduling noise does not distinguish fast instances."""
+PROBATION_SAMPLES: Final = 3.0
+"""If an instance that looks dead responds again, its errors count as only this many."""
 OVERTAKEN_S: Final = 0.5
 UNANSWERED_MIN: Final = 2.5
 UNANSWERED_MAX: Final = 8.0
@@ -56,13 +59,15 @@ class CallStats:
     def __init__(self) -> None:
         self.errors = Average(OUTCOME_SAMPLES_MAX)
         self.failures = Average(FAILURE_SAMPLES)
-        """The same over a longer time, and including the calls that it rejected with a 429."""
-        self.served = Average(LATENCY_SAMPLES_MAX)
+        """The same over more calls, and including the calls that it rejected with a 429."""
+        self.served = Average(SERVED_SAMPLES_MAX)
         """The fraction of 2xx among its responses, not counting failures."""
         self.level = Average(LATENCY_SAMPLES_MAX)
         """Of the times until a successful response began."""
         self.variance = Average(OUTCOME_SAMPLES_MAX)
         """Of the steps between levels, so that a trend is not taken for noise. It includes long-lived requests."""
+        self.looks_dead = False
+        """Whether it fails nearly all calls, unlike the others."""
         self._last = 0.0
         self._second_last = 0.0
         self._third_last = 0.0
@@ -89,12 +94,19 @@ class CallStats:
         """Whether the instance has left all requests unanswered for unusually long."""
         if self._unanswered < UNANSWERED_MIN:
             return False
-        usual_s = latency_s(self.level.value) if self._newest_answered else 0.0
+        usual_s = latency_s(self.level.value) if self._last else 0.0
         return now - self._silent_since > max(SILENCE_S_MIN, SILENCE_LATENCIES * usual_s)
 
     def is_long_lived(self, started: float) -> bool:
         """Whether a much later request has overtaken this one, which is then a long poll or a stream."""
         return self._newest_answered - started > OVERTAKEN_S
+
+    def record_success(self, started: float) -> None:
+        """Record that a call has had a successful response. That outdates the evidence that all calls fail."""
+        if started > self._newest_answered:
+            self._newest_answered = started
+            if self.looks_dead:
+                self.errors.samples = min(self.errors.samples, PROBATION_SAMPLES)
 
     def record_latency(self, started: float, now: float) -> None:
         """Record that a successful response has begun."""
@@ -106,9 +118,8 @@ class CallStats:
         else:
             self._last = level
             self._second_last = level
-        if started > self._newest_answered:
-            self._newest_answered = started
-        elif self.is_long_lived(started):
+        self.record_success(started)
+        if self.is_long_lived(started):
             return
         self.level.add(level)
         self._third_last = self._second_last
@@ -126,6 +137,7 @@ class CallStats:
     def fade(self, factor: float) -> None:
         """Reduce the weight of all evidence."""
         self.errors.samples *= factor
+        self.failures.samples *= factor
         self.served.samples *= factor
         self.level.samples *= factor
         self.variance.samples *= factor

@@ -25,6 +25,8 @@ class FailureBudget:
         self._usual_rate = 0.0
         """The failure rate of the unsuspected instances. It rises only while no calls are moved to them."""
         self._is_moving = False
+        self.failure_rate = 0.0
+        """Their current failure rate."""
 
     @property
     def used(self) -> float:
@@ -34,6 +36,7 @@ class FailureBudget:
     def update(self, failure_rate: float, *, is_moving: bool) -> None:
         """Record the current failure rate of the unsuspected instances, and whether calls are moved to them."""
         self._is_moving = is_moving
+        self.failure_rate = failure_rate
         self._usual_rate = min(self._usual_rate, failure_rate)
 
     def record_call(self, *, failed: bool) -> None:

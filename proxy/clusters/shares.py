@@ -21,7 +21,8 @@ SATURATED_LEVEL: Final = 0.4
 """Nearby instances may be 1.5 times slower again, because a call to another zone has a price."""
 BROKEN_RATE: Final = 0.5
 """An instance that fails more of its calls is no standard for the others."""
-SERVED_NOISE: Final = 0.1
+DEAD_RATE: Final = 0.8
+RATE_NOISE: Final = 0.1
 DEVIATION_MIN: Final = 0.2
 ERROR_PENALTY: Final = 20.0
 LATENCY_PENALTY: Final = 6.0
@@ -153,8 +154,10 @@ class Shares:
         """Record a TCP connection as a success at once, because a successful one may not end for hours."""
         self._record(item, is_error=False, failed=False)
 
-    def record_unanswered_connection(self, item: Standing) -> None:
-        """Record that such a connection has ended without a response."""
+    def record_unanswered_connection(self, item: Standing, started: float) -> None:
+        """Record that such a connection has ended without a response, unless later ones have shown a recovery."""
+        if item.stats.is_long_lived(started):
+            return
         item.stats.errors.correct()
         item.stats.failures.correct()
         if not item.is_suspect:
@@ -205,6 +208,7 @@ class Shares:
             item.was_silent = item.is_silent
             item.was_failing = by_errors < by_latency
         item.deserved_share = min(target, item.deserved_share + RECOVERY_PER_S * elapsed_s)
+        item.stats.looks_dead = by_errors < SHARE_MIN and item.stats.errors.value > DEAD_RATE
         item.is_suspect = item.deserved_share < 1.0 or item.is_ejected
         item.is_typical = not item.is_suspect and self._does_usual_work(item)
 
@@ -212,8 +216,9 @@ class Shares:
         """Whether an instance works, serves its calls, and is not much faster than the others at their best."""
         stats = item.stats
         is_quick = stats.level.samples > 1.0 and stats.level.value + SLOW_LEVEL < self._baseline < math.inf
-        serves_few = stats.served.samples > 0.0 and stats.served.value < self._reference.served / 2 - SERVED_NOISE
-        return item.error_rate <= BROKEN_RATE and not (is_quick or serves_few)
+        serves_few = stats.served.samples > 0.0 and stats.served.value < self._reference.served / 2 - RATE_NOISE
+        fails_more = item.error_rate > min(BROKEN_RATE, self._reference.error_rate + RATE_NOISE)
+        return not (fails_more or is_quick or serves_few)
 
     def _update_budget(self, group: list[Standing]) -> None:
         rates = [item.stats.failures.value for item in group if not item.is_suspect]

@@ -182,6 +182,12 @@ class AppConnection(SocketChannel):
         telemetry = self._calls.router.telemetry
         return telemetry.responded_count >= SUCCESSES_MIN and not telemetry.is_stranger(source_address(self))
 
+    def _report_to_balancer(self, instance: Instance) -> None:
+        if self.sent:
+            instance.stats.record_success(self.started)
+        elif self._is_unanswered:
+            instance.owner.shares.record_unanswered_connection(instance.standing, self.started)
+
     def on_closed(self) -> None:
         self._stats.active -= 1
         self._stats.bytes_in += self.received
@@ -192,8 +198,8 @@ class AppConnection(SocketChannel):
             changes = telemetry.changes
             if changes is not None and changes.wants_sample:
                 changes.record_client(source_address(self), self.started)
-        if self.call.instance is not None and self._is_unanswered and not self.sent:
-            self.call.instance.owner.shares.record_unanswered_connection(self.call.instance.standing)
+        if self.call.instance is not None:
+            self._report_to_balancer(self.call.instance)
         if telemetry.observer is not None:
             instance = self.call.instance.key.instance if self.call.instance is not None else ""
             client = (

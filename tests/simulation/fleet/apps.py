@@ -79,7 +79,9 @@ class Server:
             return Reply(app.status, soon)
         if call.status != 200:
             return Reply(call.status, soon, is_right=call.status == 404)
-        work_s = app.work_s * call.work * (app.degree if fault == "slow" else 1)
+        work_s = app.work_s * call.work
+        if fault == "slow":  # only until the disturbance ends
+            work_s = min(work_s * app.degree, self._fault_end - now + work_s)
         return self._work(now, work_s, app.distance_s + call.blocks_s, deadline)
 
     def _work(self, now: float, work_s: float, delay_s: float, deadline: float) -> Reply:

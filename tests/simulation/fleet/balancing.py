@@ -59,9 +59,10 @@ def _recovery(
     measures = _differences(fleet, mesh[window], direct[window])
     if all(value <= limit.value for (limit, _), value in measures.items()):
         return measures
-    calm = Mesh(replace(fleet, disturbance_s=0), seed).run(calls[window.start // 2 :])
-    calm_window = slice(window.start - window.start // 2, window.stop - window.start // 2)
-    others = _differences(fleet, mesh[window], calm[calm_window])
+    surge = _window(calls, START + fleet.warm_s, START + fleet.warm_s + fleet.surge_s)
+    calm = Mesh(replace(fleet, disturbance_s=0), seed).run(calls[: surge.start] + calls[surge.stop :])
+    skipped = len(calls) - len(calm)
+    others = _differences(fleet, mesh[window], calm[window.start - skipped : window.stop - skipped])
     return {name: min(value, others[name]) for name, value in measures.items()}
 
 
@@ -180,7 +181,9 @@ class Mesh:
             cluster.report_unreachable(instance, "refused")
             self._connect(number, cluster, tried | {instance.key})
         elif status in (NO_RESPONSE, GAVE_UP):
-            instance.owner.shares.record_unanswered_connection(instance.standing)
+            instance.owner.shares.record_unanswered_connection(instance.standing, self._calls[number].at)
+        else:
+            instance.stats.record_success(self._calls[number].at)
 
 
 def _retries(attempts: Attempts, status: int) -> bool:

@@ -63,6 +63,33 @@ FOUND: dict[str, Case] = {
     "connections that fail at once and succeed late": Fleet(
         (App(14), App(14), App(fault="wrong", status=200)), rate=22, is_tcp=True, errors=0.21, disturbance_s=23
     ),
+    "hung connections that end long after the recovery": Fleet(
+        (App(7, fault="hung"), App(7)), rate=4, is_tcp=True, timeout_s=71, disturbance_s=40, recovers=True
+    ),
+    "a recovered instance whose capacity is needed": Fleet(
+        (App(0.035, workers=3), App(0.035, workers=5, fault="hung")),
+        rate=64,
+        is_tcp=True,
+        timeout_s=3,
+        disturbance_s=15,
+        recovers=True,
+    ),
+    "a restarted instance whose capacity is needed": Fleet(
+        (App(2.4, workers=27, fault="starting"), App(2.4, workers=20), App(2.4, workers=25)),
+        rate=26,
+        is_tcp=True,
+        spread=0.5,
+        when_full=NO_RESPONSE,
+        disturbance_s=17,
+        recovers=True,
+    ),
+    "calls that move to a failing instance before it is suspected": Fleet(
+        (App(0.029), App(0.029, 0.06, fault="failing", degree=0.46), App(0.029, 0.38)),
+        rate=40,
+        callers=10,
+        warm_s=4,
+        disturbance_s=15,
+    ),
     "a pause that starts a storm of handshakes": Host(callers=3, instances=2, rate=20),
     "a gRPC canary that is unimplemented": Rollout(rate=20, is_grpc=True, fault="failing", status=12),
     "a good canary that starts slowly": Rollout(rate=60, cold_s=30),
