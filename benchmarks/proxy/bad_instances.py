@@ -1,6 +1,6 @@
 """The calls that deploys and bad instances affect, with default settings.
 
-    python -m benchmarks.proxy.bad_instances [--only CASE,…] [--path PATH]
+    python -m benchmarks.proxy.bad_instances [--only CASE,…] [--path PATH] [--rounds 1] [--checkout DIR]
 
 Every case starts fresh processes, and runs on all paths at once. Each path has its own instances.
 Needs the extra ``envoy``, and the agent's default ports.
@@ -11,6 +11,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import socket
+import statistics
 import sys
 import tempfile
 import time
@@ -213,10 +214,10 @@ SETUPS: dict[Case, Setup] = {
 }
 
 
-async def run(case: Case, kinds: list[type[Direct]]) -> list[float]:
+async def run(case: Case, kinds: list[type[Direct]], checkout: Path) -> list[float]:
     """Return the affected fraction of each path."""
     async with AsyncExitStack() as stack:
-        lab = Lab(Path(stack.enter_context(tempfile.TemporaryDirectory())), stack, SETUPS[case])
+        lab = Lab(Path(stack.enter_context(tempfile.TemporaryDirectory())), stack, SETUPS[case], checkout)
         await lab.start()
         paths = [kind(lab) for kind in kinds]
         await asyncio.gather(*map(prepare, paths))
@@ -240,6 +241,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", default=",".join(cases), help="default: %(default)s")
     parser.add_argument("--path", choices=PATHS, action="append", help="only this path; may be repeated")
+    parser.add_argument("--rounds", type=int, default=1, help="print the medians of so many runs")
+    parser.add_argument("--checkout", type=Path, default=Path(), help="run Lictor from this checkout")
     args = parser.parse_args()
     names = args.only.split(",")
     paths = {name: kind for name, kind in PATHS.items() if not args.path or name in args.path}
@@ -248,7 +251,8 @@ def main() -> None:
     print(f"| Affected calls | {' | '.join(paths)} |\n|---|{'---|' * len(paths)}")
     for name in names:
         print(f"Running {name}", file=sys.stderr)
-        fractions = asyncio.run(run(cases[name], list(paths.values())))
+        rounds = [asyncio.run(run(cases[name], list(paths.values()), args.checkout)) for _ in range(args.rounds)]
+        fractions = map(statistics.median, zip(*rounds, strict=True))
         cells = [f"{fraction:.1%}" if fraction else "0" for fraction in fractions]
         print(f"| {cases[name].__doc__} | {' | '.join(cells)} |", flush=True)
 

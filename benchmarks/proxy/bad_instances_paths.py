@@ -71,7 +71,8 @@ class App:
 class Lab:
     """The agent, the client and the processes of one case."""
 
-    def __init__(self, directory: Path, stack: contextlib.AsyncExitStack, setup: Setup) -> None:
+    def __init__(self, directory: Path, stack: contextlib.AsyncExitStack, setup: Setup, checkout: Path) -> None:
+        self.checkout = checkout
         self.setup = setup
         self.directory = directory
         self.stack = stack
@@ -96,7 +97,7 @@ class Lab:
                 raise SystemExit(f"{path}: {await response.text()}")
 
     async def lictor(self, port: int, *arguments: str) -> None:
-        await self._adopt(_start_lictor(arguments, self.directory / f"{port}.log"), port)
+        await self._adopt(_start_lictor(self.checkout, arguments, self.directory / f"{port}.log"), port)
 
     async def envoy(self, port: int, config: dict[str, Any]) -> None:
         await self._adopt(envoy.start(self.directory, str(port), config), port)
@@ -121,9 +122,9 @@ async def is_listening(port: int) -> bool:
     return True
 
 
-def _start_lictor(arguments: tuple[str, ...], log: Path) -> subprocess.Popen[bytes]:
+def _start_lictor(checkout: Path, arguments: tuple[str, ...], log: Path) -> subprocess.Popen[bytes]:
     with log.open("wb") as output:
-        return subprocess.Popen([sys.executable, "-m", "cli", *arguments], stdout=output, stderr=output)
+        return subprocess.Popen([sys.executable, "-m", "cli", *arguments], cwd=checkout, stdout=output, stderr=output)
 
 
 def _kill(process: subprocess.Popen[bytes]) -> None:
