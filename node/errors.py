@@ -136,6 +136,10 @@ class UntrustedServer(Unreachable):
     """The server's certificate is not from a node CA that this node trusts."""
 
 
+class ExpiredServer(Unreachable):
+    """By this host's clock, the server's certificate has expired."""
+
+
 class OtherCluster(Unreachable):
     """A server belongs to a different cluster."""
 

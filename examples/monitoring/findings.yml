@@ -29,6 +29,16 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.node }} reaches <servers>, but one side rejects the other's certificate, so requests through {{ $labels.node }} fail", action: "lictor status shows the details; compare the hosts' clocks, and read the cause in the servers' logs; see docs/tasks/node-certificates.md"}
+      - alert: LictorFindingNodeCertificateExpired
+        expr: 'lictor_finding{code="node-certificate-expired", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "the certificate of {{ $labels.node }} has expired according to <servers>, so requests through {{ $labels.node }} fail. This host's clock reads <now>", action: "lictor status shows the details; correct any wrong clock, here or on the servers. If no renewal follows, the agent's log says why: see docs/tasks/node-certificates.md#expired-certificates"}
+      - alert: LictorFindingServersLookExpired
+        expr: 'lictor_finding{code="servers-look-expired", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "the clock of {{ $labels.node }} reads <now>, by which the certificates of <servers> have expired, so requests through {{ $labels.node }} fail", action: "lictor status shows the details; correct this host's clock, preferably with NTP. If it is right, check the servers' clocks and logs"}
       - alert: LictorFindingQuorumLost
         expr: 'lictor_finding{code="quorum-lost", severity="problem"}'
         for: 1m

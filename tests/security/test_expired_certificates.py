@@ -10,6 +10,7 @@ from node.backend.protocol.host_rpcs import Expel
 from node.backend.protocol.operator_rpcs import ReplaceLeakedNodeCa
 from node.backend.protocol.wire import HEARTBEAT, Heartbeat, encode
 from node.backend.rpc.client import dial
+from node.backend.rpc.server_probe import probe_context, probe_server
 from node.errors import Refused, UnknownMethod
 from node.security.tls.contexts import ALPN_RENEWAL, TlsFiles, client_context
 from node.security.tls.expiry import summary_of
@@ -87,3 +88,10 @@ async def test_a_servers_certificate_is_not_renewed_for_its_holder(site, tmp_pat
     files = TlsFiles(site.server.config.tls_dir)
     with await connect(site.server, files, "server-1") as connection, pytest.raises(Refused, match="a server's"):
         await renew(connection, "server-1", tmp_path / "renewed")
+
+
+async def test_a_probe_names_the_expiry(site):
+    probed = await probe_server(
+        "", site.server.node.rpc_endpoint, probe_context(site.files, "web"), "dc1", PATIENCE_S
+    )
+    assert probed.state == "finds-expired"

@@ -212,7 +212,10 @@ def certificates(config: ClusterConfig, node: NodeConfig, now: datetime.datetime
     except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm) as error:
         text = f"{files.cert(node.name)} cannot be verified with {files.ca}: {error or type(error).__name__}"
         return Finding("certificate", FAILED, text, create_command)
-    validity = _validity(certificate, "certificate", f"the certificate of {node.name}", create_command, now)
+    renew = (
+        f"check the clock, and the agent's log for its renewal. If you issue certificates yourself: {create_command}"
+    )
+    validity = _validity(certificate, "certificate", f"the certificate of {node.name}", renew, now)
     if validity.status != FAILED and (mismatch := datacenter_error(files, node.name, config.datacenter)):
         return Finding("certificate", WARNING, mismatch.cause, mismatch.remedy)
     return validity

@@ -28,6 +28,9 @@ REJECTED = (
     "the servers reject this host's certificate. It was probably expelled, or another host has taken over its name: "
     "the servers' logs have the cause"
 )
+EXPIRED = (
+    "this host's certificate has expired, and was not renewed. If the clocks are right, the agent's log says why"
+)
 OTHER_CA = (
     "the servers have another node CA than this host. Either it was off while a leaked CA was replaced, or for the "
     "whole of a rotation (72 hours by default), or the cluster was rebuilt"
@@ -58,7 +61,9 @@ def reject_if_locked_out(config: ClusterConfig, node: NodeConfig, directory: Pat
         probe_server("", host_port(*item), context, config.datacenter, PROBE_S)
         for item in server_addresses(addresses)
     )
-    states = {asyncio.run(probe).state for probe in probes} - {ServerState.UNREACHABLE}
+    states = {asyncio.run(probe).state for probe in probes} - {ServerState.UNREACHABLE, ServerState.LOOKS_EXPIRED}
+    if states == {ServerState.FINDS_EXPIRED}:
+        raise LockedOut(EXPIRED)
     if states and states.isdisjoint((ServerState.UP, ServerState.HAS_LEADER)):
         raise LockedOut(OTHER_CA if states == {ServerState.UNTRUSTED} else REJECTED)
 

@@ -32,6 +32,7 @@ from node.errors import (
     NO_LINK,
     OTHER_CLUSTER,
     BadRequest,
+    ExpiredServer,
     NodeError,
     NoLink,
     OtherCluster,
@@ -410,7 +411,7 @@ async def handshake(
             raise PkiError(f"it does not support {protocol}")
     except CertificateExpired as error:
         transport.abort()
-        raise Unreachable(f"{server_label} cannot be reached: {error}: check the clocks of both hosts") from None
+        raise ExpiredServer(f"{server_label} cannot be reached: {error}: check the clocks of both hosts") from None
     except PkiError as error:
         transport.abort()
         raise Unreachable(f"{server_label} is not the expected server: {error}") from error.__cause__

@@ -9,6 +9,7 @@ import logging
 import select
 import socket
 import ssl
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -440,7 +441,7 @@ class Listener:
             elif pending.link is not None:
                 early.hand_over(transport, pending.link.accept(ssl_object))
             elif pending.is_probe:
-                self._answer_probe(peer_of(ssl_object, self._datacenter), transport)
+                self._answer_probe(named_peer(ssl_object, self._datacenter), transport)
             elif ssl_object.selected_alpn_protocol() == ALPN_RENEWAL:
                 peer = named_peer(ssl_object, self._datacenter)
                 self._serve_joining(peer, self._renewal_methods(trust_anchor(ssl_object)), transport, early)
@@ -475,6 +476,8 @@ class Listener:
     def _answer_probe(self, peer: Peer, transport: Any) -> None:
         if self._is_banned(peer):
             state = ServerState.BANS
+        elif peer.expires_at < time.time():
+            state = ServerState.FINDS_EXPIRED
         elif self._blocked(peer.node):
             state = ServerState.UNREACHABLE
         else:

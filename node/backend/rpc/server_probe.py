@@ -10,7 +10,7 @@ import ssl
 
 from node.backend.protocol.consensus_rpcs import ProbedServer, ServerState
 from node.backend.rpc.client import handshake
-from node.errors import NodeError, Overloaded, UntrustedServer
+from node.errors import ExpiredServer, NodeError, Overloaded, UntrustedServer
 from node.security.tls.contexts import ALPN_PROBE, ALPN_RPC, TlsFiles, client_context
 from raftstate.transport.link import server_address
 
@@ -46,6 +46,8 @@ async def probe_server(
         return ProbedServer(name, address, ServerState.UP, str(error))
     except UntrustedServer as error:
         return ProbedServer(name, address, ServerState.UNTRUSTED, str(error))
+    except ExpiredServer as error:
+        return ProbedServer(name, address, ServerState.LOOKS_EXPIRED, str(error))
     except NodeError as error:
         return ProbedServer(name, address, ServerState.UNREACHABLE, str(error))
     reply = _Reply()

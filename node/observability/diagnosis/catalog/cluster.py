@@ -92,13 +92,28 @@ NODE_REJECTED = Code(
     "compare the hosts' clocks, and read the cause in the servers' logs; see docs/tasks/node-certificates.md",
     explained_by=[(NODE, [NODE_EXPELLED])],
 )
+NODE_CERTIFICATE_EXPIRED = Code(
+    "node-certificate-expired", "quorum", STOPPED,
+    "the certificate of {node} has expired according to {servers}, so requests through {node} fail. This host's "
+    "clock reads {now}",
+    "correct any wrong clock, here or on the servers. If no renewal follows, the agent's log says why: see "
+    "docs/tasks/node-certificates.md#expired-certificates",
+    explained_by=[(NODE, [NODE_EXPELLED])],
+)
+SERVERS_LOOK_EXPIRED = Code(
+    "servers-look-expired", "quorum", STOPPED,
+    "the clock of {node} reads {now}, by which the certificates of {servers} have expired, so requests through "
+    "{node} fail",
+    "correct this host's clock, preferably with NTP. If it is right, check the servers' clocks and logs",
+)
+_REJECTED = [NODE_REJECTED, NODE_CERTIFICATE_EXPIRED, SERVERS_LOOK_EXPIRED]
 QUORUM_LOST = Code(
     "quorum-lost", "quorum", STOPPED,
     "{reason}. Writes will fail until a majority of the servers is running; mesh traffic is not affected",
     "on each of them: systemctl start lictor-agent; if they are running, check the network and the firewall between "
     "this host and their RPC port; " + _RECOVER,
     {Case.LOCAL: f"{_START_LOCAL}; {_RECOVER}"},
-    explained_by=[(ANYWHERE, [NODE_EXPELLED, NODE_CUT_OFF, NODE_REJECTED, LEADER_CANNOT_COMMIT])],
+    explained_by=[(ANYWHERE, [NODE_EXPELLED, NODE_CUT_OFF, *_REJECTED, LEADER_CANNOT_COMMIT])],
 )
 TWO_LEADERS = Code(
     "two-leaders", "quorum", STOPPED,

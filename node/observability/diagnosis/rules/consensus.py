@@ -9,6 +9,7 @@ from node.observability.diagnosis.catalog import cluster as codes
 from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import Finding
 from node.observability.diagnosis.rules import duration, one_line, percent, rule
+from raftstate.model.values.times import expiry_date
 
 UNCOMMITTED_S_MAX = 4.0
 
@@ -78,7 +79,13 @@ def excluded_node(evidence: Evidence) -> Iterator[Finding]:
         yield codes.NODE_EXPELLED(node=evidence.node)
     if servers := names(ServerState.HAS_LEADER):
         yield codes.NODE_CUT_OFF(node=evidence.node, servers=servers)
-    elif (servers := names(ServerState.REJECTS, ServerState.UNTRUSTED)) and not names(ServerState.UP):
+    elif names(ServerState.UP):
+        return
+    elif servers := names(ServerState.FINDS_EXPIRED):
+        yield codes.NODE_CERTIFICATE_EXPIRED(node=evidence.node, servers=servers, now=expiry_date(evidence.now))
+    elif servers := names(ServerState.LOOKS_EXPIRED):
+        yield codes.SERVERS_LOOK_EXPIRED(node=evidence.node, servers=servers, now=expiry_date(evidence.now))
+    elif servers := names(ServerState.REJECTS, ServerState.UNTRUSTED):
         yield codes.NODE_REJECTED(node=evidence.node, servers=servers)
 
 

@@ -54,6 +54,8 @@ def test_a_proxy_that_is_down_keeps_its_code_and_gets_the_cause(unit, remedy):
         ("bans has-leader", "node-expelled"),
         ("has-leader unreachable", "node-cut-off"),
         ("untrusted rejects", "node-rejected"),
+        ("finds-expired unreachable", "node-certificate-expired"),
+        ("looks-expired looks-expired", "servers-look-expired"),
     ],
 )
 def test_recovery_is_advised_only_if_the_others_may_be_lost(states, code):

@@ -127,6 +127,8 @@ const PROBED_STATES = {
   up: ["passing", "Up"],
   bans: ["warning", "Up, and has expelled this node"],
   rejects: ["warning", "Up, but rejects this node"],
+  "finds-expired": ["warning", "Up, but finds this node's certificate expired"],
+  "looks-expired": ["warning", "Up, but its certificate looks expired"],
   untrusted: ["warning", "Up, but not trusted"],
   unreachable: ["critical", "Unreachable"],
 };
