@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from raftstate.model.rows.new_defaults import KEY, choices
+from raftstate.model.rows.new_defaults import CREATED_BY_0_7, DELETE_SERVICE_TOKENS, KEY, NEW_DEFAULTS, choices
 from raftstate.state import kv
-from raftstate.state.commands import KVSet
+from raftstate.state.commands import KVCas, KVSet
 from raftstate.state.config_entries import StoredEntries
 from raftstate.state.result import ReadResult
 from raftstate.state.step import Step
@@ -18,6 +18,16 @@ def record_choices(step: Step) -> None:
     if chosen := choices(StoredEntries(step.store).lookup("mesh", "mesh")):
         names = sorted(name for name in {*in_effect(step.store).value, *chosen} if chosen.get(name, True))
         kv.kv_set(step, KVSet(KEY, " ".join(names).encode()))
+
+
+def missing_record(store: Store) -> KVSet | KVCas | None:
+    """Return the write that gives a cluster the defaults of the release that created it; None if it has them."""
+    if not store.ca_roots.rows:
+        return KVSet(KEY, " ".join(NEW_DEFAULTS).encode())
+    row = store.kv.rows.get(KEY)
+    if row is None or row.value != CREATED_BY_0_7:  # nothing else records which release created a cluster
+        return None
+    return KVCas(KEY, CREATED_BY_0_7 + b" " + DELETE_SERVICE_TOKENS.name.encode(), row.modify_index)
 
 
 def in_effect(store: Store) -> ReadResult:

@@ -40,7 +40,6 @@ from proxy.net.jobs import record_success, rounds
 from raftstate.clock import utc_now
 from raftstate.errors import RaftError
 from raftstate.metrics import counter
-from raftstate.model.rows import new_defaults
 from raftstate.model.rows.acl import Token, expired
 from raftstate.model.rows.catalog import CRITICAL, PASSING, SERF_HEALTH, Check
 from raftstate.model.rows.hosts import host_id_in
@@ -48,12 +47,12 @@ from raftstate.model.rows.kv import Session
 from raftstate.model.values.durations import parse_duration_s
 from raftstate.model.wire import to_msgpack
 from raftstate.replica.replica import Replica
+from raftstate.state import new_defaults
 from raftstate.state.commands import (
     BootstrapACL,
     Command,
     DeleteToken,
     DeregisterNode,
-    KVCas,
     KVSet,
     RecordHost,
     RegisterCheck,
@@ -272,10 +271,8 @@ class LeaderDuties:
         """Give a new cluster this release's defaults and level. It is new until a leader has created the CA."""
         if not self._store.ca_roots.rows:
             await self.write(KVSet(HOLD_KEY, b"0"))
-            await self.write(KVSet(new_defaults.KEY, " ".join(new_defaults.NEW_DEFAULTS).encode()))
-        elif (row := self._store.kv.rows.get(new_defaults.KEY)) and row.value == new_defaults.CREATED_BY_0_7:
-            names = b" ".join((new_defaults.CREATED_BY_0_7, new_defaults.DELETE_SERVICE_TOKENS.name.encode()))
-            await self.write(KVCas(new_defaults.KEY, names, row.modify_index))
+        if (command := new_defaults.missing_record(self._store)) is not None:
+            await self.write(command)
 
     def _tick(self, now: float) -> None:
         monitored = self._monitored
