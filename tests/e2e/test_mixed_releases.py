@@ -27,6 +27,7 @@ from node.errors import NodeError, NoLeader, Refused, Stopped, TimedOut, Unknown
 from node.server.node import ServerNode
 from raftstate.model.levels import LEVEL
 from raftstate.model.rows.catalog import KIND_CONNECT_PROXY, Node, ServiceInstance, ServiceProxy, TransparentProxy
+from raftstate.model.rows.hosts import StoredJoinToken
 from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.kv import Session
 from raftstate.model.rows.peering import PENDING, Peering
@@ -265,6 +266,9 @@ async def test_rolling_upgrade_under_writes(release: Release, tmp_path: Path) ->
                 if release.level >= 2:  # the row has fields that old servers lack, and only a server may write it
                     peering = Peering(f"{server.node.name}-peer", str(uuid.uuid4()), PENDING)
                     (await server.backend.apply(c.SetPeering(peering), timeout_s=PATIENCE_S)).unwrap()
+            if release.level >= 3:
+                for command in (c.AddJoinToken(StoredJoinToken("pool", 1), 0), c.AdmitHost("ab" * 8, "web", 1)):
+                    (await server.backend.apply(command, timeout_s=PATIENCE_S)).unwrap()
 
             last = await client.apply(c.KVSet("last"), timeout_s=PATIENCE_S)
             state = await state_of_all(list(running.servers.values()), last.index)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import signal
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -58,12 +59,14 @@ async def test_no_write_is_lost_in_an_upgrade_a_rollback_and_another_upgrade(
         await eventually(lambda: len(written) > count + 5)
 
     async def upgrade() -> None:
+        """These servers do not repair themselves: a start fails if it takes the last release's files for damage."""
         for name in NAMES:
-            await asyncio.to_thread(old.pop(name).end)
+            await asyncio.to_thread(old.pop(name).end, signal.SIGKILL if name == NAMES[0] else signal.SIGTERM)
             replica = (await running.start_server(name)).replica
             await eventually(lambda replica=replica: replica.leader)
             await more_writes()
         await eventually(lambda: all(remaining_hold_s(server.nodes.store) for server in servers.values()))
+        assert not any(server.replica.failure for server in servers.values())
         with pytest.raises(Refused, match="run `lictor upgrade -finalize`"):
             await client.apply(NEW, timeout_s=PATIENCE_S)
 
