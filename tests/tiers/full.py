@@ -56,6 +56,7 @@ class FullRun:
     def _execute(self, part: Part, passed_files: Path) -> bool:
         environment = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
         if part.command:
+            environment["PASSED_FILES"] = str(passed_files)
             return subprocess.call(["bash", "-c", part.command], cwd=self._root, env=environment) == 0
         is_resumed = passed_files.exists()
         code = subprocess.call(self._pytest_command(part, passed_files), cwd=self._root, env=environment)
@@ -88,6 +89,9 @@ def main(arguments: Sequence[str], parts: Sequence[Part] = PARTS, root: Path = R
     names = [part.name for part in parts]
     options = _parse(arguments, names)
     full = FullRun(root)
+    if options.revision:
+        print(full.revision)
+        return 0
     required_revision = None if options.failed else full.revision
     wanted = [part for part in parts if part.name in (options.parts or names)]
     for part in [] if options.status else wanted:
@@ -104,6 +108,7 @@ def _parse(arguments: Sequence[str], names: Sequence[str]) -> argparse.Namespace
     parser.add_argument("parts", nargs="*", metavar="PART", help="run only these, even if they have passed")
     parser.add_argument("--failed", action="store_true", help="also skip the parts that passed at an earlier commit")
     parser.add_argument("--status", action="store_true", help="only print the table")
+    parser.add_argument("--revision", action="store_true", help="only print the commit and a digest of any changes")
     options = parser.parse_args(arguments)
     for name in set(options.parts) - set(names):
         parser.error(f"there is no part {name!r}; choose from {', '.join(names)}")

@@ -12,6 +12,7 @@ class Part(NamedTuple):
 
     name: str
     command: str = ""
+    """To resume, it can keep a list in the file ``$PASSED_FILES``."""
     files: str = ""
     """Patterns below ``tests/``, separated by spaces. A file belongs to the first part that matches it."""
     workers: int = 3
@@ -20,6 +21,11 @@ class Part(NamedTuple):
 
 def _e2e(names: str) -> str:
     return " ".join(f"e2e/test_{name}.py" for name in names.split())
+
+
+def _previous_release(initials: str) -> Part:
+    command = f"python -m tests.previous_release 'test_[{initials}]*.py'"
+    return Part(f"previous-release-{initials}", command=command + ' --passed-files "$PASSED_FILES"')
 
 
 PARTS = (
@@ -34,6 +40,7 @@ PARTS = (
     Part("new-cluster-seeds", command="python -m tests.simulation.cluster search --minutes 8"),
     Part("new-fleet-seeds", command="python -m tests.simulation.fleet search --seeds 3000"),
     Part("old-releases", files=_e2e("mixed_* *upgrade* rollback feature_level *_released replaced_code versions")),
+    *map(_previous_release, ("a-d", "e", "f-l", "m-r", "s-z")),
     Part("envoy", files=_e2e("envoy* both_proxies")),
     Part("gateways", files=_e2e("gate* ingress egress* mesh_gateways jwt external_authz")),
     Part("traffic", files=_e2e("http* grpc* proxy_* traffic_* bad_instances canary draining named_ports *_calls")),

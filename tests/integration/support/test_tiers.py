@@ -146,6 +146,9 @@ def test_the_full_run_resumes(capsys):
     assert run_full() == (0, "")
     assert run_full("command") == (0, "c")
     write("new.py", "")
+    capsys.readouterr()
+    assert run_full("--revision") == (0, "")
+    assert "+" in capsys.readouterr().out, "an untracked file is a change"
     assert run_full("--failed") == (0, "")
     assert "ran before the last change" in capsys.readouterr().out
     assert run_full() == (0, "cxy")

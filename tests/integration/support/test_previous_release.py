@@ -1,0 +1,51 @@
+"""The release check runs old tests against the current program, and resumes."""
+
+import pytest
+
+from node.version import LICTOR_VERSION
+from tests.previous_release.__main__ import RELEASE, TESTS, main
+from tests.previous_release.checkout import LIBRARY, WrongProgram, check_out
+from tests.previous_release.exclusions import EXCLUSIONS
+
+pytestmark = pytest.mark.slow
+
+PROBE = f"""
+import subprocess, sys
+from cli.compiled import ROOT
+from node.version import LICTOR_VERSION
+from tests.support.released import command
+
+def test_versions():
+    assert LICTOR_VERSION == "{RELEASE.reported_version}"
+    for python in ([sys.executable], command(ROOT)):
+        assert b"{LICTOR_VERSION}" in subprocess.check_output([*python, "-m", "cli", "version"])
+"""
+
+
+@pytest.fixture(scope="module")
+def tree(tmp_path_factory):
+    tree = tmp_path_factory.mktemp("previous") / "tree"
+    check_out(RELEASE.commit, tree)
+    return tree
+
+
+def test_old_tests_start_the_current_program_and_only_failed_files_run_again(tree, tmp_path, capsys):
+    (tree / TESTS / "test_planted_probe.py").write_text(PROBE)
+    (tree / TESTS / "test_planted_failure.py").write_text("import sys\ndef test_it(): assert not sys.executable")
+    (tree / TESTS / "test_planted_in_process.py").write_text("def test_it(): pass")
+    arguments = ["test_planted_*", f"--passed-files={tmp_path / 'passed'}"]
+    for summary in ("1 files passed, 1 failed", "0 files passed, 1 failed"):
+        assert main(arguments, tree) == 1
+        assert summary in capsys.readouterr().out
+
+
+def test_it_refuses_to_test_the_old_program(tree, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", str(tree / LIBRARY))
+    with pytest.raises(WrongProgram):
+        main(["none"], tree)
+
+
+def test_every_exclusion_names_a_test(tree):
+    for test in EXCLUSIONS:
+        file, _, function = test.partition("::")
+        assert f"def {function}" in (tree / TESTS / file).read_text()

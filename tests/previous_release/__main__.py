@@ -1,0 +1,82 @@
+"""Run the previous release's end-to-end tests against the current lictor program."""
+
+from __future__ import annotations
+
+import argparse
+import subprocess
+import sys
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+from cli.compiled import ROOT
+from node.version import LICTOR_VERSION
+from tests.previous_release.checkout import (
+    LIBRARY,
+    WrongProgram,
+    check_out,
+    may_start_the_program,
+    require_current_program,
+)
+from tests.previous_release.exclusions import EXCLUSIONS
+from tests.support.released import RELEASES
+
+RELEASE = RELEASES[-1]
+TREE = ROOT / "build" / "previous-release" / RELEASE.commit
+TESTS = "tests/e2e"
+
+
+def main(arguments: Sequence[str], tree: Path = TREE) -> int:
+    """Return 0 if every selected file has passed."""
+    options = _parse(arguments)
+    check_out(RELEASE.commit, tree)
+    require_current_program(tree)
+    names = {name for pattern in options.files for name in _matching(tree, pattern)}
+    if options.passed_files and options.passed_files.exists():
+        names -= set(options.passed_files.read_text().splitlines())
+    print(f"Running {len(names)} test files of {RELEASE.reported_version} against {LICTOR_VERSION}", flush=True)
+    with ThreadPoolExecutor(options.workers) as pool:
+        outcomes = list(pool.map(partial(_run, tree, options.passed_files), sorted(names)))
+    print(f"{outcomes.count(True)} files passed, {outcomes.count(False)} failed. The logs are in {tree / 'logs'}")
+    return 0 if all(outcomes) else 1
+
+
+def _matching(tree: Path, pattern: str) -> list[str]:
+    paths = (tree / TESTS).glob(Path(pattern).name)
+    names = [path.name for path in paths if path.name not in EXCLUSIONS and may_start_the_program(tree, path)]
+    if not names:
+        sys.exit(f"{pattern} matches no file in {tree / TESTS} that starts the program and is not excluded")
+    return names
+
+
+def _run(tree: Path, passed_files: Path | None, name: str) -> bool:
+    """Run one file in its own pytest, so that resuming needs no plugin of the release."""
+    command = [sys.executable, "-P", str(Path(__file__).with_name("run_pytest.py")), LIBRARY, "-q", f"{TESTS}/{name}"]
+    command += [f"--deselect={TESTS}/{test}" for test in EXCLUSIONS]
+    log = tree / "logs" / f"{name}.log"
+    log.parent.mkdir(exist_ok=True)
+    with log.open("wb") as output:
+        code = subprocess.call(command, cwd=tree, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+    *lines, summary = log.read_text(errors="replace").strip().splitlines() or [f"exit code {code}"]
+    failures = [f"    {line}" for line in lines if line.startswith(("FAILED tests/", "ERROR tests/"))]
+    print("\n".join([f"{'FAILED' if code else 'ok':6} {name}: {summary}", *failures]), flush=True)
+    if code == 0 and passed_files:
+        with passed_files.open("a") as passed:
+            passed.write(f"{name}\n")
+    return code == 0
+
+
+def _parse(arguments: Sequence[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser("python -m tests.previous_release", description=__doc__)
+    parser.add_argument("files", nargs="*", default=["test_*.py"], metavar="FILE", help="a name or a pattern")
+    parser.add_argument("-n", "--workers", type=int, default=3, help="files to run at once (default: 3)")
+    parser.add_argument("--passed-files", type=Path, help="skip the files in this list, and add those that pass")
+    return parser.parse_args(arguments)
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main(sys.argv[1:]))
+    except WrongProgram as error:
+        sys.exit(str(error))

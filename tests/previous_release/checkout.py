@@ -1,0 +1,62 @@
+"""A checkout of a release, in which every new process runs the current code."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from cli.compiled import PACKAGES, ROOT
+from node.version import LICTOR_VERSION
+
+LIBRARY = "released"
+"""The directory of the checkout that has the release's own packages."""
+_LINKED = (*PACKAGES, "packaging/plugins")
+_STARTS_A_PROCESS = re.compile(r'sys\.executable|\b(LICTOR|Supervisor|Stage)\b|"cluster", "up"')
+_IMPORTED_HELPER = re.compile(r"^from (tests\.[\w.]+) import", re.MULTILINE)
+
+
+class WrongProgram(Exception):
+    """The tests would not run the current code."""
+
+
+def check_out(commit: str, tree: Path) -> None:
+    """Create the checkout, unless it exists. It has the history, from which the tests take still older releases."""
+    if tree.exists():
+        return
+    tree.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=tree.parent) as temporary:
+        clone = Path(temporary, "clone")
+        subprocess.run(["git", "clone", "-q", "--shared", "--no-checkout", ROOT, clone], check=True)
+        subprocess.run(["git", "-C", clone, "checkout", "-q", "--detach", commit], check=True)
+        (clone / LIBRARY / "packaging").mkdir(parents=True)
+        for name in _LINKED:
+            (clone / name).rename(clone / LIBRARY / name)
+            (clone / name).symlink_to(ROOT / name)
+        clone.rename(tree)
+
+
+def require_current_program(tree: Path) -> None:
+    """Raise WrongProgram unless each way in which the tests start the program runs this checkout's code."""
+    for flags in ([], ["-P"], ["-EP"]):
+        command = [sys.executable, *flags, "-c", "import cli; print(cli.__file__)"]
+        found = Path(subprocess.check_output(command, cwd=tree, text=True).strip()).resolve()
+        if found != ROOT / "cli/__init__.py":
+            raise WrongProgram(f"the tests would run {found}: use this checkout's .venv, without PYTHONPATH")
+    version = subprocess.check_output([Path(sys.executable).with_name("lictor"), "version"], cwd=tree, text=True)
+    if LICTOR_VERSION not in version:
+        raise WrongProgram(f"the tests would run {version.strip()}: run packaging/install --all-tests")
+
+
+def may_start_the_program(tree: Path, file: Path) -> bool:
+    """Return whether a test file or one of its helpers starts processes. The others would test only the old code."""
+    paths = [file]
+    for path in paths:
+        text = path.read_text()
+        if _STARTS_A_PROCESS.search(text):
+            return True
+        helpers = {tree / f"{name.replace('.', '/')}.py" for name in _IMPORTED_HELPER.findall(text)}
+        paths.extend(helper for helper in helpers if helper.exists() and helper not in paths)
+    return False

@@ -1,0 +1,17 @@
+"""The previous release's tests that cannot apply. Review this list with each release.
+
+A test of changed behavior belongs here only if the upgrade notes describe the change.
+"""
+
+_IN_PROCESS = "it runs an older release beside the code in pytest's process, and never the current program"
+
+EXCLUSIONS = {
+    "test_demo.py::test_readmes_first_command_from_a_fresh_clone_as_a_plain_user": "it installs its own release",
+    "test_federation_processes.py::test_a_cluster_without_links_loads_no_link_code": "it names internal modules",
+    "test_join_released.py": _IN_PROCESS,
+    "test_mixed_releases.py": _IN_PROCESS,
+    "test_peered_upgrade.py": "it waits for the agents to report its own version",
+    "test_rollback.py": _IN_PROCESS,
+    "test_upgrade_preview.py": _IN_PROCESS,
+}
+"""The reason for each file or test of ``tests/e2e``."""
