@@ -47,7 +47,10 @@ def limit_problem(kind: str, name: str, entry: Entry, stored: Entry | None = Non
     The entry need not be valid.
     """
     for limit in limits_of(kind):
-        amount = limit.measure(entry)
+        try:
+            amount = limit.measure(entry)
+        except OverflowError:
+            return f"{kind} {name!r} has an integer that is too large for 64 bits: put it in quotes if it is text"
         if amount > limit.maximum and (stored is None or amount > limit.measure(stored)):
             excess = f"{limit.description}: {amount:,}, but the limit is {limit.maximum:,}"
             return f"{kind} {name!r} is too large: {excess}; {limit.advice}"

@@ -19,9 +19,9 @@ from tests.security.test_strict_bodies import BODIES, CONFIG_ENTRIES, SERVICE
 from tests.support.acl import ROOT, ask, guarded
 
 HOLE = "@hole@"
-UNDECODABLE = (str(2**64), "-" + "9" * 5000, "[" * 200 + "]" * 200, "[" * 2000 + "]" * 2000)
+UNDECODABLE = ("9" * 400, "-" + "9" * 5000, "[" * 200 + "]" * 200, "[" * 2000 + "]" * 2000)
 """Values, in the syntax that all formats share, which no field can take."""
-LARGE = (str(2**63), str(2**64 - 1), str(-(2**63)), "1e300")
+LARGE = (str(2**63), str(2**64 - 1), str(-(2**63)), str(2**64), str(-(2**64)), "9" * 308, "1e300")
 """Numbers that only a field's own validation can reject."""
 
 
@@ -69,7 +69,31 @@ async def test_no_numeric_field_fails_on_a_large_number(tmp_path: Path) -> None:
     assert failures == []
 
 
-@pytest.mark.parametrize("text", [*UNDECODABLE[:-1], "9" * 400, "1e400"], ids=lambda text: f"{text[0]}*{len(text)}")
+async def test_an_integer_beyond_64_bits_works_as_text_or_as_a_float(tmp_path: Path) -> None:
+    number = 2**64 + 1
+    entry = {"Kind": "service-defaults", "Name": "a", "Meta": {"build": number}}
+    async with guarded(tmp_path) as node:
+        for path, body in (("/v1/config", entry), ("/v1/session/create", {"LockDelay": number})):
+            assert (await ask(node, "PUT", path, ROOT, data=json.dumps(body)))[0] == 200
+        assert f'"{number}"' in (await ask(node, "GET", "/v1/config/service-defaults/a", ROOT))[1]
+    for name, text in (
+        ("a.json", json.dumps(entry)),
+        ("a.yaml", f"ConfigEntries:\n- {json.dumps(entry)}"),
+        ("a.hcl", f'Kind = "service-defaults"\nName = "a"\nMeta {{ build = {number} }}'),
+    ):
+        assert list(file_problems(name, text, [])) == []
+    assert parse_value("request_limits.rpc_rate", str(number)) == number
+
+
+async def test_an_integer_that_cannot_be_stored_is_reported(tmp_path: Path) -> None:
+    entry = json.dumps({"Kind": "proxy-defaults", "Name": "global", "Config": {"opaque": [2**64]}})
+    async with guarded(tmp_path) as node:
+        status, said, _ = await ask(node, "PUT", "/v1/config", ROOT, data=entry)
+    assert (status, "64 bits" in said) == (400, True)
+    assert "64 bits" in next(file_problems("a.json", entry, []))
+
+
+@pytest.mark.parametrize("text", [*UNDECODABLE[:-1], "1e400"], ids=lambda text: f"{text[0]}*{len(text)}")
 @pytest.mark.parametrize(
     ("name", "template"),
     [

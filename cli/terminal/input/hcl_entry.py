@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from node.config.input.bounds import INTEGERS, bounds_problem
+from node.config.input.bounds import bounds_problem
 from node.config.input.json_text import LAST_WINS
 from raftstate.acl.hcl import BadSyntax, parse_hcl
 from raftstate.model.values.input_warnings import warn_if_lenient
 
 _KEYWORDS = {"true": True, "false": False, "null": None}
+_STORABLE_INTEGERS = range(-(1 << 63), 1 << 64)
 _PATH_CHARS_MAX = 200
 """A path only locates an error."""
 
@@ -66,7 +67,7 @@ def _value(value: Any, path: str) -> Any:
     if isinstance(value, list):
         return _object(value, path)
     if isinstance(value, float):
-        return int(value) if value.is_integer() and int(value) in INTEGERS else value
+        return int(value) if value.is_integer() and int(value) in _STORABLE_INTEGERS else value
     if isinstance(value, tuple) and value[0] == "list":
         return [_value(item, f"{path}[{number}]") for number, item in enumerate(value[1])]
     if isinstance(value, tuple):

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from node.config.input.bounds import DEPTH_MAX, TOO_DEEP, TOO_LARGE, bounds_problem
+from node.config.input.bounds import DEPTH_MAX, NUMBER_MAX, TOO_DEEP, TOO_LARGE, bounds_problem
 from raftstate.model.values.input_warnings import warn, warn_if_lenient
 
 _CHARACTER_HINTS = {
@@ -33,7 +33,7 @@ _SPACE, _BACKSLASH = b" \\"
 _EDGE_WHITESPACE = re.compile(rb'"(?: |\\[tnr])|(?: |\\[tnr])"')
 """Matches a string with leading or trailing whitespace, in compact JSON."""
 _SHAPES = bytes.maketrans(b"{123456789", b"[000000000")
-_LONG_NUMBER = b"0" * len(str(1 << 63))
+_LONG_NUMBER = b"0" * len(str(NUMBER_MAX))
 
 
 class BadText(ValueError):

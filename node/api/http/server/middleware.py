@@ -141,6 +141,9 @@ def _error_response(request: web.Request, error: Exception) -> web.Response:
             return plain_text(error.status, UNKNOWN_PATH if error.status == 404 else error.text or error.reason)
         case BadDefinition():
             return plain_text(400, str(error))
+        case OverflowError():
+            # A body may have integers beyond 64 bits, which fail wherever they are first encoded for a server.
+            return plain_text(400, f"a number in the request is too large: {error}")
         case NodeError():
             return node_error(error)
     # Any other exception is a bug: the client gets a short text, the log the traceback.
