@@ -60,7 +60,11 @@ def _percentages(text: str) -> list[float]:
     Flag("sticky", "keep each user on one version, by cookie:NAME, header:NAME or address", "KEY"),
     Flag("warm-up", "for how long the new version may be slower in each step (default 45s)", "TIME", duration),
     Flag("error-margin", "the rise in errors that rolls it back (default 1.5x,1%)", "MARGIN"),
-    Flag("client-error-margin", "the same for 4xx and their gRPC equivalents (default 1.2x,10%)", "MARGIN"),
+    Flag(
+        "client-error-margin",
+        "the same for 4xx and their gRPC equivalents (in new clusters, default 1.2x,10%)",
+        "MARGIN",
+    ),
     Flag("p50-margin", "the same for the median latency (default 1.5x,10ms)", "MARGIN"),
     Flag("p95-margin", "the same for the p95 latency (default 3x,100ms)", "MARGIN"),
     Flag("dry-run", "print the entries, and write nothing", switch=True),

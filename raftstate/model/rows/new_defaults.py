@@ -92,6 +92,12 @@ RENEW_EXPIRED_CERTIFICATES = NewDefault(
     "a host whose node certificate expires while it is off must join again with a new token",
     "docs/concepts/security.md",
 )
+CANARY_CLIENT_ERRORS = NewDefault(
+    "canary-client-errors",
+    "a canary may have 25 points more client errors than the stable version instead of 10, so a release that "
+    "responds to a fifth of its calls with 404 is promoted",
+    "docs/tasks/canary.md",
+)
 NEW_DEFAULTS = {
     item.name: item
     for item in (
@@ -105,6 +111,7 @@ NEW_DEFAULTS = {
         WAIT_FOR_APP,
         DELETE_SERVICE_TOKENS,
         RENEW_EXPIRED_CERTIFICATES,
+        CANARY_CLIENT_ERRORS,
     )
 }
 CREATED_BY_0_7 = (

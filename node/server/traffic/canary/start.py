@@ -24,8 +24,8 @@ from node.server.traffic.canary.thresholds import thresholds_for
 from raftstate.entries.compiler import RESOLVER, ROUTER, SPLITTER
 from raftstate.entries.protocols import declared_protocol
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS
-from raftstate.model.rows.canary import THRESHOLDS_LEVEL, Canary, Schedule
-from raftstate.model.rows.new_defaults import KUBERNETES_SERVICE_ROUTING
+from raftstate.model.rows.canary import DEFAULT_THRESHOLDS, LENIENT_THRESHOLDS, THRESHOLDS_LEVEL, Canary, Schedule
+from raftstate.model.rows.new_defaults import CANARY_CLIENT_ERRORS, KUBERNETES_SERVICE_ROUTING
 from raftstate.model.values.durations import parse_duration_s
 from raftstate.model.values.filter import comparisons
 from raftstate.state import new_defaults
@@ -48,7 +48,9 @@ def new_rollout(service: Service, request: NewCanary, id: str) -> Canary:
         raise Refused(f"the new version must be one KEY=VALUE, such as version=v2, not {request.to[:80]!r}")
     schedule = _schedule(request)
     if request.has_thresholds or level_of(service.store) >= THRESHOLDS_LEVEL:
-        schedule = replace(schedule, thresholds=thresholds_for(request))
+        is_strict = CANARY_CLIENT_ERRORS.name in new_defaults.in_effect(service.store).value
+        defaults = DEFAULT_THRESHOLDS if is_strict else LENIENT_THRESHOLDS
+        schedule = replace(schedule, thresholds=thresholds_for(request, defaults))
     for problem in _problems(service):
         raise Refused(problem, http_status=409)
     last = service.canary

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from node.backend.protocol.canary_rpcs import NewCanary
 from node.errors import Refused
-from raftstate.model.rows.canary import DEFAULT_THRESHOLDS, Margin, Thresholds
+from raftstate.model.rows.canary import Margin, Thresholds
 from raftstate.model.values.durations import parse_duration_s
 
 DURATION_S_MAX = 86_400
@@ -15,9 +15,8 @@ FACTOR_MAX = 1000
 _NUMBER = re.compile(r"[0-9]+\.?[0-9]*|\.[0-9]+")
 
 
-def thresholds_for(request: NewCanary) -> Thresholds:
+def thresholds_for(request: NewCanary, defaults: Thresholds) -> Thresholds:
     """Return a request's thresholds, with the defaults for what it omits. Raises Refused."""
-    defaults = DEFAULT_THRESHOLDS
     try:
         warm_up_s = _duration_s(request.warm_up) if request.warm_up else defaults.warm_up_s
     except ValueError:

@@ -257,6 +257,7 @@ def test_a_dry_run_names_the_canaries_that_are_active(cluster: Cluster, capsys: 
     rows = [{"Service": "shop", "State": "paused"}, {"Service": "cart", "State": "promoted"}]
     out = preview_of({"/v1/canaries": rows}, capsys, cluster, "-from", "0.7.0")
     assert ("- service shop: " in out, "cart" in out, "wait-for-app" in out) == (True, False, True)
+    assert [word for word in ("canary-client-errors", "service:write", "webhook") if word not in out] == []
 
 
 def test_a_dry_run_tells_monitors_of_strict_status(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:

@@ -193,7 +193,12 @@ async def test_a_retried_start_succeeds_and_a_second_one_does_not(node: Node) ->
 THRESHOLDS = ("WarmUp", "ErrorMargin", "ClientErrorMargin", "P50Margin", "P95Margin")
 
 
+async def test_an_upgraded_cluster_keeps_its_margin_for_client_errors(node: Node) -> None:
+    assert (await start(node, "v2"))["Status"]["ClientErrorMargin"] == "1.5x,25%"
+
+
 async def test_thresholds_keep_the_defaults_that_a_request_omits(node: Node) -> None:
+    await node.put("/v1/config", {"Kind": "mesh", "NewDefaults": {"canary-client-errors": True}})
     defaults = (await start(node, "v2", "?dry-run=true"))["Status"]
     assert [defaults[name] for name in THRESHOLDS] == ["45s", "1.5x,1%", "1.2x,10%", "1.5x,10ms", "3x,100ms"]
     body = {"WarmUp": "2m", "ErrorMargin": ".5 %", "ClientErrorMargin": "2X", "P95Margin": "1s, 2.5x"}
@@ -217,6 +222,7 @@ async def test_before_the_upgrade_is_finalized_a_rollout_starts_without_a_warm_u
     (await node.backend.apply(c.KVSet(LEVEL_KEY, b"5"))).unwrap()
     started = await start(node, "v2")
     assert started["Status"]["WarmUp"] == "0s"
+    assert started["Status"]["ClientErrorMargin"] == "1.5x,25%"
     assert "lictor upgrade -finalize" in started["Warnings"][0]
     assert required_level(shop(node).command_for(shop(node).canary)).level == 5
 
