@@ -65,6 +65,8 @@ GROUPS = {
             "Apply intentions, configuration entries, policies, roles and keys from files, atomically",
         ),
         "export": TopLevel("apply.command", "Export the cluster's configuration as a file for lictor apply"),
+        "history": TopLevel("history.command", "Show what has changed, with diffs, or a service's timeline"),
+        "undo": TopLevel("history.undo", "Revert a write, a whole apply or a deleted tree"),
         "import": TopLevel("from_consul.command", "Import data from a running Consul cluster"),
         "migrate": TopLevel("migrate.command", "Migrate from a running Consul cluster, one host at a time"),
         "validate": TopLevel("validate.command", "Check configuration files without starting anything"),

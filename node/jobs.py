@@ -47,6 +47,8 @@ class ServerJob(Job):
     CANARIES = "canaries", Scope.PROCESS
     MIGRATION_WORKER = "migration-worker", Scope.PROCESS
     HANDOVER_DEADLINES = "handover-deadlines", Scope.PROCESS, OnFailure.RESTART_SOON
+    HISTORY_RECORDER = "history-recorder", Scope.PROCESS
+    HISTORY_BACKFILL = "history-backfill", Scope.PROCESS
     AUDIT_LOG_WRITER = "audit-log-writer", Scope.PROCESS
     AUDIT_LOG_MAINTENANCE = "audit-log-maintenance", Scope.PROCESS
 

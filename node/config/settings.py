@@ -223,6 +223,15 @@ class AuditLogSettings(msgspec.Struct, frozen=True):
     """How many rotated files are kept; 0 keeps all of them, and -1 none."""
 
 
+class HistorySettings(msgspec.Struct, frozen=True):
+    """``[history]``: how much each server keeps for ``lictor history`` and ``lictor undo``."""
+
+    bytes_max: Annotated[int, Setting(2**20, 2**32)] = 256 * 1024 * 1024
+    """Its size on disk. Half of it is reserved for large deleted trees."""
+    days_max: Annotated[int, Setting(1, 366)] = 30
+    """For how many days a change is kept."""
+
+
 class LogSettings(msgspec.Struct, frozen=True):
     """``[log]``: the format of the log, and where it goes besides standard error."""
 
@@ -441,6 +450,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     log: LogSettings = LogSettings()
     join: JoinSettings = JoinSettings()
     audit_log: AuditLogSettings = AuditLogSettings()
+    history: HistorySettings = HistorySettings()
     consul_fallback: ConsulFallbackSettings = ConsulFallbackSettings()
 
     def xds_addresses(self, node: NodeConfig, *, tls: bool) -> tuple[str, ...]:

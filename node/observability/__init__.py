@@ -3,6 +3,7 @@
 - `traffic` sums the calls that proxies report, and predicts the effect of a change on them.
 - `diagnosis` turns *evidence* into *findings*, for ``lictor status``, ``lictor why`` and the web UI.
 - `audit_log` records each write and denied request in hash-chained files.
+- `history` keeps what each write changed, for ``lictor history`` and ``lictor undo``.
 
 It may import `node.multicluster` and the groups below it.
 """

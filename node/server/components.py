@@ -11,8 +11,9 @@ import msgspec
 from node.backend.acl.agent_calls import RpcAuthorizer
 from node.backend.acl.tokens import TokenResolver
 from node.backend.interface import Applied
-from node.backend.protocol import audit_log_rpcs, ca_rpcs, canary_rpcs, key_rpcs, migration_rpcs
+from node.backend.protocol import audit_log_rpcs, ca_rpcs, canary_rpcs, history_rpcs, key_rpcs, migration_rpcs
 from node.backend.protocol.access_settings import AccessDefaults
+from node.backend.protocol.declarations import OperatorRpc, encode_rpc
 from node.backend.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.backend.protocol.host_rpcs import (
     GetServiceToken,
@@ -62,7 +63,7 @@ from node.backend.protocol.reports import (
     ReportCalls,
     ReportProbe,
 )
-from node.backend.protocol.wire import OPERATOR
+from node.backend.protocol.wire import OPERATOR, OperatorRequest, encode
 from node.backend.rpc.server import ServerConnection
 from node.config.settings import ClusterConfig, NodeConfig
 from node.multicluster.federation.server import Federation
@@ -75,6 +76,9 @@ from node.multicluster.replication.service import Replication
 from node.observability.audit_log.cluster import ClusterAuditLog
 from node.observability.audit_log.events import Events
 from node.observability.audit_log.service import AuditLog
+from node.observability.history.backfill import CallServer, copy_page
+from node.observability.history.recorder import Recorder
+from node.observability.history.service import CALL_TIMEOUT_S, HistoryService
 from node.security.ca.key_ring import KeyRing, key_id
 from node.security.join_port.admission import JoinPolicy
 from node.security.join_port.secret import PUBLIC_JOIN_KEY
@@ -207,6 +211,35 @@ def add_audit_log(core: ServerCore, local: AuditLog) -> None:
     core.handlers.add(audit_log_rpcs.ScanAuditLog, local.scan)
     core.handlers.add(audit_log_rpcs.ReportRefusals, local.events.reported)
     core.handlers.add(audit_log_rpcs.ReportKeyReads, local.events.keys_read)
+
+
+def make_history(core: ServerCore, recorder: Recorder, ring: KeyRing, tokens: TokenResolver | None) -> HistoryService:
+    """Return the service behind ``lictor history`` and ``lictor undo``."""
+
+    async def call(id: str, address: str, rpc: OperatorRpc[Any]) -> bytes:
+        request = encode(OperatorRequest(rpc.spec.name, encode_rpc(rpc), forwarded=True))
+        return await _run_on_server(core.peers, id, address, request, CALL_TIMEOUT_S)
+
+    def other_servers() -> dict[str, CallServer]:
+        names = core.nodes.server_names()
+        return {names.get(id, id): partial(call, id, address) for id, address in core.nodes.other_servers()}
+
+    history = HistoryService(
+        core.node.name,
+        recorder,
+        core.replica,
+        ring,
+        tokens,
+        apply=core.backend.apply,
+        other_servers=other_servers,
+        key_list_policy=core.config.acl_key_list_policy,
+    )
+    core.handlers.add(history_rpcs.ListHistory, history.list_entries)
+    core.handlers.add(history_rpcs.PlanUndo, history.plan_undo)
+    core.handlers.add(history_rpcs.PurgeHistory, history.purge)
+    core.handlers.add(history_rpcs.GetHistoryCoverage, history.coverage)
+    core.handlers.add(history_rpcs.CopyHistory, partial(copy_page, recorder))
+    return history
 
 
 def add_migration(core: ServerCore, secrets: TokenSecrets, defaults: Callable[[], AccessDefaults]) -> None:

@@ -49,6 +49,8 @@ from node.multicluster.links.local_cluster import LocalCluster
 from node.multicluster.replication.local import LocalDatacenter
 from node.multicluster.replication.sealing import Sealing
 from node.observability.audit_log.service import AuditLog
+from node.observability.history.archive import HISTORY
+from node.observability.history.recorder import Recorder
 from node.security.ca.key_ring import KeyRing
 from node.security.tls.certificates import host_id_of_file
 from node.security.tls.contexts import (
@@ -196,6 +198,7 @@ class ServerNode:
         self._member = member
         remembered = await asyncio.to_thread(RememberedMembers, files.members(id))
         self.audit_log = AuditLog(config, node, lambda: self.replica.machine.store)
+        self.history = Recorder(directory / HISTORY, ring, config.history, lambda: self.replica.machine.store)
         self.transport = self._make_transport()
         self.transport.notice_context = client_context(files, id, *NOTICE_PROTOCOLS)
         self.replica = self._make_replica(journal, snapshots, recovery, rejoin)
@@ -235,6 +238,7 @@ class ServerNode:
         on_stop(self.rpc.stop)
         on_stop(self.backend.reads.hub.close)
         on_stop(self.mesh.close)
+        on_stop(self.history.close)
         on_stop(self.audit_log.stop)
         self.audit_log.start()
         await self.transport.start()
@@ -332,7 +336,7 @@ class ServerNode:
             self._member.name,
             journal=journal,
             snapshots=snapshots,
-            machine=StateMachine(self.audit_log.observer),
+            machine=StateMachine(self.history, *([self.audit_log] if self.audit_log.enabled else [])),
             watches=Watches(),
             peers=self.transport,
             bootstrap=Members(),
@@ -558,6 +562,8 @@ class ServerNode:
             ServerJob.RAFT_ADDRESS: partial(periodic.keep_address_current, self._member, self.replica, handlers),
             ServerJob.ACME_ORDERS: partial(orders.run, self.replica.watches),
             ServerJob.CANARIES: partial(canaries.run, self.replica.watches, lambda: self.duties.leading),
+            ServerJob.HISTORY_RECORDER: self.history.run,
+            ServerJob.HISTORY_BACKFILL: components.make_history(core, self.history, ring, tokens).keep_complete,
             ServerJob.AUDIT_LOG_MAINTENANCE: partial(
                 self.audit_log.maintain, lambda: self.duties.leading, self.duties.write
             ),

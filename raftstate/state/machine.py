@@ -97,8 +97,8 @@ def _set_clock_back(store: Store, now_us: int) -> None:
 class StateMachine:
     """Applies the log in order. It is the only writer of its store."""
 
-    def __init__(self, observer: Observer | None = None) -> None:
-        self._observer = observer
+    def __init__(self, *observers: Observer) -> None:
+        self._observers = observers
         self._last_at: tuple[str, int | None] = ("", None)
         self._handlers = handlers()
         self.store = Store(family_tables())
@@ -138,14 +138,14 @@ class StateMachine:
             if (previous := store.requests.rows.get(request_id)) is not None:
                 if not is_retry(previous.fingerprint, fingerprint):
                     reused = Refusal(REUSED, _REUSED % (request_id[:128], previous.index))
-                    if self._observer is not None:
-                        self._observer.applied(store, envelope, None, reused, len(data))
+                    for observer in self._observers:
+                        observer.applied(store, envelope, None, reused, len(data))
                     return Applied(index, None, reused, _NO_KEYS)
                 return Applied(previous.index, previous.value, previous.refusal, _NO_KEYS)
         step = Step(store, index, envelope.at)
         value, refusal = self._run(step, envelope.command)
-        if self._observer is not None:
-            self._observer.applied(store, envelope, value, refusal, len(data))
+        for observer in self._observers:
+            observer.applied(store, envelope, value, refusal, len(data))
         if request_id:
             store.requests.put(request_id, Request(request_id, index, store.clock_us, value, refusal, fingerprint))
         touched_keys = step.commit()
@@ -231,8 +231,8 @@ class StateMachine:
             step.commit()
             restored.undo_log.clear()
         self.store = restored
-        if self._observer is not None:
-            self._observer.replaced(restored.index if at is None else at + restored.offset, backup)
+        for observer in self._observers:
+            observer.replaced(restored.index if at is None else at + restored.offset, backup)
         return old_store
 
     def restore(self, chunks: Iterable[bytes]) -> None:

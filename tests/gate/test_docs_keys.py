@@ -45,6 +45,7 @@ SECTIONS: dict[str, type[msgspec.Struct]] = {
     "federation": settings.FederationSettings,
     "consul_fallback": settings.ConsulFallbackSettings,
     "request_limits": settings.RequestLimits,
+    "history": settings.HistorySettings,
     "audit_log": settings.AuditLogSettings,
     "log": settings.LogSettings,
     "join": settings.JoinSettings,

@@ -47,7 +47,7 @@ PARTS = (
     Part("datacenters", files=_e2e("federat* replication promotion peer* cross_* setup_federation shared_objects")),
     Part("consul", files=_e2e("*consul* migration_* foreign_* client_suites vault_* traefik dns_* programs")),
     Part("servers", files=_e2e("node_* raft_* *server* membership lost_disks disaster_* incarnations boot_* fail*")),
-    Part("trust", files=_e2e("acl agent_* audit_log *certificate* *_ca* *_keys secure *trust* join_* setup")),
+    Part("trust", files=_e2e("acl agent_* audit_log history *certificate* *_ca* *_keys secure *trust* join_* setup")),
     Part("diagnosis", files=_e2e("status_* advice* check *diagnostics expiry_* jobs")),
     Part("commands", files="e2e/*"),
     Part("chaos", files="chaos/*", workers=2),

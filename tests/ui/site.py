@@ -51,6 +51,8 @@ class SiteBackend(SigningBackend):
             return to_builtins(self.routes)
         if rpc_name == "mesh.history":
             return to_builtins(meshes.history(self._call_rate((params or {})["service"])))
+        if rpc_name == "history.list":
+            return {"keeps_values": True}
         if rpc_name == "mesh.seen":
             pairs = [pair | {"Requests": []} for pair in self.traffic["Pairs"]]
             return {"Pairs": pairs, "Since": {}, "Silent": []}

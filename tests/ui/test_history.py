@@ -1,4 +1,4 @@
-"""An object's history in the web UI, from the audit log of a real server."""
+"""The history and the audit log in the web UI, from a real server."""
 
 from __future__ import annotations
 
@@ -38,12 +38,32 @@ async def test_the_history_shows_who_changed_what(browser: Browser, tmp_path: Pa
             await page.get_by_role("table", name="Intentions").get_by_role("link", name="web").click()
             await page.get_by_role("button", name="History").click()
             await expect(changes).to_contain_text([f"by {who} from 127.0.0.1 via server-1", "Created"])
-            await expect(changes.first.locator("del")).to_have_text("allow")
-            await expect(changes.first.locator("ins")).to_have_text(["deny", "during the incident"])
+            await expect(changes.first.locator("del")).to_have_text('Action: "allow"')
+            await expect(changes.first.locator("ins")).to_contain_text(["deny", "during the incident"])
             await datacenter.put("/v1/snapshot", (await datacenter.request("GET", "/v1/snapshot")).body)
             await datacenter.request("DELETE", "/v1/kv/app/password", token="")
             events = datacenter.config.node("server-1").data_dir / "audit-log" / "audit.events.json"
             await eventually(lambda: "key/app/password" in events.read_text())
             await page.goto("/ui/keys?key=app/password")
             await page.get_by_role("button", name="History").click()
-            await expect(changes).to_contain_text(["Denied", "SnapshotIndex", "hash:"])
+            await page.get_by_role("button", name="Audit log").click()
+            records = page.get_by_role("dialog", name="Audit log").get_by_role("listitem")
+            await expect(records).to_contain_text(["Denied", "SnapshotIndex", "hash:"])
+
+            await datacenter.put("/v1/kv/app/password", MARKUP.encode())
+            await datacenter.request("DELETE", "/v1/kv/app/?recurse")
+            await page.goto("/ui/history")
+            await page.get_by_role("button", name="Undo write").first.click()
+            await expect(page.get_by_role("group", name="Plan")).to_contain_text(MARKUP)
+            await page.screenshot(path="/var/tmp/wt/history_1.png")
+            await page.get_by_role("button", name="Undo", exact=True).click()
+            await expect(page.get_by_role("main").get_by_role("listitem").first).to_contain_text("Created")
+            await page.screenshot(path="/var/tmp/wt/history_2.png")
+            assert await datacenter.get("/v1/kv/app/?keys") == ["app/password"]
+
+            await datacenter.put("/v1/agent/service/register", {"Name": "api", "Check": {"TTL": "1h"}})
+            await datacenter.put("/v1/agent/check/warn/service:api?note=slow")
+            await page.goto("/ui/services/api")
+            timeline = page.get_by_role("group", name="Timeline").get_by_role("listitem")
+            await expect(timeline).to_contain_text(["slow", "Registered", "intention/web/api"])
+            await page.screenshot(path="/var/tmp/wt/history_3.png", full_page=True)

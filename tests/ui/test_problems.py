@@ -215,21 +215,6 @@ async def test_a_status_request_does_not_wait_for_a_leader_that_it_loses(
     assert "the servers have no leader" in status["Troubles"][0]["Text"]
 
 
-async def test_events_outlive_the_page_and_show_when_a_finding_began_and_ended(empty: Node, page: Page) -> None:
-    await register(empty, [instance(name, 1) for name in ("web", "api", "blog")])
-    backend_of(empty).traffic = meshes.traffic([meshes.pair("web", "api", 10.0, 9.0, errors=9.0)])
-    events = page.get_by_role("list", name="Events of findings").get_by_role("listitem")
-    await page.goto("/ui/services/api")
-    await expect(events).to_have_text([re.compile("Problem.*api-1 answered 500.*Began .*, ongoing")])
-    backend_of(empty).traffic = meshes.traffic([])
-    await page.goto("/ui/cluster")
-    await expect(events.filter(has_text="api-1")).to_contain_text(re.compile(r"Began .*, ended \w+ \d+, \d\d:"))
-    async with page.expect_response("**/v1/mesh/status?events"):
-        await page.goto("/ui/services/blog")
-    await expect(page.get_by_role("heading", name="Routing")).to_be_visible()
-    await expect(events).to_have_count(0)
-
-
 async def test_a_pod_is_shown_by_its_name_with_its_kubernetes_cause(shop: Node, page: Page) -> None:
     meta = {"k8s-cluster": "prod", "k8s-namespace": "shop", "pod-name": "till-0"}
     check = {"CheckID": "_pod_ready:till-0-1", "Name": "Pod Ready", "TTL": "1h"}

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from cli.api.changes import JSON_FLAG, AlreadyAbsent, reporting
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.undo_hint import undoable
 from cli.commands.acl.rows import (
     APPEND,
     DESCRIPTION,
@@ -152,11 +153,10 @@ class ObjectType(Generic[T]):
 
     def delete_row(self, args: Args) -> None:
         """Delete an object."""
-        with reporting(args):
-            self._delete(args)
+        with reporting(args), undoable(args, Api.of(args)) as api:
+            self._delete(args, api)
 
-    def _delete(self, args: Args) -> None:
-        api = Api.of(args)
+    def _delete(self, args: Args, api: Api) -> None:
         row = self._lookup_by_id_or_name(api, args)
         self.objects(api).delete(self._key(row))
         id = row.get("ID")

@@ -11,6 +11,7 @@ from typing import Any
 
 from cli.api.client import API_FLAGS, QUERY_FLAGS, Api
 from cli.api.entry_warnings import print_warnings
+from cli.api.undo_hint import undoable
 from cli.commands.apply.accounts import Accounts
 from cli.commands.apply.entry_jwt import plan_with_entry_jwts
 from cli.commands.apply.formats import SUFFIXES, EmptyFile, read_documents, write_document
@@ -70,11 +71,13 @@ def apply(args: Args) -> int:
     if changes and args.boolean("dry-run"):
         _check(api, changes)
     elif changes:
-        if len(split_batches(changes)) > 1:
+        is_series = len(split_batches(changes)) > 1
+        if is_series:
             _check(api, changes)  # so that an invalid last part does not leave the others written
-        write(api, changes)
-        if not args.boolean("json"):
-            echo("Applied.")
+        with undoable(args, api, is_series=is_series) as writer:
+            write(writer, changes)
+            if not args.boolean("json"):
+                echo("Applied.")
     if args.boolean("json"):
         is_applied = not args.boolean("dry-run")
         rows = [_json(change) for change in changes]

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from cli.api.changes import JSON_FLAG, AlreadyAbsent, reporting, reporting_changes, stored
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.entry_warnings import print_warnings
+from cli.api.undo_hint import undoable
 from cli.commands.intentions import observed as intentions_seen
 from cli.errors import EXIT_USAGE, CliError, Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
@@ -316,8 +317,7 @@ def _lookup(api: Api, args: Args, command: str) -> tuple[IntentionRow, str]:
 )
 def delete(args: Args) -> None:
     """Delete an intention."""
-    api = Api.of(args)
-    with reporting(args):
+    with reporting(args), undoable(args, Api.of(args)) as api:
         try:
             row, label = _lookup(api, args, "delete")
         except AlreadyAbsent as absence:

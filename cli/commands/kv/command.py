@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from cli.api.changes import JSON_FLAG, reporting_changes, stored
 from cli.api.check_and_set import cas_flags, cas_params, require_cas_success
 from cli.api.client import API_FLAGS, QUERY_FLAGS, READ_FLAGS, Api
+from cli.api.undo_hint import undoable
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, whole_number
 from cli.terminal.input.files import JSON, lower_keys, parse_text, read_bytes, resolve_text_argument
@@ -179,8 +180,8 @@ def delete(args: Args) -> None:
     key = args.positional[0] if args.positional else ""
     params = cas_params(args) | ({"recurse": ""} if args.boolean("recurse") else {})
     api = Api.of(args)
-    with _reporting(args, api, key):
-        require_cas_success(args, api.kv.delete(key, params), key, "deleted")
+    with _reporting(args, api, key), undoable(args, api) as writer:
+        require_cas_success(args, writer.kv.delete(key, params), key, "deleted")
         echo(f"Success! Deleted key{'s with prefix' if args.boolean('recurse') else ''}: {key}")
 
 
@@ -206,11 +207,11 @@ def import_(args: Args) -> None:
     ]
     _warn_duplicates(entries)
     prefix = args.text("prefix")
-    api = Api.of(args)
-    for key, flags, value in entries:
-        target = f"{prefix.rstrip('/')}/{key.lstrip('/')}" if prefix else key
-        api.kv.put(target, value, {"flags": str(flags)})
-        echo(f"Imported: {one_line(target)}")
+    with undoable(args, Api.of(args), is_series=True) as api:
+        for key, flags, value in entries:
+            target = f"{prefix.rstrip('/')}/{key.lstrip('/')}" if prefix else key
+            api.kv.put(target, value, {"flags": str(flags)})
+            echo(f"Imported: {one_line(target)}")
 
 
 def _warn_duplicates(entries: list[tuple[str, int, bytes]]) -> None:

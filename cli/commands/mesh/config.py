@@ -9,6 +9,7 @@ from cli.api.changes import JSON_FLAG, reporting_changes, stored
 from cli.api.check_and_set import cas_flags, cas_params, require_cas_success
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.entry_warnings import warning_of
+from cli.api.undo_hint import undoable
 from cli.commands.mesh.config_chain import format_chain
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag
@@ -117,8 +118,8 @@ def delete(args: Args) -> None:
         name = _required(args, "name")
     api = Api.of(args)
     change = {"Verb": "delete", "ConfigEntry": {"Kind": kind, "Name": name}}
-    with _reporting(args, api, kind, name), warning_of(api, change):
-        succeeded = api.config.delete(kind, name, cas_params(args))
+    with _reporting(args, api, kind, name), warning_of(api, change), undoable(args, api) as writer:
+        succeeded = writer.config.delete(kind, name, cas_params(args))
         require_cas_success(args, succeeded or not args.boolean("cas"), f"{kind}/{name}", "deleted")
         echo(f"Config entry deleted: {kind}/{name}")
 

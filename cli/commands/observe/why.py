@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
+from cli.api.undo_hint import undo_command
 from cli.commands.observe.overview import get_diagnosis, print_datacenter_note
 from cli.errors import UsageError
 from cli.terminal.flags import Args, Commands, Flag
@@ -17,7 +18,7 @@ from node.observability.diagnosis.findings import CAUSES, NOTHING
 from raftstate.model.rows.catalog import GATEWAYS
 
 if TYPE_CHECKING:
-    from node.api.client.results import IngressRouteStatus, ObjectState
+    from node.api.client.results import IngressRouteStatus, ObjectState, Why
 
 
 _CODES = textwrap.fill(
@@ -71,7 +72,7 @@ def _explain(args: Args) -> int:
         echo(f"{step['Name'] + ':':<13}{one_line(step['Text'])}")
     healthy = result["Cause"] == NOTHING
     echo(Styled(one_line(result["Text"]), "green" if healthy else "red"))
-    _print_changes(result.get("Changes", ()))
+    _print_changes(args, [result])
     if result["Remedy"]:
         echo(f"To fix it: {one_line(result['Remedy'])}")
     others = [text for text in result["Troubles"] if text.partition(": ")[2] not in result["Text"]]
@@ -80,9 +81,15 @@ def _explain(args: Args) -> int:
     return int(result["Status"])
 
 
-def _print_changes(changes: Iterable[str]) -> None:
-    for text in dict.fromkeys(changes):
-        echo(f"Recent change: {one_line(text)}")
+def _print_changes(args: Args, results: Iterable[Why | IngressRouteStatus]) -> None:
+    lines = []
+    for result in results:
+        own = [f"Recent change: {one_line(text)}" for text in result.get("Changes", ())]
+        if index := result.get("UndoIndex"):
+            own.insert(1, f"To undo it: {undo_command(args, index)}")
+        lines += own
+    for line in dict.fromkeys(lines):
+        echo(line)
 
 
 def _explain_ingress(args: Args, service: str) -> int:
@@ -143,7 +150,7 @@ def _explain_ingress(args: Args, service: str) -> int:
         echo(Styled(one_line(text), "red"))
         if remedy:
             echo(f"To fix it: {one_line(remedy)}")
-    _print_changes(text for route in routes for text in route.get("Changes", ()))
+    _print_changes(args, routes)
     if all(route["Cause"] != "certificate" for route in routes):
         _explain_certificate(api, service, only_failed=True)
     return status

@@ -143,6 +143,8 @@ class ApiClient(Subjects):
         """If set, it replaces connecting to the address."""
         self.idle = idle
         """If set, reads reuse connections. A write never does: its outcome would be unknown if that was stale."""
+        self.request_ids: Iterator[str] = iter(_new_request_id, "")
+        """The IDs of its writes. A copy has its own."""
 
     def _settings(self) -> dict[str, Any]:
         """Return the arguments that create a copy of this client."""
@@ -219,7 +221,7 @@ class ApiClient(Subjects):
         applied. ``takes_s`` is how long the agent itself may wait for other systems; it is added to the timeout.
         """
         payload = body if isinstance(body, bytes) or body is None else json.dumps(body).encode()
-        request = Request(method, path, params, payload, _new_request_id())
+        request = Request(method, path, params, payload, next(self.request_ids))
         accepted = (200, 404) if allow_404 else (200,)
         return self._request_with_retries(request, accepted, once=once, blocking_wait_s=takes_s)
 
@@ -487,16 +489,16 @@ class _ConnectionLost(Exception):
     """The connection failed after it was established."""
 
 
+def _new_request_id() -> str:
+    return os.urandom(16).hex()
+
+
 def _refuse_to_connect(_timeout_s: float) -> socket.socket:
     raise AssertionError("ROUTES sends no requests")
 
 
 ROUTES: Subjects = ApiClient(connect=_refuse_to_connect)
 """Has the `Read.path` of each route, for code that sends it by other means or looks it up in a file."""
-
-
-def _new_request_id() -> str:
-    return os.urandom(16).hex()
 
 
 def _describe(error: BaseException) -> str:

@@ -664,7 +664,7 @@ class Figures(TypedDict, total=False):
 
 
 class FindingEvent(TypedDict, total=False):
-    """`node.observability.diagnosis.events.FindingEvent`."""
+    """`node.observability.diagnosis.findings.FindingEvent`."""
 
     Finding: Problem
     LastAbsent: str
@@ -731,6 +731,49 @@ class HealthRow(TypedDict, total=False):
     Service: ServiceRow
 
 
+class HistoryChange(TypedDict, total=False):
+    """`node.api.http.responses.history.HistoryChange`."""
+
+    Object: str
+    Action: str
+    Before: dict[str, Any] | None
+    After: dict[str, Any] | None
+    Diff: list[str]
+    Withheld: str
+    Node: str
+    Instance: str
+    Detail: str
+
+
+class HistoryEntry(TypedDict, total=False):
+    """`node.api.http.responses.history.HistoryEntry`."""
+
+    Index: int
+    Time: str
+    Actor: Actor
+    Changes: list[HistoryChange]
+    Omitted: int
+    CanUndo: bool
+
+
+class HistoryGap(TypedDict, total=False):
+    """`node.api.http.responses.history.HistoryGap`."""
+
+    Since: str
+    Until: str
+    Reason: str
+
+
+class HistoryListing(TypedDict, total=False):
+    """`node.api.http.responses.history.HistoryListing`."""
+
+    Entries: list[HistoryEntry]
+    More: bool
+    Gaps: list[HistoryGap]
+    KeepsValues: bool
+    Restricted: bool
+
+
 class HttpMatchRow(TypedDict, total=False):
     """`node.api.http.responses.connect.HttpMatchRow`."""
 
@@ -762,6 +805,7 @@ class IngressRouteStatus(TypedDict, total=False):
     Status: int
     Gates: list[str]
     Changes: list[str]
+    UndoIndex: int
 
 
 class InstanceCalls(TypedDict, total=False):
@@ -1164,6 +1208,13 @@ class ObjectState(TypedDict, total=False):
     Details: dict[str, Any]
 
 
+class Obstacle(TypedDict, total=False):
+    """`node.backend.protocol.history_rpcs.Obstacle`."""
+
+    Object: str
+    Reason: str
+
+
 class OpenCalls(TypedDict, total=False):
     """`raftstate.model.proxy.draining.OpenCalls`."""
 
@@ -1424,6 +1475,13 @@ class ProxyState(TypedDict, total=False):
     Tested: str
     TestedBy: str
     Copied: list[MirrorCounts]
+
+
+class Purged(TypedDict, total=False):
+    """`node.backend.protocol.history_rpcs.Purged`."""
+
+    Servers: list[str]
+    Pending: list[str]
 
 
 class QueryCondition(TypedDict, total=False):
@@ -1868,6 +1926,19 @@ class UncountedCaller(TypedDict, total=False):
     Text: str
 
 
+class UndoResult(TypedDict, total=False):
+    """`node.api.http.responses.history.UndoResult`."""
+
+    Changes: list[HistoryChange]
+    Obstacles: list[Obstacle]
+    Created: int
+    Updated: int
+    Deleted: int
+    ObstacleCount: int
+    Restricted: bool
+    Operation: str
+
+
 class Upstream(TypedDict, total=False):
     """`raftstate.model.rows.catalog.Upstream`."""
 
@@ -1962,3 +2033,4 @@ class Why(TypedDict, total=False):
     Troubles: list[str]
     Steps: list[Step]
     Changes: list[str]
+    UndoIndex: int

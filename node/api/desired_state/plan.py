@@ -123,8 +123,8 @@ def diff_lines(change: Change) -> Iterator[str]:
     yield f"{change.sign} {change.row.kind} {change.row.name}"
     if change.after is None:
         return
-    before = _flatten(change.before.public_fields()) if change.before is not None else {}
-    after = _flatten(change.after.public_fields())
+    before = flatten(change.before.public_fields()) if change.before is not None else {}
+    after = flatten(change.after.public_fields())
     for path in dict.fromkeys((*before, *after)):
         old = before.get(path)
         new = after.get(path)
@@ -148,12 +148,12 @@ def summary(changes: Iterable[Change]) -> str:
     return f"{signs.count(ADD)} to add, {signs.count(CHANGE)} to change, {signs.count(DELETE)} to delete"
 
 
-def _flatten(value: Any, prefix: str = "") -> dict[str, Any]:
+def flatten(value: Any, prefix: str = "") -> dict[str, Any]:
     """Return the leaves of a value by their paths."""
     if isinstance(value, Mapping) and value:
-        parts = [_flatten(item, f"{prefix}.{key}" if prefix else str(key)) for key, item in value.items()]
+        parts = [flatten(item, f"{prefix}.{key}" if prefix else str(key)) for key, item in value.items()]
     elif isinstance(value, list) and value:
-        parts = [_flatten(item, f"{prefix}[{number}]") for number, item in enumerate(value)]
+        parts = [flatten(item, f"{prefix}[{number}]") for number, item in enumerate(value)]
     else:
         return {prefix: value} if prefix else {}
     return {path: item for part in parts for path, item in part.items()}

@@ -348,10 +348,11 @@ def _key(name: str, value: Any) -> Row:
         data = base64.b64decode(part.base64, validate=True) if part.base64 else part.value.encode()
     except ValueError:
         raise _InvalidRow(f"KV {name!r}: the Base64 field is not valid base64") from None
-    return _stored_key(name, data, part.flags)
+    return stored_key(name, data, part.flags)
 
 
-def _stored_key(name: str, data: bytes, flags: int, index: int = 0) -> Row:
+def stored_key(name: str, data: bytes, flags: int, index: int = 0) -> Row:
+    """Return the row of a key."""
     try:
         part = _Key(data.decode(), "", flags)
     except UnicodeDecodeError:
@@ -420,7 +421,7 @@ def role_from_api(row: Mapping[str, Any]) -> Row:
 
 def key_from_api(row: Mapping[str, Any]) -> Row:
     """Convert a key from the API to a row."""
-    return _stored_key(row["Key"], base64.b64decode(row["Value"] or ""), row["Flags"], row["ModifyIndex"])
+    return stored_key(row["Key"], base64.b64decode(row["Value"] or ""), row["Flags"], row["ModifyIndex"])
 
 
 def _with_id_and_index(parsed: Row, row: Mapping[str, Any]) -> Row:

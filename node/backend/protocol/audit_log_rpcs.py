@@ -75,6 +75,11 @@ class Actor(Wire, frozen=True, omit_defaults=True):
         node = " in ".join(filter(None, (self.node, self.datacenter)))
         return " via ".join(filter(None, (self.address, node)))
 
+    @property
+    def who_and_where(self) -> str:
+        """Both, as a phrase."""
+        return " from ".join(filter(None, (self.who, self.where)))
+
 
 class Change(msgspec.Struct, rename=consul_name, omit_defaults=True, gc=False):
     """A changed row. An update has only the fields that differ. Empty, zero and false fields are omitted."""

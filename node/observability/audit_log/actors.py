@@ -1,4 +1,4 @@
-"""Turns what a node claims about a caller into the actor that the audit log records.
+"""Turns what a node claims about a caller into the actor that the audit log and the history record.
 
 The origin is ``unknown`` for the writes in the first second of a new cluster.
 """
@@ -111,9 +111,7 @@ class Actors:
         )
 
     def for_log(self, caller: Caller | None) -> str:
-        """On the leader: return the actor of a write for its envelope; empty if no server would record it."""
-        if not self.is_needed:
-            return ""
+        """On the leader: return the actor of a write for its envelope."""
         caller = caller or self._own
         tokens = self.store().tokens.by_secret_hash
         cached = self._encoded.get(caller)

@@ -37,7 +37,7 @@ _TYPES = {
 }
 ROUTINE_RPCS = frozenset({
     "state.rows", "level.known", "node_ca.status", "replication.leader_status", "mesh.tap", "raft.standing",
-    "keys.server",
+    "keys.server", "history.coverage", "history.copy",
 })  # fmt: skip
 """The RPCs that need a write permission but are not operations. Any other such RPC is recorded."""
 _PUBLIC_PARAMS = ("id", "address", "name", "node", "role", "method", "gateway", "datacenter")

@@ -69,7 +69,6 @@ class AuditLog:
         self._writers = (self._writes, self._events) if self.enabled else ()
         actors = Actors(store, node.name, enabled=self.enabled, has_acls=config.acl_enabled)
         self.events = Events(actors, self._events.put if self.enabled else None)
-        self.observer = self if self.enabled else None
         self._searching = WorkerThread("audit-log-search")
         self._checking = WorkerThread("audit-log-check")
         self._tasks = Tasks("audit log")

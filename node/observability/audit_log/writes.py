@@ -230,7 +230,7 @@ class WriteRecords:
         if not isinstance(row, msgspec.Struct):
             return {"Value": row}
         if isinstance(row, Intention) and self._redactor.is_detailed:
-            row = _as_shown(row)
+            row = as_shown(row)
         pairs = sorted(row.entry.items()) if table.name == "config-entries" else self._redactor.set_fields(row)
         noise = kind.noise
         return {name: value for name, value in pairs if name not in noise}
@@ -250,7 +250,7 @@ def _is_same(first: Any, second: Any) -> bool:
     return first is second or (first == second and is_identical(first, second))
 
 
-def _as_shown(stored: Intention) -> Intention:
+def as_shown(stored: Intention) -> Intention:
     """Return an intention with the actions that its author wrote. They are stored so that older releases deny."""
     replace = msgspec.structs.replace
     row = as_written(stored)

@@ -1,70 +1,55 @@
-"""When each finding began and ended, as far as one node's diagnoses have seen. Pure: the time is passed in."""
+"""``Events`` of the mesh status: the current findings, and the past ones that the history shows. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
-from node.observability.diagnosis.findings import Problem
+from node.backend.protocol import history_rpcs as h
+from node.observability.diagnosis.catalog.canaries import CANARY_PAUSED, CANARY_ROLLED_BACK, CANARY_RUNNING
+from node.observability.diagnosis.catalog.cluster import AGENT_DOWN
+from node.observability.diagnosis.catalog.instances import CHECK_FAILING
+from node.observability.diagnosis.findings import FindingEvent, Problem
 from node.observability.traffic.merge import time_text
-from raftstate.model.wire import Wire
+from raftstate.model.rows.canary import PAUSED, ROLLED_BACK, RUNNING
+from raftstate.model.rows.catalog import CRITICAL
+from raftstate.model.values.times import parse_time
 
-EVENTS_MAX = 200
-"""Beyond this many, the oldest events that have ended are dropped. If none has, new findings are not recorded."""
-RESUME_S = 60.0
-"""A finding that is seen again within this time continues its event."""
-
-
-class FindingEvent(Wire, frozen=True):
-    """The lifetime of a finding. Times are RFC 3339."""
-
-    finding: Problem
-    """As it was last seen at its worst severity."""
-    last_absent: str
-    """The last diagnosis before it began; empty if there was none."""
-    began: str
-    last_seen: str
-    ended: str = ""
-    """The first diagnosis without it; empty while it lasts."""
+SELECTOR = h.Selector(kinds=(h.CHECK, h.CANARY))
+_CODES = {CRITICAL: CHECK_FAILING, RUNNING: CANARY_RUNNING, PAUSED: CANARY_PAUSED, ROLLED_BACK: CANARY_ROLLED_BACK}
 
 
-def _key(finding: Problem) -> tuple[str, ...]:
-    """Return a finding's identity, which does not depend on its figures or its callers."""
-    place = finding.service, finding.node, finding.object
-    return finding.code, *place, "" if any(place) else finding.source
+def finding_events(findings: Iterable[Problem], entries: Sequence[h.Entry], now: float) -> list[FindingEvent]:
+    """Return the events: those that last first, then the latest. ``entries`` has the newest first."""
+    lasting: dict[str, FindingEvent] = {}
+    events = []
+    for entry in reversed(entries):
+        at = time_text(parse_time(entry.time))
+        for change in entry.changes:
+            if (event := lasting.pop(change.object, None)) is not None:
+                events.append(replace(event, last_seen=at, ended=at))
+            if change.action in _CODES:
+                lasting[change.object] = FindingEvent(_problem(change), at, at, at)
+    starts = {_key(event.finding): event.began for event in reversed(lasting.values())}
+    for finding in findings:
+        began = starts.get(_key(finding), "")
+        events.append(FindingEvent(finding, began, began or time_text(now), time_text(now)))
+    return sorted(events, key=lambda event: (not event.ended, event.began), reverse=True)
 
 
-class EventLog:
-    """The events of one datacenter."""
+def _key(finding: Problem) -> tuple[str, str]:
+    return finding.code, finding.service or finding.node
 
-    def __init__(self) -> None:
-        self._events: list[FindingEvent] = []
-        self._diagnosed_at = ""
 
-    def record(self, findings: Iterable[Problem], now: float, *, is_complete: bool) -> None:
-        """Record a diagnosis, worst finding first. An incomplete one does not show that a finding has ended."""
-        at = time_text(now)
-        resumable = time_text(now - RESUME_S)
-        current: dict[tuple[str, ...], Problem] = {}
-        for finding in findings:
-            current.setdefault(_key(finding), finding)
-        for position, event in enumerate(self._events):
-            if event.ended and event.last_seen < resumable:
-                continue
-            if (latest := current.pop(_key(event.finding), None)) is not None:
-                worst = min(latest, event.finding, key=lambda item: item.level)
-                self._events[position] = replace(event, finding=worst, last_seen=at, ended="")
-            elif is_complete and not event.ended:
-                self._events[position] = replace(event, ended=at)
-        for finding in current.values():
-            if len(self._events) >= EVENTS_MAX:
-                if (oldest := next((event for event in self._events if event.ended), None)) is None:
-                    break
-                self._events.remove(oldest)
-            self._events.append(FindingEvent(finding, self._diagnosed_at, at, at))
-        self._diagnosed_at = at
-
-    def events(self) -> list[FindingEvent]:
-        """Return the events: those that last first, then the latest."""
-        return sorted(self._events, key=lambda event: (not event.ended, event.began), reverse=True)
+def _problem(change: h.RowChange) -> Problem:
+    code = AGENT_DOWN if change.name.endswith("/serfHealth") else _CODES[change.action]
+    return Problem(
+        code.cause,
+        int(code.severity),
+        ": ".join(filter(None, (f"{change.object} was {change.action}", change.detail))),
+        service=change.services[-1] if change.instance or change.kind == h.CANARY else "",
+        node=change.node,
+        code=code.id,
+        severity=code.severity.label,
+    )

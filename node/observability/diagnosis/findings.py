@@ -303,6 +303,18 @@ class Problem(Wire, frozen=True):
     failing_calls: tuple[FailingCalls, ...] = ()
 
 
+class FindingEvent(Wire, frozen=True):
+    """The lifetime of a finding. Times are RFC 3339."""
+
+    finding: Problem
+    last_absent: str
+    """Empty if the history does not show its beginning, which was then some time before ``began``."""
+    began: str
+    last_seen: str
+    ended: str = ""
+    """Empty while it lasts."""
+
+
 def worst_first(problems: Iterable[Problem], vague_codes: Container[str] = ()) -> list[Problem]:
     """Sort by severity. Then the cluster comes first, then failing calls, and a cause before a bare symptom."""
 

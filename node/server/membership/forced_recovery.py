@@ -16,6 +16,7 @@ from node.config.state_ownership import open_data_dir
 from node.errors import NodeError, Refused
 from node.host.data_dir import DataDir
 from node.host.pipes import is_pipe
+from node.observability.history.archive import HISTORY
 from node.server.membership.rejoin import MarkerDamaged, RejoinMarker, unused_copy_name
 from raftstate.errors import DataDamaged, RaftError, StateMissing
 from raftstate.raft.membership import Member, Members, Recovery
@@ -112,6 +113,7 @@ def force_members(config: ClusterConfig, node: NodeConfig, members: Members) -> 
         recovery = Recovery(state.current_term, members, cluster_id)
         write_durably(disk, str(directory / RECOVERY_FILE), msgspec.json.encode(recovery) + b"\n")
         if salvage is not None:
+            shutil.rmtree(directory / HISTORY, ignore_errors=True)  # the indexes of lost entries will be reused
             salvage.replace_damaged_files()
         _remove_damaged_marker(disk, node.data_dir)
     except RaftError as error:

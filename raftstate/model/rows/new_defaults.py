@@ -98,6 +98,11 @@ CANARY_CLIENT_ERRORS = NewDefault(
     "responds to a fifth of its calls with 404 is promoted",
     "docs/tasks/canary.md",
 )
+HISTORY_VALUES = NewDefault(
+    "history-values",
+    "the history keeps no old values, so it has no diffs, and lictor undo cannot revert a mistake",
+    "docs/tasks/history.md",
+)
 NEW_DEFAULTS = {
     item.name: item
     for item in (
@@ -112,6 +117,7 @@ NEW_DEFAULTS = {
         DELETE_SERVICE_TOKENS,
         RENEW_EXPIRED_CERTIFICATES,
         CANARY_CLIENT_ERRORS,
+        HISTORY_VALUES,
     )
 }
 CREATED_BY_0_7 = (

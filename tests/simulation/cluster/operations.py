@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from tests.simulation.cluster import checks
 from tests.simulation.cluster.faults import FAULTS, isolation, pause, power_loss
@@ -506,11 +507,37 @@ def allow_service(world: World, target: Host) -> None:
     world.insist(lambda: world.a_server().run(f"services disallow billing -node {host.name}"))
 
 
+def undo_deletion(world: World, host: Host) -> None:
+    """Delete a tree and undo that. After a purge, every server must list the deletion without its values."""
+    folder = f"undone-{world.random.getrandbits(32):x}/"
+    keys = [f"{folder}{number}" for number in range(3)]
+    history = f"history?prefix=key/{folder}"
+    for key in keys:
+        world.insist(partial(host.put, f"kv/{key}", key))
+    world.insist(partial(host.delete, f"kv/{folder}?recurse"))
+
+    def deletion(server: Host, query: str) -> dict[str, Any]:
+        entries = [entry for entry in server.get(query)["Entries"] if entry["Changes"][0]["Action"] == "deleted"]
+        require(entries, f"the history of {server.name} lacks the deletion of {folder}")
+        return entries[0]
+
+    def require_purged(server: Host) -> None:
+        require(not deletion(server, f"{history}&stale")["CanUndo"], f"{server.name} has not purged {folder}")
+
+    index = world.insist(lambda: deletion(world.a_server(), history))["Index"]
+    world.insist(lambda: world.a_server().run(f"undo {index}"))
+    if (found := world.insist(partial(host.get, f"kv/{folder}?keys"))) != keys:
+        violate(Invariant.PROCEDURE, f"after an undo, {folder} has {found}")
+    world.insist(lambda: world.a_server().run(f"history purge -prefix key/{folder}"))
+    for server in world.servers:
+        world.insist(partial(require_purged, server))
+
+
 OPERATIONS = (
     *(add_server, add_agent, remove, leave, replace, transfer_leadership, readdress, readdress_servers),
     *(refresh_servers, replace_too_early),
     *(restart, downtime, absence, erase_disk, damage_disk, roll_back_disk),
     *(back_up, restore, rotate_mesh_ca, rotate_node_ca, replace_leaked_node_ca, rotate_cluster_key),
-    *(finalize_upgrade, interrupt),
+    *(finalize_upgrade, interrupt, undo_deletion),
     *(deploy, break_application, flip_intention, remove_from_catalog, allow_service),
 )

@@ -46,6 +46,7 @@ BOUNDED = {
     "LogState.entries": "log compaction",
     "RenderCache._bodies": "the cache's size",
     "Requests.rows": "the number of request IDs that are kept",
+    "Streams._counts": "COUNTED_MAX",
     "Tokens.resolved": "RESOLVED_MAX",
     "Tombstones.rows": "TOMBSTONES_MAX",
     "Tombstones.order": "TOMBSTONES_MAX",

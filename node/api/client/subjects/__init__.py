@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from node.api.client.subjects.events import Events
     from node.api.client.subjects.federation import Federation
     from node.api.client.subjects.health import Health
+    from node.api.client.subjects.history import History
     from node.api.client.subjects.hosts import Hosts
     from node.api.client.subjects.intentions import Intentions
     from node.api.client.subjects.keys import Keys
@@ -102,6 +103,13 @@ class Subjects(Sender):
         from node.api.client.subjects.health import Health
 
         return Health(self)
+
+    @property
+    def history(self) -> History:
+        """The history of changes, and undo."""
+        from node.api.client.subjects.history import History
+
+        return History(self)
 
     @property
     def hosts(self) -> Hosts:

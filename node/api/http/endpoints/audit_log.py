@@ -25,16 +25,13 @@ async def list_records(ctx: Context, request: web.Request) -> web.StreamResponse
     Filters: ``object``, ``prefix``, ``actor``, ``type``, ``outcome``, ``since``, ``until``, ``limit``.
     """
     query = request.query
-    limit = query.get("limit", "100")
-    if not (limit.isascii() and limit.isdigit() and len(limit) < 9 and 0 < int(limit) <= rpcs.RECORDS_MAX):
-        raise BadRequest(f"limit must be a number from 1 to {rpcs.RECORDS_MAX}")
     for name, allowed in (("type", rpcs.TYPES), ("outcome", rpcs.OUTCOMES)):
         if query.get(name, "") not in ("", *allowed):
             raise BadRequest(f"{name} must be one of {', '.join(allowed)}")
     rpc = rpcs.ListAuditLog(
-        int(limit),
-        _time_s(request, "since"),
-        _time_s(request, "until"),
+        limit_parameter(request, 100, rpcs.RECORDS_MAX),
+        time_parameter(request, "since"),
+        time_parameter(request, "until"),
         tuple(filter(None, query.getall("object", ()))),
         prefix=query.get("prefix", ""),
         actor=query.get("actor", ""),
@@ -44,7 +41,16 @@ async def list_records(ctx: Context, request: web.Request) -> web.StreamResponse
     return json_response(await call_operator(ctx.unfiltered, rpc))
 
 
-def _time_s(request: web.Request, name: str) -> float:
+def limit_parameter(request: web.Request, default: int, maximum: int) -> int:
+    """Return ``?limit``. Raises BadRequest."""
+    limit = request.query.get("limit", str(default))
+    if not (limit.isascii() and limit.isdigit() and len(limit) < 9 and 0 < int(limit) <= maximum):
+        raise BadRequest(f"limit must be a number from 1 to {maximum}")
+    return int(limit)
+
+
+def time_parameter(request: web.Request, name: str) -> float:
+    """Return a time in seconds since the epoch; 0 if it is not given. Raises BadRequest."""
     if not (text := request.query.get(name)):
         return 0.0
     try:

@@ -15,10 +15,11 @@ from node.api.http.responses.respond import filtered_by_acls, json_response
 from node.backend.fairness.subtasks import subtask
 from node.errors import NoLeader
 from node.observability.diagnosis.collector import Collector
+from node.observability.diagnosis.collector.changes import recent_entries
 from node.observability.diagnosis.collector.mesh import collect_mesh, lost_quorum, with_links
 from node.observability.diagnosis.engine import Diagnosis
-from node.observability.diagnosis.events import EventLog
-from node.observability.diagnosis.findings import FINDING_METRIC, HEALTHY_METRIC, STOPPED
+from node.observability.diagnosis.events import SELECTOR, finding_events
+from node.observability.diagnosis.findings import FINDING_METRIC, HEALTHY_METRIC, STOPPED, FindingEvent
 from node.observability.diagnosis.objects import object_states
 from node.observability.diagnosis.sliced import diagnose
 
@@ -52,12 +53,10 @@ async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
     the findings as gauges.
     """
     collector = collector_of(ctx)
-    # Events name anything, and what ACLs hide has not ended: other tokens neither read nor write them.
-    log = ctx.home.finding_events.setdefault(ctx.datacenter, EventLog()) if collector.sees_everything else None
     no_leader = await lost_quorum(collector)
     if not no_leader:
         # Poll the quorum meanwhile: if the leader is lost, these reads would wait for an election that may never end.
-        response = subtask(_status(collector, request, "", log))
+        response = subtask(_status(collector, request, ""))
         try:
             while not no_leader:
                 await asyncio.wait([response], timeout=LEADER_POLL_S)
@@ -68,12 +67,10 @@ async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
                     return response.result()
         finally:
             response.cancel()
-    return await _status(collector, request, no_leader, log)
+    return await _status(collector, request, no_leader)
 
 
-async def _status(
-    collector: Collector, request: web.Request, no_leader: str, log: EventLog | None
-) -> web.StreamResponse:
+async def _status(collector: Collector, request: web.Request, no_leader: str) -> web.StreamResponse:
     wants_fresh = "fresh" in request.query
     if wants_fresh and not no_leader and not collector.view.is_fresh:
         # Old reports are enough to show an outage, but not that there is none, or why a proxy is down.
@@ -85,8 +82,6 @@ async def _status(
     evidence = await with_links(collector, evidence)
     diagnosis = await diagnose(evidence)
     headers = filtered_by_acls(census.is_filtered)
-    if log is not None:
-        log.record(diagnosis.problems_and_notes, time.time(), is_complete=not no_leader)
     if request.query.get("format") == "prometheus":
         return web.Response(text=_gauges(diagnosis), headers=headers)
     body = {
@@ -104,7 +99,7 @@ async def _status(
         ),
         "Notes": diagnosis.notes,
         "Objects": list(object_states(diagnosis).values()) if "objects" in request.query else (),
-        "Events": log.events() if log is not None and "events" in request.query else (),
+        "Events": await _events(collector, diagnosis) if "events" in request.query else (),
         "Datacenters": evidence.datacenters.rows() if evidence.datacenters is not None else (),
         "Peerings": evidence.peerings.rows(),
         "DefaultIntentionPolicy": "allow" if collector.default_allow else "deny",
@@ -116,6 +111,10 @@ async def _status(
     if evidence.upgrade is not None:
         body["Upgrade"] = evidence.upgrade
     return json_response(body, headers=headers)
+
+
+async def _events(collector: Collector, diagnosis: Diagnosis) -> list[FindingEvent]:
+    return finding_events(diagnosis.problems_and_notes, await recent_entries(collector, SELECTOR), time.time())
 
 
 def _gauges(diagnosis: Diagnosis) -> str:

@@ -139,9 +139,10 @@ async def _explain_url(ctx: Context, text: str, method: str) -> web.StreamRespon
 
 
 async def _respond(ctx: Context, reason: Reason, **details: object) -> web.StreamResponse:
-    changes = await recent_changes(collector_of(ctx), reason.objects)
+    recent = await recent_changes(collector_of(ctx), reason.objects, reason.cause)
+    details |= {"changes": recent.texts, "undo_index": recent.undo_index}
     reason = replace(reason, text=with_display_names(reason.text))
-    return json_response(from_fields_of(Why, reason, status=CAUSES[reason.cause], changes=changes, **details))
+    return json_response(from_fields_of(Why, reason, status=CAUSES[reason.cause], **details))
 
 
 async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
@@ -160,8 +161,9 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
         if ctx.may_read("service", route.gateway)
     ]
     results = await (await IngressInquiry.start(collector_of(ctx))).explain_routes(routes, entries) if routes else []
-    blamed = list({reason.objects for reason, _ in results})
-    changes = await gather(*(recent_changes(collector_of(ctx), objects) for objects in blamed))
+    blamed = list({(reason.objects, reason.cause) for reason, _ in results})
+    changes = await gather(*(recent_changes(collector_of(ctx), *key) for key in blamed))
+    recent = dict(zip(blamed, changes, strict=True))
     rows = [
         from_fields_of(
             IngressRouteStatus,
@@ -171,7 +173,8 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
             cause=reason.cause,
             text=reason.text,
             remedy=reason.remedy,
-            changes=changes[blamed.index(reason.objects)],
+            changes=recent[reason.objects, reason.cause].texts,
+            undo_index=recent[reason.objects, reason.cause].undo_index,
         )
         for route, (reason, gates) in zip(routes, results, strict=True)
     ]

@@ -31,7 +31,6 @@ from raftstate.model.rows.link import Link
 
 if TYPE_CHECKING:
     from node.multicluster.consul_fallback.client import ConsulFallback
-    from node.observability.diagnosis.events import EventLog
 
 LOCAL_NAMES = "*"
 """An entry in the allowed hosts that matches any name without a dot, such as a container's name."""
@@ -149,8 +148,6 @@ class Context:
     """Set if the request is for another datacenter. The backends and ``access`` are then that datacenter's, and
     even ``unfiltered`` returns only what the request's token may read there."""
     other_datacenters: RemoteHandler | None = None
-    finding_events: dict[str, EventLog] = field(default_factory=dict)
-    """By datacenter. Only that of ``home`` is used."""
     home: Context = field(init=False, repr=False, compare=False)
     """The unfiltered context of this agent's own datacenter."""
     backend: Reads = field(init=False)

@@ -8,8 +8,7 @@ from node.backend.protocol.consensus_rpcs import ProbedServer
 from node.backend.protocol.migration_rpcs import MigrationStatus
 from node.backend.protocol.operator_rpcs import PendingUpgrade
 from node.observability.diagnosis.clusters import DatacenterRow, PeeringSummary
-from node.observability.diagnosis.events import FindingEvent
-from node.observability.diagnosis.findings import ObjectState, Problem, Reason, Step
+from node.observability.diagnosis.findings import FindingEvent, ObjectState, Problem, Reason, Step
 from node.observability.traffic.breakdown import Figures
 from node.observability.traffic.snapshot import LinkLoss, NodeProcessStatus, ProxyState
 from raftstate.entries.ingress_paths import IngressPath
@@ -185,7 +184,9 @@ class Why(Reason, frozen=True, kw_only=True):
     steps: tuple[Step, ...] = ()
     """For a URL: the stages that the request passes."""
     changes: list[str] = []
-    """From the audit log: the recent changes to its ``objects``, the newest first."""
+    """From the history: the recent changes to its ``objects``, the newest first."""
+    undo_index: int = 0
+    """The write of the first change, for ``lictor undo``; 0 if it cannot be undone."""
 
 
 class IngressRouteStatus(IngressPath, frozen=True, kw_only=True):
@@ -198,6 +199,7 @@ class IngressRouteStatus(IngressPath, frozen=True, kw_only=True):
     gates: tuple[str, ...] = ()
     """The settings on the route that admit only some clients, such as ``JWT``."""
     changes: list[str] = []
+    undo_index: int = 0
     """See `Why`."""
 
 

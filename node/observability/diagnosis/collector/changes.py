@@ -1,45 +1,75 @@
-"""Looks up the recent changes to the objects that ``lictor why`` blames, in the audit log."""
+"""Reads the history for a diagnosis: the recent changes to the objects that ``lictor why`` blames."""
 
 from __future__ import annotations
 
 import asyncio
 import time
-from datetime import datetime
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
 import msgspec
 
-from node.backend.protocol.audit_log_rpcs import OK, RESTORE, Actor, ListAuditLog, Listing
-from node.backend.protocol.callers import UNKNOWN
+from node.backend.acl.tokens import caller_token
+from node.backend.protocol import history_rpcs as h
 from node.backend.protocol.declarations import call_operator
 from node.errors import NodeError
 from node.observability.diagnosis.collector import Collector
 from node.observability.diagnosis.rules import duration
+from raftstate.model.values.times import parse_time
 
 RECENT_S = 24 * 3600.0
+ENTRIES_MAX = 200
 CHANGES_MAX = 3
-TIMEOUT_S = 2.0
+TIMEOUT_S = 4.0
 
 
-async def recent_changes(collector: Collector, objects: tuple[str, ...]) -> list[str]:
-    """Describe each object's last change, the newest first; none if the token may not read the audit log."""
-    if not (objects and collector.may_read("operator") and collector.may_read("acl")):
-        return []
-    now = time.time()
-    query = ListAuditLog(CHANGES_MAX, now - RECENT_S, objects=objects, outcome=OK, timeout_s=TIMEOUT_S, exact=True)
+class RecentChanges(NamedTuple):
+    """Descriptions of changes, the newest first."""
+
+    texts: list[str]
+    undo_index: int
+    """The write of the first one; 0 if it cannot be undone."""
+
+
+async def recent_entries(collector: Collector, selector: h.Selector) -> list[h.Entry]:
+    """Return the last day's entries that the token may read, the newest first; none if they are unavailable."""
+    query = h.ListHistory(caller_token.get(), selector, since=time.time() - RECENT_S, limit=ENTRIES_MAX, stale=True)
     try:
-        async with asyncio.timeout(2 * TIMEOUT_S):
-            listing = msgspec.convert(await call_operator(collector.unfiltered, query), Listing)
+        async with asyncio.timeout(TIMEOUT_S):
+            return msgspec.convert(await call_operator(collector.unfiltered, query), h.Entries).entries
     except (NodeError, TimeoutError):
         return []
-    texts: dict[str, str] = {}
-    for record in listing.records:
-        age = duration(max(0.0, now - datetime.fromisoformat(record.time).timestamp()))
-        actor = record.actor or Actor(UNKNOWN)
-        by = f" by {actor.who}" + (f" from {actor.where}" if actor.where else "")
-        if record.type == RESTORE:  # it may have undone the older changes
-            texts[RESTORE] = f"a snapshot was restored {age} ago{by}"
-            break
-        for change in record.changes:
-            what = f"the instance {change.instance} of {change.object}" if change.instance else change.object
-            texts.setdefault(change.object, f"{what} was {change.verb} {age} ago{by}")
-    return list(texts.values())[:CHANGES_MAX]
+
+
+async def recent_changes(collector: Collector, objects: tuple[str, ...], cause: str) -> RecentChanges:
+    """Describe the last change of each object that a diagnosis with this cause blames."""
+    entries = await recent_entries(collector, h.Selector(objects)) if objects else []
+    suspects = list(_suspects(entries, objects, cause))[:CHANGES_MAX]
+    texts = [_describe(entry, change) for entry, change in suspects]
+    can_undo = bool(suspects) and suspects[0][0].can_undo
+    return RecentChanges(texts, suspects[0][0].index if can_undo else 0)
+
+
+def _suspects(
+    entries: Sequence[h.Entry], objects: tuple[str, ...], cause: str
+) -> Iterator[tuple[h.Entry, h.RowChange]]:
+    """An instance is a suspect only if its service has none left: the newest one is often the healthy one."""
+    remaining = set(objects)
+    for entry in entries:
+        for change in entry.changes:
+            if change.kind == h.SNAPSHOT:  # it may have undone the older changes
+                yield entry, change
+                return
+            is_last_departure = change.action == h.DEREGISTERED and cause == "not-registered"
+            if change.object in remaining and (change.kind != h.SERVICE or is_last_departure):
+                remaining.remove(change.object)
+                yield entry, change
+
+
+def _describe(entry: h.Entry, change: h.RowChange) -> str:
+    what = "a snapshot" if change.kind == h.SNAPSHOT else change.object
+    if change.instance:
+        what = f"the instance {change.node}/{change.instance} of {what}"
+    action = h.DELETED if change.action == h.DEREGISTERED else change.action
+    age = duration(max(0.0, time.time() - parse_time(entry.time)))
+    return f"{what} was {action} {age} ago by {entry.actor.who_and_where}"

@@ -42,6 +42,7 @@ const VIEWS = [
   ["keys", "keys", "Keys", "keys"],
   ["sessions", "sessions", "Sessions", "sessions"],
   ["access", "access", "Access", "access"],
+  ["history", "history", "History", "history"],
   ["cluster", "cluster", "Cluster", "cluster"],
   ["oidc/callback", "login"],
 ];
@@ -115,7 +116,7 @@ async function open() {
   };
   title(view ? (view[2] ?? parts.at(-1)) : "Not found");
   scrollTo(0, 0);
-  pollStatus(parts[0] === "mesh" ? 2 : 4, ["cluster", "service"].includes(view?.[1]));
+  pollStatus(parts[0] === "mesh" ? 2 : 4);
   if (hasNavigated) heading.focus({ preventScroll: true }); // the focused element is gone; on first load the browser sets focus
   hasNavigated = true;
   try {

@@ -8,8 +8,8 @@ const updates = new EventTarget();
 let latest = null;
 let polling = new AbortController();
 
-/** Start polling at this interval, in seconds. `withEvents`: ask for `Events` too. */
-export async function pollStatus(everyS, withEvents) {
+/** Start polling at this interval, in seconds. */
+export async function pollStatus(everyS) {
   polling.abort();
   polling = new AbortController();
   const onResponse = (status) => {
@@ -17,7 +17,7 @@ export async function pollStatus(everyS, withEvents) {
     updates.dispatchEvent(new Event("beat"));
   };
   try {
-    await follow(`/v1/mesh/status${withEvents ? "?events" : ""}`, onResponse, polling.signal, { everyS, block: false });
+    await follow("/v1/mesh/status", onResponse, polling.signal, { everyS, block: false });
   } catch (error) {
     if (!(error instanceof ApiError)) throw error; // the token lacks permission
     updates.dispatchEvent(new CustomEvent("refused", { detail: error }));

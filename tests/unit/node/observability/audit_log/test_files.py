@@ -36,7 +36,7 @@ class Server:
         (node.data_dir / "raft").mkdir(parents=True, exist_ok=True)
         self.file = node.data_dir / "audit-log" / "audit.json"
         self.log: AuditLog = AuditLog(config, node, lambda: self.machine.store)
-        self.machine: StateMachine = StateMachine(self.log.observer)
+        self.machine: StateMachine = StateMachine(self.log)
 
     async def write(self, first: int, last: int) -> None:
         apply(self.machine, first, last)

@@ -9,7 +9,7 @@ import { breadcrumbs } from "../editing/breadcrumbs.js";
 import { confirm } from "../parts/dialog.js";
 import { field, form } from "../parts/form.js";
 import { plural } from "../parts/format.js";
-import { historyButton } from "../parts/changes.js";
+import { historyButton } from "../history/list.js";
 import { icon } from "../parts/icon.js";
 import { toast } from "../parts/toast.js";
 import { accessLink, listLink, oneLine } from "./grants.js";

@@ -7,7 +7,7 @@ import { draft } from "../editing/draft.js";
 import { breadcrumbs } from "../editing/breadcrumbs.js";
 import { confirm } from "../parts/dialog.js";
 import { field, form } from "../parts/form.js";
-import { historyButton } from "../parts/changes.js";
+import { historyButton } from "../history/list.js";
 import { icon } from "../parts/icon.js";
 import { toast } from "../parts/toast.js";
 import { accessLink, grantFields, grantTags, grantsOf, listLink, oneLine } from "./grants.js";

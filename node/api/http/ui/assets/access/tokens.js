@@ -9,7 +9,7 @@ import { badge } from "../parts/badge.js";
 import { confirm, dialog } from "../parts/dialog.js";
 import { field, form } from "../parts/form.js";
 import { ago } from "../parts/format.js";
-import { historyButton } from "../parts/changes.js";
+import { auditButton } from "../history/audit.js";
 import { icon } from "../parts/icon.js";
 import { toast } from "../parts/toast.js";
 import { accessLink, grantFields, grantTags, grantsOf, listLink, oneLine } from "./grants.js";
@@ -121,7 +121,7 @@ export async function editToken(page, id) {
   const fixed = id === ANONYMOUS;
   page.title(
     id ? "Token" : "New token",
-    id && historyButton(() => `token/${id}`),
+    id && auditButton(() => `token/${id}`),
     id && !fixed && h("button", { class: "button quiet-danger", type: "button", onclick: remove }, icon("remove"), "Delete"),
     id && !fixed && h("button", { class: "button", type: "button", onclick: duplicate }, icon("copy"), "Duplicate"),
   );

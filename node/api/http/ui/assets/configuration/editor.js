@@ -8,7 +8,7 @@ import { parsed } from "../editing/checked.js";
 import { draft } from "../editing/draft.js";
 import { confirm } from "../parts/dialog.js";
 import { field, form } from "../parts/form.js";
-import { historyButton } from "../parts/changes.js";
+import { historyButton } from "../history/list.js";
 import { icon } from "../parts/icon.js";
 import { toast } from "../parts/toast.js";
 import { RENAMED, entryField, toJson } from "./entry.js";

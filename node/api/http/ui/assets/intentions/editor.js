@@ -5,7 +5,7 @@ import { fill, h } from "../dom.js";
 import { shownName } from "../parts/accounts.js";
 import { dialog } from "../parts/dialog.js";
 import { choice, field, form } from "../parts/form.js";
-import { historyButton } from "../parts/changes.js";
+import { historyButton } from "../history/list.js";
 import { icon } from "../parts/icon.js";
 import { toast } from "../parts/toast.js";
 import { ANY, callerOf, effect, overrides } from "./decide.js";

@@ -8,7 +8,7 @@ import { badge } from "../parts/badge.js";
 import { confirm } from "../parts/dialog.js";
 import { field, form } from "../parts/form.js";
 import { count, plural } from "../parts/format.js";
-import { historyButton } from "../parts/changes.js";
+import { historyButton } from "../history/list.js";
 import { icon } from "../parts/icon.js";
 import { toast } from "../parts/toast.js";
 import { crumbs, folderLink, folderOf, keyLink, ofKey } from "./names.js";

@@ -20,7 +20,7 @@ const HOPS = {
 const SEVERITIES = { bad: "Problem", warn: "Warning", note: "Note" };
 
 /** Return a finding's severity as a badge, in its own colour or in `tone`. */
-export const severityBadge = ({ Level }, tone = TONES[Level]) => badge(SEVERITIES[TONES[Level]], tone);
+const severityBadge = ({ Level }) => badge(SEVERITIES[TONES[Level]], TONES[Level]);
 
 /** Return the cards, or false if there are no problems. `all`: do not truncate the list. */
 export function cards(problems, traffic, select, { all, showAll }) {

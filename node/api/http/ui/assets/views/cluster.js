@@ -3,7 +3,7 @@ import { datacenterLinks } from "../datacenters/links.js";
 import { peeringLinks } from "../datacenters/peerings.js";
 import { selected as selectedDatacenter, TRAFFIC_DENIED } from "../datacenters/selected.js";
 import { fill, h } from "../dom.js";
-import { findingEvents } from "../mesh/events.js";
+import { timeline } from "../history/list.js";
 import { badge, health } from "../parts/badge.js";
 import { ago, count, plural } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
@@ -21,7 +21,7 @@ export async function show(page) {
   const leaves = h("section", { class: "card" }, h("h2", {}, "Sidecar certificates"));
   const eventList = h("ol", { class: "events", "aria-live": "polite" });
   const events = h("section", { class: "card" }, h("h2", {}, "Events"), eventList);
-  const findings = findingEvents(page);
+  const transitions = timeline(page, ["check", "canary"].map((kind) => ["kind", kind]));
   const datacenters = datacenterLinks();
   onStatus(datacenters.update, page.signal);
   const peers = peeringLinks();
@@ -46,7 +46,7 @@ export async function show(page) {
   }
 
   function layOut() {
-    if (!summary.isConnected) fill(page.root, summary, datacenters.element, peers.element, servers, findings, h("div", { class: "cards halves" }, events, h("div", { class: "view" }, roots, leaves)), callers.element);
+    if (!summary.isConnected) fill(page.root, summary, datacenters.element, peers.element, servers, transitions, h("div", { class: "cards halves" }, events, h("div", { class: "view" }, roots, leaves)), callers.element);
   }
 
   // Only a leader reports the state of the servers. Without one, the agent probes them.

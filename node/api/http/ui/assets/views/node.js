@@ -2,7 +2,7 @@
 import { path } from "../api.js";
 import { fill, h } from "../dom.js";
 import { badge, health, tag, worst } from "../parts/badge.js";
-import { historyButton } from "../parts/changes.js";
+import { auditButton } from "../history/audit.js";
 import { checkList, metadata, sidecarBadge } from "../parts/checks.js";
 import { kindLabel, serviceLink } from "../parts/kinds.js";
 import { empty } from "../parts/states.js";
@@ -31,7 +31,7 @@ export async function show(page) {
     filters: [["Not healthy", (row) => row.status !== "passing"]],
     empty: () => empty("Nothing runs here", "No service is registered on this node."),
   });
-  page.title(node, historyButton(() => `node/${node}`));
+  page.title(node, auditButton(() => `node/${node}`));
 
   function draw() {
     if (!checks || !services) return;

@@ -7,12 +7,12 @@ import { onPorts } from "../intentions/decide.js";
 import { allowButton } from "../mesh/allow.js";
 import { cards } from "../mesh/cards.js";
 import { chainPicture } from "../mesh/chain.js";
-import { findingEvents } from "../mesh/events.js";
 import { COUNTED_BY_CALLERS, ERROR_LABELS, errorStatus, formatLoad, isOutage, isRejected, NOT_REPORTED, tone, total, unreportedServices } from "../mesh/figures.js";
+import { timeline } from "../history/list.js";
 import { shownName } from "../parts/accounts.js";
 import { badge, health, worst } from "../parts/badge.js";
 import { ago, ms, plural, rate, share, shellQuote } from "../parts/format.js";
-import { historyButton } from "../parts/changes.js";
+import { auditButton } from "../history/audit.js";
 import { icon } from "../parts/icon.js";
 import { instanceTable } from "../parts/instances.js";
 import { EXTERNAL, followKinds, isGateway, kindLabel, serviceLink } from "../parts/kinds.js";
@@ -53,8 +53,8 @@ export async function show(page) {
   const leaving = egressTable(service);
   const chain = h("section", { class: "card", hidden: !isMeshName });
 
-  page.title(shownName(service), historyButton(() => `service/${service}`), h("a", { class: "button", href: `/ui/mesh?${new URLSearchParams({ focus: service, pick: service })}` }, icon("mesh"), "Show in the mesh"));
-  fill(page.root, summary, findings, canary.element, charts.element, instances.element, breakdown.element, h("div", { class: "cards" }, callers, callees, rules), findingEvents(page, concerns), leaving.element, egress, ingress, chain, tap.element);
+  page.title(shownName(service), auditButton(() => `service/${service}`), h("a", { class: "button", href: `/ui/mesh?${new URLSearchParams({ focus: service, pick: service })}` }, icon("mesh"), "Show in the mesh"));
+  fill(page.root, summary, findings, canary.element, charts.element, instances.element, breakdown.element, h("div", { class: "cards" }, callers, callees, rules), timeline(page, { service }), leaving.element, egress, ingress, chain, tap.element);
 
   function draw() {
     const kind = kinds.get(service);

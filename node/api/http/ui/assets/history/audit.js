@@ -1,22 +1,22 @@
-// An object's history from the audit log, in a side panel.
+// An object's records in the audit log, in a side panel.
 import { get } from "../api.js";
 import { fill, h } from "../dom.js";
-import { badge } from "./badge.js";
-import { dialog } from "./dialog.js";
-import { ago } from "./format.js";
-import { icon } from "./icon.js";
+import { badge } from "../parts/badge.js";
+import { dialog } from "../parts/dialog.js";
+import { ago } from "../parts/format.js";
+import { icon } from "../parts/icon.js";
 
 const LIMIT = 50;
 const VERBS = { created: ["Created", "good"], updated: ["Updated", "note"], deleted: ["Deleted", "bad"] };
 const OUTCOMES = { denied: ["Denied", "bad"], failed: ["Failed", "warn"], unchanged: ["Unchanged", "plain"] };
 const ORIGINS = { api: "an API client", agent: "an agent", server: "a server", leader: "the leader", replication: "replication", unknown: "an unknown actor" };
 
-/** Return a button that shows the history of an object. `id` returns its `KIND/NAME` in the audit log. */
-export const historyButton = (id) => h("button", { class: "button", type: "button", onclick: () => show(id()) }, icon("sessions"), "History");
+/** Return a button that shows the records of an object. `id` returns its `KIND/NAME` in the audit log. */
+export const auditButton = (id) => h("button", { class: "button", type: "button", onclick: () => show(id()) }, icon("sessions"), "Audit log");
 
 async function show(id) {
   const body = h("div", { class: "changes" }, h("p", { class: "faint" }, "Loading…"));
-  dialog("History", () => [h("p", {}, h("code", {}, id)), body], { side: true });
+  dialog("Audit log", () => [h("p", {}, h("code", {}, id)), body], { side: true });
   try {
     const query = new URLSearchParams({ object: id, limit: LIMIT });
     const { Records, More, Servers } = await get(`/v1/operator/audit-log?${query}`, { quiet: true });
@@ -32,7 +32,10 @@ async function show(id) {
   }
 }
 
-function actor({ AccessorID, Description, AuthMethod, Identity, Origin }) {
+/** Describe who acted, and from where. */
+export const actor = (row) => [who(row), row.Address && ` from ${row.Address}`, row.Node && ` via ${row.Node}`, row.Datacenter && ` in ${row.Datacenter}`];
+
+function who({ AccessorID, Description, AuthMethod, Identity, Origin }) {
   const label = AuthMethod ? [`auth method ${AuthMethod}`, Identity].filter(Boolean).join(": ") : Description;
   return AccessorID ? ["token ", h("code", {}, AccessorID), label && [" (", h("b", { dir: "auto" }, label), ")"]] : label || (ORIGINS[Origin] ?? Origin);
 }
@@ -44,7 +47,7 @@ function item({ Time, Type, Actor, Action, Outcome, Reason, Details }, change) {
     "li",
     {},
     h("p", { class: "what" }, badge(...label), change?.Instance ?? Reason, ago(Time)),
-    h("p", { class: "faint" }, "by ", actor(Actor), Actor.Address && ` from ${Actor.Address}`, Actor.Node && ` via ${Actor.Node}`, Actor.Datacenter && ` in ${Actor.Datacenter}`),
+    h("p", { class: "faint" }, "by ", actor(Actor)),
     change ? fields(change) : Details && fields({ After: Details }),
   );
 }

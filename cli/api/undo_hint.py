@@ -1,0 +1,50 @@
+"""Tells the user how to undo a destructive command. The hint goes to standard error, so results are unchanged."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+from cli.api.client import Api
+from cli.errors import UserFacingError
+from cli.terminal.flags import Args
+from cli.terminal.output import called_as_consul, note
+from raftstate.model.values.address import without_password
+from raftstate.model.values.operations import request_ids
+
+LOOKUP_S = 5.0
+
+
+@contextmanager
+def undoable(args: Args, api: Api, *, is_series: bool = False) -> Iterator[Api]:
+    """Yield a client whose writes are undone together, and then print the command for that.
+
+    Set ``is_series`` if there is more than one write.
+    """
+    operation = os.urandom(16).hex()
+    writer = api.copy_with()
+    writer.request_ids = request_ids(operation, is_series=is_series)
+    yield writer
+    print_undo_hint(args, api, operation)
+
+
+def print_undo_hint(args: Args, api: Api, operation: str) -> None:
+    """Print the command that undoes an operation, if the cluster can."""
+    if called_as_consul() or args.boolean("json"):
+        return
+    with suppress(UserFacingError):  # Consul and older releases have no history
+        listing = api.copy_with(wait_s=0.0).history.entries({"operation": operation}).fetch(takes_s=LOOKUP_S)
+        for entry in listing["Entries"]:
+            if entry["CanUndo"]:
+                note(f"To undo it: {undo_command(args, entry['Index'])}")
+
+
+def undo_command(args: Args, index: int) -> str:
+    """Return the command that undoes a write. It names the same cluster, because any other has this index too."""
+    words = ["lictor", "undo", str(index)]
+    for flag in ("http-addr", "datacenter", "token-file"):
+        if args.given(flag):
+            words += [f"-{flag}", without_password(args.text(flag))]
+    return shlex.join(words)

@@ -1,0 +1,1 @@
+"""``lictor history`` and ``lictor undo``."""

@@ -1,0 +1,35 @@
+"""The history of changes, and undo."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, cast
+
+from node.api.client.subject import Params, Read, Subject, switches
+
+if TYPE_CHECKING:
+    from node.api.client.results import HistoryListing, Purged, UndoResult
+
+SEARCH_S = 35.0
+UNDO_S = 900.0
+"""How long a search or a purge may take, and the undo of a large tree."""
+
+
+class History(Subject):
+    """``api.history``."""
+
+    def entries(self, filters: Params) -> Read[HistoryListing]:
+        """The newest changes."""
+        return self._read("/v1/history", filters)
+
+    def undo_plan(self, index: int) -> Read[UndoResult]:
+        """What undoing a write would do."""
+        return self._read(f"/v1/history/undo/{index}")
+
+    def undo(self, index: int, *, partial: bool = False) -> UndoResult:
+        """Undo a write."""
+        params = switches(partial=partial)
+        return cast("UndoResult", self._call("PUT", f"/v1/history/undo/{index}", params=params, takes_s=UNDO_S))
+
+    def purge(self, selector: Params) -> Purged:
+        """Remove old values from all servers."""
+        return cast("Purged", self._call("PUT", "/v1/history/purge", params=selector, takes_s=SEARCH_S))

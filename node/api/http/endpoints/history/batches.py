@@ -1,0 +1,76 @@
+"""Turns a page of an undo's plan into conditional batches, in the safe order of ``lictor apply``. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from msgspec.structs import replace
+
+from node.api.desired_state.batches import split_batches
+from node.api.desired_state.plan import Change
+from node.api.http.endpoints.history.rendering import desired_row
+from node.backend.protocol import history_rpcs as h
+from node.observability.history.reversal import row_of
+from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.jwt import JwtRequirement
+from raftstate.state import commands as c
+
+
+def batches_of(page: h.UndoPage) -> list[c.Batch]:
+    """Return the batches; a single one if it fits."""
+    reversals = [item for item in page.reversals if item.kind != h.ENTRY_JWT]
+    changes = [
+        Change(desired_row(item.kind, item.current, {}), desired_row(item.kind, item.target, {}))
+        for item in reversals
+    ]
+    reversal_of = {id(change): item for change, item in zip(changes, reversals, strict=True)}
+    # An intention inherits its entry's JWT when it is written, so the entry has none in between.
+    first = [c.BatchChange(c.SetEntryJwt(service, None), None) for service in page.entry_jwts]
+    last = [c.BatchChange(c.SetEntryJwt(service, jwt), None) for service, jwt in page.entry_jwts.items()]
+    parts = [_writes(reversal_of[id(change)] for change in part) for part in split_batches(changes) or [[]]]
+    return [c.Batch((*first, *part, *last)) for part in parts if part or last]
+
+
+def _writes(reversals: Iterable[h.Reversal]) -> list[c.BatchChange]:
+    steps = []
+    for item in reversals:
+        if item.current and item.target and item.current.get("ID") != item.target.get("ID"):
+            steps += [replace(item, target=None), replace(item, current=None)]  # an update would keep the ID
+        else:
+            steps.append(item)
+    # Deletions free names and IDs, and roles refer to policies.
+    steps.sort(key=lambda item: (item.target is not None, item.kind != h.POLICY))
+    return list(map(conditional_write, steps))
+
+
+def conditional_write(item: h.Reversal) -> c.BatchChange:
+    """Return the write for a reversal. It fails if the row has changed since the plan was made."""
+    current = row_of(item.kind, item.current)
+    target = row_of(item.kind, item.target)
+    if item.kind == h.ENTRY_JWT:
+        return c.BatchChange(c.SetEntryJwt(item.name, target and target.jwt), None)
+    return c.BatchChange(_command(item, current, target), current.modify_index if current else 0)
+
+
+def _command(item: h.Reversal, current: Any, target: Any) -> Any:
+    match item.kind:
+        case h.KEY:
+            return c.KVSet(item.name, target.value or b"", target.flags) if target else c.KVDelete(item.name)
+        case h.INTENTION:
+            return _upsert(current, target) if target else c.DeleteIntention(id=current.id)
+        case h.POLICY:
+            return c.UpsertPolicy(target) if target else c.DeletePolicy(current.id)
+        case h.ROLE:
+            return c.UpsertRole(target) if target else c.DeleteRole(current.id)
+    return (
+        c.SetConfigEntry(item.kind, item.name, target.entry) if target else c.DeleteConfigEntry(item.kind, item.name)
+    )
+
+
+def _upsert(current: Intention | None, target: Intention) -> c.UpsertIntention:
+    """A write keeps the stored JWT and ports, unless it clears them."""
+    row = replace(target, jwt=target.jwt or JwtRequirement())
+    if current is not None and current.ports:
+        row = replace(row, ports=target.ports or ())
+    return c.UpsertIntention(row, resolve=False)

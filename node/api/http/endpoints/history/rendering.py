@@ -1,0 +1,81 @@
+"""Shows recorded rows in the form that ``lictor apply`` gives them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import msgspec
+from aiohttp import web
+
+from node.api.desired_state import rows
+from node.api.http.endpoints.acl.crud import policy_names
+from node.api.http.endpoints.history.diff import diff
+from node.api.http.requests.context import Context
+from node.api.http.requests.permit import PRINCIPAL
+from node.api.http.responses.history import HistoryChange, HistoryEntry, HistoryGap, HistoryListing
+from node.backend.protocol import history_rpcs as h
+from node.observability.audit_log.writes import as_shown
+from node.observability.history.reversal import row_of
+from node.observability.traffic.merge import time_text
+from node.tasks import WorkerThread
+from raftstate.acl import READ
+from raftstate.acl.rules import INTENTION
+from raftstate.model.wire import from_fields_of
+
+THREAD = WorkerThread("history-api")
+_RESOURCES = ("key", "service", "node", INTENTION, "acl", "operator", "mesh")
+
+
+def is_restricted(request: web.Request) -> bool:
+    """Whether there can be changes that the request's token may not read."""
+    principal = request.get(PRINCIPAL)
+    return principal is not None and not all(principal.authorizer.allows_all(name, READ) for name in _RESOURCES)
+
+
+def desired_row(kind: str, recorded: Any, policies: Mapping[str, str]) -> rows.Row | None:
+    """Convert a recorded row. ``policies`` has the names of policies by ID."""
+    if recorded is None:
+        return None
+    match kind:
+        case h.KEY:
+            return rows.stored_key(recorded["Key"], recorded["Value"] or b"", recorded["Flags"])
+        case h.INTENTION:
+            return rows.intention_from_api(msgspec.to_builtins(as_shown(row_of(kind, recorded))))
+        case h.ENTRY_JWT:
+            return rows.entry_jwt_row(recorded["Service"], recorded["JWT"])
+        case h.POLICY:
+            return rows.policy_from_api(recorded)
+        case h.ROLE:
+            links = [{"Name": policies.get(id, id)} for id in recorded["Policies"]]
+            return rows.role_from_api(recorded | {"Policies": links})
+    return rows.entry_from_api(recorded["Entry"] | {"Kind": kind, "Name": recorded["Name"], "ModifyIndex": 0})
+
+
+async def policies_for(ctx: Context, changes: Iterable[h.RowChange]) -> Mapping[str, str]:
+    """Return the names of the policies, if any change needs them."""
+    return await policy_names(ctx) if any(change.kind == h.ROLE for change in changes) else {}
+
+
+def render_change(change: h.RowChange, policies: Mapping[str, str]) -> HistoryChange:
+    """Return a change with its diff."""
+    old, new = (desired_row(change.kind, side, policies) for side in (change.before, change.after))
+    before = old.fields if old else None
+    after = new.fields if new else None
+    if old and new and old.name != new.name:
+        before = {"Name": old.name, **old.fields}
+        after = {"Name": new.name, **new.fields}
+    place = change.node, change.instance, change.detail
+    return HistoryChange(change.object, change.action, before, after, diff(before, after), change.withheld, *place)
+
+
+async def render_listing(ctx: Context, request: web.Request, found: h.Entries) -> HistoryListing:
+    """Return the response for a server's entries."""
+    policies = await policies_for(ctx, (change for entry in found.entries for change in entry.changes))
+
+    def render(entry: h.Entry) -> HistoryEntry:
+        return from_fields_of(HistoryEntry, entry, changes=[render_change(item, policies) for item in entry.changes])
+
+    entries = await THREAD.run(lambda: list(map(render, found.entries)))
+    gaps = [HistoryGap(time_text(gap.since), time_text(gap.until), gap.reason) for gap in found.gaps]
+    return HistoryListing(entries, found.more, gaps, found.keeps_values, is_restricted(request))

@@ -1,0 +1,75 @@
+"""The responses of ``/v1/history``."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from node.backend.protocol.audit_log_rpcs import Actor
+from node.backend.protocol.history_rpcs import Obstacle
+from raftstate.model.wire import Wire
+
+
+class HistoryChange(Wire, frozen=True):
+    """The change of one object."""
+
+    object: str
+    """``KIND/NAME``."""
+    action: str
+    before: dict[str, Any] | None = None
+    after: dict[str, Any] | None = None
+    """The fields, as in a file for ``lictor apply``."""
+    diff: list[str] = []
+    """Lines for people. Each begins with ``-``, ``+`` or a space."""
+    withheld: str = ""
+    """Why values are missing: ``not-kept``, ``purged``, ``private-key`` or ``too-large``."""
+    node: str = ""
+    instance: str = ""
+    detail: str = ""
+    """A check's output, an instance's address, or the reason for a canary's state."""
+
+
+class HistoryEntry(Wire, frozen=True):
+    """A write, or all writes of one command."""
+
+    index: int
+    time: str
+    actor: Actor
+    changes: list[HistoryChange]
+    omitted: int
+    """The number of further changes."""
+    can_undo: bool
+    """Whether it has old values to restore. A later change may still prevent that."""
+
+
+class HistoryGap(Wire, frozen=True):
+    """A period from which writes may be missing. Without ``since``, it has no beginning."""
+
+    since: str
+    until: str
+    reason: str
+
+
+class HistoryListing(Wire, frozen=True):
+    """Entries, the newest first."""
+
+    entries: list[HistoryEntry]
+    more: bool
+    gaps: list[HistoryGap]
+    keeps_values: bool
+    restricted: bool
+    """Whether the token lacks any read permission. It does not tell whether something was hidden."""
+
+
+class UndoResult(Wire, frozen=True):
+    """What an undo would do, or has done. Both lists have only the first items."""
+
+    changes: list[HistoryChange]
+    obstacles: list[Obstacle]
+    created: int
+    updated: int
+    deleted: int
+    obstacle_count: int
+    restricted: bool
+    """See `HistoryListing`. An undo leaves alone what the token may not read."""
+    operation: str = ""
+    """Set if something was written. ``/v1/history?operation=`` finds its entry."""

@@ -1,0 +1,175 @@
+"""Turns the rows that a command has changed into records. Pure: all servers get the same records."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from operator import attrgetter
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from node.backend.protocol import history_rpcs as h
+from node.backend.protocol.history_rpcs import RowChange, WriteRecord, row_change
+from node.observability.audit_log.objects import intention_id
+from node.observability.history import timeline
+from raftstate.entries import KINDS
+from raftstate.entries.key_material import SECRET_FIELDS, exposes_key, field_of
+from raftstate.model.rows.kv import RESERVED_PREFIX, KVEntry
+from raftstate.model.values import operations
+from raftstate.state import commands as c
+from raftstate.state.envelope import Envelope
+from raftstate.state.ordered_rows import Block
+from raftstate.state.setting_tables import ConfigEntry
+from raftstate.state.store import Store
+
+PART_KEYS_MAX = 1000
+PART_BYTES_MAX = 1024 * 1024
+VAULT_PREFIX = "vault/"
+"""Vault's default storage path. Reverting one of its own writes would corrupt it."""
+_PEM_KEY = b"PRIVATE KEY-----"
+_SERVICE_FIELDS = frozenset({"Services", "Parents"})
+
+
+class Captured(msgspec.Struct, gc=False):
+    """An applied command. Rows are immutable, so a thread can make its records later."""
+
+    index: int
+    envelope: Envelope[Any]
+    keeps_values: bool
+    keys: dict[str, tuple[KVEntry | None, KVEntry | None]]
+    """The rows before and after."""
+    others: Sequence[RowChange]
+    trees: Sequence[Block[str, KVEntry]]
+    """The keys that were cut out as a whole."""
+
+
+def capture(store: Store, envelope: Envelope[Any], keeps_values: bool) -> Captured:
+    """Return what the last command has changed. It does not visit the keys of a deleted tree."""
+    kv = store.kv
+    keys = {}
+    old_rows = {}
+    trees: tuple[Block[str, KVEntry], ...] = ()
+    for table, key, old in reversed(store.undo_log):  # so that the oldest version of a row remains
+        if table is kv:
+            keys[key] = old, kv.order.get(key)
+        elif table is kv.removed:
+            trees += tuple(table.rows[key])
+        elif table.name in _DESCRIBERS:
+            old_rows[table, key] = old
+    others = _describe(store, old_rows) if old_rows else ()
+    return Captured(store.index, envelope, keeps_values, keys, others, trees)
+
+
+def _describe(store: Store, old_rows: dict[tuple[Any, Any], Any]) -> list[RowChange]:
+    changes = []
+    for (table, key), old in old_rows.items():
+        new = table.rows.get(key)
+        if old is not new and (change := _DESCRIBERS[table.name](store, old, new)) is not None:
+            changes.append(change)
+    return changes
+
+
+def records_of(write: Captured) -> Iterator[WriteRecord]:
+    """Yield a write's record, in parts of bounded size. An operation's write has one even without changes."""
+    envelope = write.envelope
+    record = WriteRecord(write.index, envelope.at, envelope.actor, [])
+    if envelope.request_id.startswith(operations.PREFIX):
+        record.operation, record.number = operations.parse_operation(envelope.request_id)
+    if write.others:
+        record.canary = _canary_of(envelope.command)
+        record.changes = sorted(write.others, key=attrgetter("kind", "name", "instance"))
+        for change in record.changes:
+            _withhold(change, write.keeps_values)
+    is_deliberate = bool(record.operation) or type(envelope.command) is c.KVDeleteTree
+    ignored = RESERVED_PREFIX if is_deliberate else (RESERVED_PREFIX, VAULT_PREFIX)
+    size = 0
+    for key, (old, new) in _with_trees(write) if write.trees else sorted(write.keys.items()):
+        if old is new or key.startswith(ignored) or (old and old.session) or (new and new.session):
+            continue
+        if size > PART_BYTES_MAX or len(record.changes) >= PART_KEYS_MAX:
+            yield replace(record, has_next_part=True)
+            record = replace(record, changes=[], part=record.part + 1)
+            size = 0
+        change = row_change(h.KEY, key, old, new)
+        values = ((old and old.value) or b"") + ((new and new.value) or b"")
+        if not write.keeps_values or _PEM_KEY in values:
+            _withhold(change, write.keeps_values)
+        record.changes.append(change)
+        size += len(key) + len(values)
+    if record.changes or record.operation:
+        yield record
+
+
+def _with_trees(write: Captured) -> Iterable[tuple[str, tuple[KVEntry | None, KVEntry | None]]]:
+    """Yield each key once. A transaction may set a key before or after it deletes the tree."""
+    keys = write.keys
+    for row in (row for block in write.trees for row in block.rows):
+        if row.key not in keys:
+            yield row.key, (row, None)
+        elif row.modify_index < write.index:
+            keys[row.key] = row, keys[row.key][1]
+    yield from sorted(keys.items())
+
+
+def _canary_of(command: Any) -> str:
+    if type(command) is c.SetCanary:
+        return command.canary.service
+    return command.service if type(command) is c.DeleteCanary else ""
+
+
+def _withhold(change: RowChange, keeps_values: bool) -> None:
+    """Remove the values that must not be stored."""
+    for side in ("before", "after"):
+        row = getattr(change, side)
+        if row is not None and (not keeps_values or has_private_key(row)):
+            setattr(change, side, None)
+            change.withheld = h.PRIVATE_KEY if keeps_values else h.NOT_KEPT
+
+
+def has_private_key(row: Any) -> bool:
+    """Whether a row holds a private key, even a sealed one."""
+    if isinstance(row, ConfigEntry):
+        is_sealed = any(field_of(row.entry, path) for path in SECRET_FIELDS.get(row.kind, ()))
+        return is_sealed or exposes_key(row.kind, row.entry)
+    return isinstance(row, KVEntry) and _PEM_KEY in (row.value or b"")
+
+
+def _intention(store: Store, old: Any, new: Any) -> RowChange:
+    row = new or old
+    destination = row.destination_service or row.destination_name
+    sources = () if row.source_peer else (row.source_service or row.source_name,)
+    return row_change(h.INTENTION, intention_id(row).partition("/")[2], old, new, (destination, *sources))
+
+
+def _entry_jwt(store: Store, old: Any, new: Any) -> RowChange | None:
+    service = (new or old).service
+    before, after = (row if row and row.jwt else None for row in (old, new))
+    return None if before == after else row_change(h.ENTRY_JWT, service, before, after, (service,))
+
+
+def _entry(store: Store, old: Any, new: Any) -> RowChange:
+    row = new or old
+    names = {name for side in (old, new) if side for name in _named_services(side.entry)}
+    own = "*" if KINDS[row.kind].only_name else row.name
+    return row_change(row.kind, row.name, old, new, (own, *sorted(names - {own, "*"})))
+
+
+def _named_services(entry: dict[str, Any]) -> Iterator[str]:
+    """Yield the services and gateways that a route or a gateway lists."""
+    for part in (entry, *(entry.get("Rules") or ()), *(entry.get("Listeners") or ())):
+        for field in _SERVICE_FIELDS:
+            yield from (item["Name"] for item in part.get(field) or () if item.get("Name"))
+
+
+_DESCRIBERS: dict[str, Callable[[Store, Any, Any], RowChange | None]] = {
+    "intentions": _intention,
+    "entry-jwts": _entry_jwt,
+    "config-entries": _entry,
+    "acl-policies": lambda store, old, new: row_change(h.POLICY, (new or old).name, old, new),
+    "acl-roles": lambda store, old, new: row_change(h.ROLE, (new or old).name, old, new),
+    "services": timeline.instance_change,
+    "checks": timeline.check_change,
+    "canaries": timeline.canary_change,
+}
+"""By table. Other tables, such as that of tokens, have no history."""

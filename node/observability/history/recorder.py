@@ -1,0 +1,207 @@
+"""Observes a server's state machine, and feeds its archive in a thread. A write never waits for the history."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections import defaultdict
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, TypeVar
+
+import msgspec
+
+from node.backend.protocol.history_rpcs import RESTORED, SNAPSHOT, RowChange, WriteRecord
+from node.config.settings import HistorySettings
+from node.errors import NodeError
+from node.observability.audit_log.writes import restore_record
+from node.observability.history import purge
+from node.observability.history.archive import Archive, seconds_of
+from node.observability.history.capture import Captured, capture, records_of
+from node.observability.history.streams import Streams
+from node.security.ca.key_ring import KeyRing
+from node.tasks import WorkerThread, wait_for_event
+from proxy.net.jobs import rounds
+from raftstate.model.rows import new_defaults
+from raftstate.state.envelope import Envelope
+from raftstate.state.machine import Backup
+from raftstate.state.new_defaults import in_effect
+from raftstate.state.refusal import Refusal
+from raftstate.state.store import Store
+
+log = logging.getLogger("lictor.history")
+
+QUEUE_BYTES_MAX = 128 * 1024 * 1024
+ITEM_BYTES = 1024
+"""The limit of the queue, and what an item takes in addition to its command."""
+BATCH_S = 0.25
+SAVE_S = 5.0
+STOP_S = 5.0
+T = TypeVar("T")
+
+
+class _Reached(msgspec.Struct, frozen=True):
+    """The state at an index."""
+
+    index: int
+    time_s: float
+    purge_index: int
+    gap_reason: str = ""
+    """Set if the writes before it were not observed."""
+
+
+_Item = Captured | _Reached
+
+
+class Recorder:
+    """See `raftstate.state.machine.Observer`."""
+
+    def __init__(self, directory: Path, ring: KeyRing, settings: HistorySettings, store: Callable[[], Store]) -> None:
+        self._store = store
+        self._ring = ring
+        self._writer = _Writer(directory, settings)
+        self._thread = WorkerThread("history")
+        self._wake = asyncio.Event()
+        self._items: list[_Item] = []
+        self._bytes = 0
+        self.keeps_values = False
+
+    def applied(self, store: Store, envelope: Envelope[Any], value: Any, refusal: Refusal | None, size: int) -> None:
+        """See Observer.applied."""
+        if not self._items:
+            self._wake.set()
+        try:
+            write = capture(store, envelope, self.keeps_values)
+        except Exception:  # an exception would stop every server at this write
+            log.exception("history: the write at index %d cannot be recorded; please report this bug", store.index)
+            self._skip("an internal error occurred")
+            return
+        if new_defaults.KEY in write.keys:
+            self._read_choice()
+        self._bytes += size + ITEM_BYTES
+        if self._bytes < QUEUE_BYTES_MAX:
+            self._items.append(write)
+        else:
+            self._skip("the disk was too slow")
+
+    def replaced(self, index: int, backup: Backup | None) -> None:
+        """See Observer.replaced."""
+        self._read_choice()
+        if backup is None:
+            self._skip("this server was not running, or ran an older release")
+            return
+        record = restore_record(index, backup)
+        change = RowChange(SNAPSHOT, str(backup.index), RESTORED, detail=f"as of {record.details['SnapshotTime']}")
+        envelope: Envelope[Any] = Envelope("", record.time, None, msgspec.json.encode(record.actor).decode())
+        self._items.append(Captured(index, envelope, False, {}, [change], ()))
+
+    def _read_choice(self) -> None:
+        self.keeps_values = new_defaults.HISTORY_VALUES.name in in_effect(self._store()).value
+
+    def _skip(self, reason: str) -> None:
+        if self._items and type(self._items[-1]) is _Reached:
+            self._items.pop()
+        self._items.append(self._reached(reason))
+
+    def _reached(self, gap_reason: str = "") -> _Reached:
+        store = self._store()
+        row = store.kv.rows.get(purge.KEY)
+        return _Reached(store.index, store.clock_us / 1e6, row.modify_index if row else 0, gap_reason)
+
+    async def run(self) -> None:
+        """Store the writes in batches. Runs forever."""
+        for _ in rounds():
+            if await wait_for_event(self._wake, SAVE_S):
+                await asyncio.sleep(BATCH_S)
+            await self.use(Archive.evict)
+
+    async def close(self) -> None:
+        """Store what is queued. If that fails, the next start replays the log."""
+        with suppress(TimeoutError, NodeError):
+            await asyncio.wait_for(self.use(Archive.save), STOP_S)
+
+    async def use(self, function: Callable[[Archive], T]) -> T:
+        """Store what is queued, then call a function in the archive's thread. Raises NodeError."""
+        items = self._items
+        self._items = []
+        self._bytes = 0
+        self._wake.clear()
+        work = self._thread.run(self._writer.run, items, self._reached(), self._ring.to_bytes(), function)
+        result = await asyncio.shield(work)
+        if isinstance(result, NodeError):
+            raise result
+        return result
+
+
+class _Writer:
+    """The part of the recorder that runs in the thread."""
+
+    def __init__(self, directory: Path, settings: HistorySettings) -> None:
+        self._directory = directory
+        self._settings = settings
+        self._archive: Archive | None = None
+        self._ring = KeyRing(b"")
+        """A copy, because the server's ring reads the state."""
+        self._streams = Streams()
+        self._pending: defaultdict[str, list[WriteRecord]] = defaultdict(list)
+        self._lost: list[_Item] = []
+        self._saved_at = time.monotonic()
+
+    def run(self, items: list[_Item], end: _Reached, keys: bytes, then: Callable[[Archive], T]) -> T | NodeError:
+        """Store items, and call a function. After a failure, everything since the last save becomes a gap."""
+        self._ring.keys = KeyRing(keys).keys
+        try:
+            archive = self._archive or Archive(self._directory, self._ring, self._settings)
+            self._archive = archive
+            self._store(archive, [*self._lost, *items, end])
+            is_due = time.monotonic() >= self._saved_at + SAVE_S
+            if is_due or self._lost or archive.manifest.sealed_by != self._ring.active_id:
+                archive.expire(time.time())
+                archive.save()
+                self._saved_at = time.monotonic()
+            self._lost = []
+            return then(archive)
+        except Exception as error:  # noqa: BLE001 - even a bug must leave a gap, and not hide writes
+            self._archive = None
+            self._pending.clear()
+            self._lost = [msgspec.structs.replace(end, gap_reason="the history could not be written")]
+            return NodeError(f"the history in {self._directory} cannot be used: {error}")
+
+    def _store(self, archive: Archive, items: list[_Item]) -> None:
+        manifest = archive.manifest
+        last = None
+        for item in items:
+            if item.index <= manifest.index:  # the log is being replayed
+                continue
+            if isinstance(item, _Reached):
+                self._flush(archive, last)
+                _reach(archive, item)
+                continue
+            last = item
+            for record in records_of(item):
+                self._pending[self._streams.choose(record)].append(record)
+                if record.has_next_part:
+                    self._flush(archive, None)
+                    archive.evict()
+            if purge.KEY in item.keys and (row := item.keys[purge.KEY][1]) is not None:
+                self._flush(archive, item)
+                purge.apply_purge(archive, row, self._ring)
+        self._flush(archive, last)
+
+    def _flush(self, archive: Archive, last: Captured | None) -> None:
+        while self._pending:
+            archive.append(*self._pending.popitem())
+        if last is not None:
+            archive.advance(last.index, seconds_of(last.envelope.at))
+
+
+def _reach(archive: Archive, state: _Reached) -> None:
+    if not state.gap_reason:
+        archive.advance(state.index, state.time_s)
+        return
+    has_missed_purge = state.purge_index > archive.manifest.index
+    archive.skip_to(state.index, state.time_s, state.gap_reason)
+    if has_missed_purge:
+        archive.discard(state.purge_index)

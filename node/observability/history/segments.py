@@ -1,0 +1,90 @@
+"""The history's files. A segment is a sequence of frames: a length, a nonce, and records encrypted with AES-GCM."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from node.backend.protocol.history_rpcs import Position
+
+_LENGTH_BYTES = 4
+_NONCE_BYTES = 12
+_frames = msgspec.msgpack.Decoder(list[bytes])
+
+
+class Segment(msgspec.Struct, array_like=True, eq=False, gc=False):
+    """One file, with records of one stream and one day."""
+
+    number: int
+    stream: str
+    first: Position
+    last: Position
+    first_time: str
+    last_time: str
+    size: int = 0
+
+
+class SegmentDamaged(Exception):
+    """A segment's file is missing, truncated or altered."""
+
+
+class SegmentFiles:
+    """Reads and writes the segments in a directory. All methods block, and raise OSError."""
+
+    def __init__(self, directory: Path, key: bytes) -> None:
+        self._directory = directory
+        self.key = key
+        self._cipher = AESGCM(key)
+        self._unsynced: set[Path] = set()
+
+    def _path(self, segment: Segment) -> Path:
+        return self._directory / f"{segment.number}.segment"
+
+    def append(self, segment: Segment, records: list[bytes]) -> None:
+        """Add a frame of encoded records."""
+        nonce = os.urandom(_NONCE_BYTES)
+        sealed = self._cipher.encrypt(nonce, msgspec.msgpack.encode(records), None)
+        path = self._path(segment)
+        with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "wb") as file:
+            segment.size += file.write(len(sealed).to_bytes(_LENGTH_BYTES) + nonce + sealed)
+        self._unsynced.add(path)
+
+    def read(self, segment: Segment) -> list[bytes]:
+        """Return the encoded records. Raises SegmentDamaged."""
+        records = []
+        end = 0
+        try:
+            data = self._path(segment).read_bytes()
+            while end < segment.size:
+                nonce_at = end + _LENGTH_BYTES
+                sealed_at = nonce_at + _NONCE_BYTES
+                end = sealed_at + int.from_bytes(data[end:nonce_at])
+                records += _frames.decode(self._cipher.decrypt(data[nonce_at:sealed_at], data[sealed_at:end], None))
+        except (FileNotFoundError, InvalidTag, ValueError):
+            raise SegmentDamaged(f"{self._path(segment)} is missing or damaged") from None
+        return records
+
+    def remove(self, segment: Segment) -> None:
+        """Delete a segment's file."""
+        self._path(segment).unlink(missing_ok=True)
+
+    def keep_only(self, segments: list[Segment]) -> None:
+        """Delete all other segments, and whatever was appended to these after their sizes were recorded."""
+        sizes = {self._path(segment): segment.size for segment in segments}
+        for path in sorted(self._directory.glob("*.segment")):
+            if path not in sizes:
+                path.unlink()
+            elif path.stat().st_size > sizes[path]:
+                os.truncate(path, sizes[path])
+
+    def sync(self) -> None:
+        """Make the appended frames durable."""
+        for path in sorted(self._unsynced):
+            with suppress(FileNotFoundError), path.open("rb") as file:
+                os.fsync(file.fileno())
+        self._unsynced.clear()

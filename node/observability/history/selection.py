@@ -1,0 +1,90 @@
+"""Which changes a request asks for, and which of them its token may read. Pure."""
+
+from __future__ import annotations
+
+import msgspec
+
+from node.backend.acl.commands import config_permission
+from node.backend.acl.readable import can_read_instance
+from node.backend.protocol import history_rpcs as h
+from node.backend.protocol.audit_log_rpcs import Actor
+from node.backend.protocol.callers import UNKNOWN
+from node.backend.protocol.history_rpcs import RowChange, Selector
+from node.observability.audit_log.objects import entry_of
+from raftstate.acl import LIST, READ, Authorizer
+from raftstate.acl.rules import INTENTION
+
+
+def selects(selector: Selector, change: RowChange) -> bool:
+    """Whether a change matches. A restore may have changed any object, so it always does."""
+    if change.kind == h.SNAPSHOT:
+        return True
+    id = change.object
+    return (
+        id.startswith(selector.prefix)
+        and (not selector.kinds or change.kind in selector.kinds)
+        and (not selector.objects or id in selector.objects or entry_of(id) in selector.objects)
+        and (not selector.service or selector.service in change.services or change.services[:1] == ("*",))
+    )
+
+
+def may_select_keys(selector: Selector) -> bool:
+    """Whether any key can match."""
+    names = selector.objects or (selector.prefix,)
+    has_kind = not selector.kinds or h.KEY in selector.kinds
+    return has_kind and not selector.service and any("key/".startswith(name[:4]) for name in names)
+
+
+def needles_of(selector: Selector) -> list[bytes]:
+    """Return byte strings, one of which is in every matching record. Finding them is faster than decoding it."""
+    encode = msgspec.msgpack.encode
+    if selector.service:
+        return [encode(h.SNAPSHOT), encode(selector.service), encode("*")]
+    if selector.kinds:
+        return [encode(h.SNAPSHOT), *map(encode, selector.kinds)]
+    parts = (id.partition("/") for id in selector.objects or (selector.prefix,))
+    return [encode(h.SNAPSHOT), *((name or kind).encode() for kind, _, name in parts)]
+
+
+class Viewer(msgspec.Struct, frozen=True):
+    """A token's current permissions."""
+
+    token: Authorizer
+    needs_list: bool = False
+    """Whether learning a key's name takes the ``list`` permission."""
+
+    def may_read(self, change: RowChange) -> bool:
+        """Whether the token could read the object, if it existed."""
+        token = self.token
+        match change.kind:
+            case h.KEY:
+                return token.allows("key", change.name, LIST if self.needs_list else READ)
+            case h.INTENTION:
+                return any(map(self._may_read_intentions, change.services))
+            case h.POLICY | h.ROLE:
+                return token.allows("acl", "", READ)
+            case h.SERVICE | h.CHECK:
+                return can_read_instance(token, change.node, change.services[0] if change.instance else "")
+            case h.CANARY:
+                return token.allows("service", change.name, READ)
+            case h.SNAPSHOT:
+                return token.allows("operator", "", READ)
+        permission = config_permission(change.kind, change.name, READ)
+        return permission is None or permission.is_granted(token)
+
+    def _may_read_intentions(self, service: str) -> bool:
+        return (
+            self.token.allows_any(INTENTION, READ) if service == "*" else self.token.allows(INTENTION, service, READ)
+        )
+
+    def readable_services(self, change: RowChange) -> tuple[str, ...]:
+        """Return a change's services. A node's check must not reveal what else runs on that node."""
+        if change.kind != h.CHECK or change.instance:
+            return change.services
+        return tuple(name for name in change.services if self.token.allows("service", name, READ))
+
+    def actor(self, encoded: str) -> Actor:
+        """Return who made a write. Its token and address take the permissions of the audit log."""
+        actor = msgspec.json.decode(encoded, type=Actor) if encoded else Actor(UNKNOWN)
+        may_audit = all(self.token.allows(resource, "", READ) for resource in ("operator", "acl"))
+        return actor if may_audit else Actor(actor.origin)

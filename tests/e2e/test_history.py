@@ -1,0 +1,172 @@
+"""``lictor history`` and ``lictor undo`` on real servers."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import itertools
+import json
+import re
+import shlex
+import shutil
+import signal
+from contextlib import redirect_stderr, redirect_stdout
+
+import aiohttp
+import pytest
+
+from cli.main import main
+from node.processes.startup.process import NodeProcess
+from tests.e2e.test_audit_log import SERVERS, World, until
+from tests.support.federation import Federation, federation
+from tests.support.released import agents
+
+
+async def lictor(datacenter, line, node="client-1"):
+    """Return a command's exit code, output and errors."""
+    flags = ["-http-addr", datacenter.config.node(node).http_endpoint, "-token", datacenter.token]
+    with redirect_stdout(io.StringIO()) as output, redirect_stderr(io.StringIO()) as errors:
+        code = await asyncio.to_thread(main, [*shlex.split(line), *flags])
+    return code, output.getvalue(), errors.getvalue()
+
+
+def hint(text):
+    return re.search(r"To undo it: lictor (undo \d+)", text)[1]
+
+
+async def test_commands_print_how_to_undo_them_and_acls_apply(tmp_path, monkeypatch):
+    monkeypatch.setattr("node.api.desired_state.batches.BATCH_ROWS_MAX", 3)
+    document = {
+        "KV": {f"app/{name}": "hunter2" for name in ("a", "b", "c", "secret")},
+        "Intentions": [{"Source": "web", "Destination": "api", "Action": "allow"}],
+        "ConfigEntries": [{"Kind": "service-defaults", "Name": "api", "Protocol": "http"}],
+        "Policies": [{"Name": "reader", "Rules": 'key "app/a" { policy = "read" }'}],
+        "Roles": [{"Name": "ops", "Policies": ["reader"]}],
+    }
+    (tmp_path / "mesh.json").write_text(json.dumps(document))
+    async with federation(tmp_path, datacenters=1, clients=1, acl=True) as fed:
+        dc = fed["dc1"]
+        empty = await lictor(dc, "export")
+        _, _, applied = await lictor(dc, f"apply {tmp_path}/mesh.json")
+        full = await lictor(dc, "export")
+        for line in (
+            "intentions delete web api",
+            "config delete -kind service-defaults -name api",
+            "acl role delete -name ops",
+        ):
+            assert (await lictor(dc, hint((await lictor(dc, line))[2])))[0] == 0
+        assert "8 to delete" in (await lictor(dc, f"{hint(applied)} -dry-run"))[1]
+        _, _, undone = await lictor(dc, hint(applied))
+        assert await lictor(dc, "export") == empty
+        await lictor(dc, hint(undone))
+        assert await lictor(dc, "export") == full
+
+        _, output, deleted = await lictor(dc, "kv delete -recurse app/")
+        assert output == "Success! Deleted keys with prefix: app/\n"
+        path = "/v1/history/" + hint(deleted).replace(" ", "/")
+        token = (await dc.put("/v1/acl/token", {"Policies": [{"Name": "reader"}]}))["SecretID"]
+        for read in ("/v1/history", path):
+            text = (await dc.request("GET", read, node="client-1", token=token)).text
+            assert ("app/a" in text, "app/secret" in text, "127.0.0.1" in text) == (True, False, False)
+        for write in (path, "/v1/history/purge?all"):
+            assert (await dc.request("PUT", write, node="client-1", token=token)).status == 403
+
+        await dc.put("/v1/kv/app/b", b"newer")
+        assert '- Value: "hunter2"' in (await lictor(dc, "history key/app/secret"))[1]
+        await lictor(dc, "history purge key/app/secret")
+        assert "hunter2" not in (await lictor(dc, "history key/app/secret -json"))[1]
+        assert (await dc.request("PUT", path)).status == 409
+        code, output, _ = await lictor(dc, hint(deleted))
+        assert (code, "has changed it since" in output, "were purged" in output) == (1, True, True)
+        assert await dc.get("/v1/kv/app/?keys") == ["app/b"]
+        await lictor(dc, f"{hint(deleted)} -partial")
+        assert await dc.get("/v1/kv/app/?keys") == ["app/a", "app/b", "app/c"]
+
+
+@pytest.mark.slow
+async def test_a_secondary_names_the_primary(tmp_path):
+    settings = dict.fromkeys(("dc1", "dc2"), 'primary_datacenter = "dc1"')
+    async with federation(tmp_path, clients=1, settings=settings) as fed:
+        dc = fed["dc2"]
+        await fed["dc1"].put("/v1/config", {"Kind": "service-defaults", "Name": "api"})
+        await until(lambda: dc.get("/v1/config/service-defaults/api"))
+        for name, expected in (("dc2", "belongs to the primary datacenter dc1"), ("dc1", "Undone.")):
+            (entry,) = (await dc.get(f"/v1/history?object=service-defaults/api&dc={name}"))["Entries"]
+            assert expected in (await lictor(dc, f"undo {entry['Index']} -datacenter {name}"))[1]
+
+
+@pytest.fixture
+async def world(tmp_path):
+    """Three servers that are processes, and a client agent."""
+    async with aiohttp.ClientSession() as session:
+        fed = Federation(tmp_path, session)
+        dc = fed.add("dc1", servers=3, clients=1)
+        with agents() as processes:
+            made = World(dc, dc, processes)
+            try:
+                for name in SERVERS:
+                    made.start(name)
+                dc.nodes["client-1"] = NodeProcess(dc.config, dc.config.node("client-1"), on_stop=lambda reason: None)
+                await dc.nodes["client-1"].start()
+                yield made
+            finally:
+                await fed.close()
+
+
+@pytest.mark.slow
+async def test_100_000_deleted_keys_return_after_the_leader_is_killed(world):
+    dc = world.primary
+    await world.leader()
+    for start in range(0, 100_000, 1000):
+        keys = [{"KV": {"Key": f"app/{n}", "Value": f"{n:064}", "Flags": n}} for n in range(start, start + 1000)]
+        await dc.put("/v1/batch", keys, node="client-1")
+    exported = await lictor(dc, "kv export app/")
+    leader = await world.leader()
+    survivor = next(name for name in SERVERS if name != leader)
+    written = []
+
+    async def write_others():
+        for key in (f"other/{number}" for number in itertools.count()):
+            if (await dc.request("PUT", f"/v1/kv/{key}", b"x", node="client-1")).status == 200:
+                written.append(key)
+            await asyncio.sleep(0.05)
+
+    async def term():
+        return (await dc.get("/v1/agent/self", node=survivor))["Stats"]["raft"]["term"]
+
+    writer = asyncio.create_task(write_others())
+    assert (await dc.request("DELETE", "/v1/kv/app/?recurse", node="client-1")).status == 200
+    world.processes[leader].end(signal.SIGKILL)
+    (entry,) = (await until(lambda: dc.get("/v1/history?prefix=key/app/&limit=1", node=survivor)))["Entries"]
+    elected = await term()
+    code, output, errors = await lictor(dc, f"undo {entry['Index']}", survivor)
+    writer.cancel()
+    assert (code, "100,000 to create" in output) == (0, True), errors
+    assert await term() == elected
+    is_identical = await lictor(dc, "kv export app/") == exported
+    assert is_identical
+    assert set() < set(written) <= set(await dc.get("/v1/kv/other/?keys", node=survivor))
+
+
+@pytest.mark.slow
+async def test_a_purge_reaches_a_server_that_was_down_and_the_history_outlives_each_copy(world):
+    dc = world.primary
+    await world.leader()
+    for key in ("password", "limit"):
+        await dc.put(f"/v1/kv/{key}", b"old")
+    await dc.put("/v1/snapshot", (await dc.request("GET", "/v1/snapshot")).body)  # the log can no longer be replayed
+
+    async def is_complete(name):
+        listing = await dc.get("/v1/history?stale&prefix=key/", node=name)
+        after = [entry["Changes"][0]["After"] for entry in listing["Entries"]]
+        return after == [None, {"Value": "old"}, None] and not listing["Gaps"]
+
+    world.processes["server-1"].end(signal.SIGTERM)
+    assert "server-1 has not confirmed" in (await lictor(dc, "history purge key/password"))[2]
+    world.start("server-1")
+    await until(lambda: is_complete("server-1"))
+    for name in SERVERS:
+        world.processes[name].end(signal.SIGKILL)
+        shutil.rmtree(dc.config.node(name).data_dir / "raft" / "history")
+        world.start(name)
+        await until(lambda name=name: is_complete(name))

@@ -1,0 +1,114 @@
+"""Undoing generated writes in reverse order passes through every earlier state."""
+
+from __future__ import annotations
+
+import random
+import uuid
+
+import msgspec
+import pytest
+
+from raftstate.model.rows.acl import Policy, Role
+from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.jwt import JwtRequirement
+from raftstate.state import commands as c
+from raftstate.state.entry_jwt import stored_jwt
+from tests.support.history import Recorded
+
+SERVICES = ("web", "api", "db")
+JWTS = [{"Providers": [{"Name": name}]} for name in ("okta", "dex")]
+STAMPS = ("CreateIndex", "ModifyIndex", "CreatedAt", "UpdatedAt", "Position")
+
+
+def content(store):
+    def fields(row):
+        return {name: value for name, value in msgspec.to_builtins(row).items() if name not in STAMPS}
+
+    tables = (store.kv, store.intentions, store.config_entries, store.acl_policies, store.acl_roles)
+    rows = {(table.name, key): fields(row) for table in tables for key, row in table.rows.items()}
+    return rows | {("jwt", name): stored_jwt(store, name) for name in SERVICES}
+
+
+def key(rng):
+    return f"{rng.choice('ab')}/{rng.randrange(4)}"
+
+
+def single_write(rng, store):
+    pick = rng.choice
+    service = pick(SERVICES)
+    new_id = str(uuid.UUID(int=rng.getrandbits(128)))
+    intention_id = pick([new_id, *store.intentions.by_id][:3])
+    intention = Intention(
+        pick((*SERVICES, "*", "web:web-1")),
+        service,
+        intention_id,
+        action=pick(("allow", "deny")),
+        jwt=msgspec.convert(pick((None, None, {}, *JWTS)), JwtRequirement | None),
+        ports=pick((msgspec.UNSET, (), ("admin",))),
+    )
+    policies = tuple(id for id in store.acl_policies.rows if rng.random() < 0.5)
+    return pick(
+        (
+            c.KVSet(key(rng), rng.randbytes(rng.randrange(3)), pick((0, 2**64 - 1))),
+            c.KVDelete(key(rng)),
+            c.UpsertIntention(intention, resolve=False),
+            c.UpsertIntention(intention, resolve=False),
+            c.DeleteIntention(id=intention_id),
+            c.SetConfigEntry("service-defaults", service, {"Protocol": pick(("http", "tcp"))}),
+            c.SetConfigEntry("service-resolver", service, {"ConnectTimeout": pick(("1s", "250ms"))}),
+            c.SetConfigEntry("service-splitter", service, {"Splits": [{"Weight": 100, "Service": pick(SERVICES)}]}),
+            c.DeleteConfigEntry(f"service-{pick(('defaults', 'resolver', 'splitter', 'intentions'))}", service),
+            c.UpsertPolicy(Policy(pick("pq"), pick(("one", "two", "three")), rules=pick(("", 'acl = "read"')))),
+            c.DeletePolicy(pick("pq")),
+            c.UpsertRole(Role(pick("rs"), pick(("one", "two", "three")), policies=policies)),
+            c.DeleteRole(pick("rs")),
+        )
+    )
+
+
+def any_write(rng, store):
+    folder = rng.choice(("a/", "b/"))
+    sources = [{"Name": name, "Action": rng.choice(("allow", "deny"))} for name in rng.sample(SERVICES, 2)]
+    match rng.randrange(12):
+        case 0:
+            return c.Batch(tuple(c.BatchChange(c.KVSet(f"{folder}{number}", b"x"), None) for number in range(70)))
+        case 1:
+            return c.KVDeleteTree(folder)
+        case 2:
+            before, after = (c.TxnKV("set", key(rng), rng.randbytes(1)) for _ in range(2))
+            return c.Txn((before, c.TxnKV("delete-tree", folder), after))
+        case 3:
+            entry = {"Sources": sources} | rng.choice(({}, {"JWT": JWTS[0]}))
+            return c.SetConfigEntry("service-intentions", rng.choice(SERVICES), entry)
+        case 4 | 5:
+            return c.Batch(tuple(c.BatchChange(single_write(rng, store), None) for _ in range(4)))
+    return single_write(rng, store)
+
+
+def has_dangling_link(store):
+    return any(id not in store.acl_policies.rows for role in store.acl_roles.rows.values() for id in role.policies)
+
+
+@pytest.mark.parametrize("seed", range(20))
+async def test_undoing_in_reverse_order_restores_each_state(tmp_path, monkeypatch, seed):
+    monkeypatch.setattr("node.observability.history.capture.PART_KEYS_MAX", 30)
+    rng = random.Random(seed)
+    server = Recorded(tmp_path)
+    earlier = []
+
+    async def undo_last():
+        index, command, state = earlier.pop()
+        assert await server.undo(index) == [], command
+        assert content(server.store) == state, command
+
+    for _ in range(60):
+        state = content(server.store)
+        command = any_write(rng, server.store)
+        index = server.apply(command).index
+        if content(server.store) != state:
+            earlier.append((index, command, state))
+        if has_dangling_link(server.store):  # no write can restore a role's link to a deleted policy
+            await undo_last()
+    assert len(earlier) > 15
+    while earlier:
+        await undo_last()

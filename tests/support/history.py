@@ -1,0 +1,85 @@
+"""A state machine with its history, without a cluster."""
+
+from __future__ import annotations
+
+import msgspec
+
+from node.api.http.endpoints.history.batches import batches_of
+from node.backend.protocol import history_rpcs as h
+from node.config.settings import HistorySettings
+from node.observability.history.archive import Archive
+from node.observability.history.backfill import copy_page
+from node.observability.history.listing import list_history
+from node.observability.history.recorder import Recorder
+from node.observability.history.selection import Viewer
+from node.observability.history.undo import plan_undo
+from node.security.ca.key_ring import KeyRing
+from raftstate.acl import ALLOW_ALL
+from raftstate.clock import utc_now
+from raftstate.model.levels import LEVEL
+from raftstate.model.rows import new_defaults
+from raftstate.state import levels
+from raftstate.state.commands import KVSet
+from raftstate.state.envelope import Envelope, encode_envelope
+from raftstate.state.machine import StateMachine
+
+EVERYTHING = Viewer(ALLOW_ALL)
+
+
+class Recorded:
+    """One server. Another one on the same directory is that server after a restart."""
+
+    def __init__(self, directory, cluster_key=b"k" * 32, **settings):
+        self.directory = directory
+        self.ring = KeyRing(cluster_key)
+        self.recorder = Recorder(directory, self.ring, HistorySettings(**settings), lambda: self.store)
+        self.machine = StateMachine(self.recorder)
+        self.write(KVSet(levels.KEY, b"%d" % LEVEL))
+        self.write(KVSet(new_defaults.KEY, b"history-values"))
+
+    @property
+    def store(self):
+        return self.machine.store
+
+    def apply(self, command, request_id=""):
+        envelope = Envelope(request_id, utc_now().isoformat(), command)
+        return self.machine.apply(self.store.index + 1, encode_envelope(envelope))
+
+    def write(self, command, request_id=""):
+        """Apply a command that must succeed, and return its index."""
+        applied = self.apply(command, request_id)
+        assert applied.refusal is None, applied.refusal
+        return applied.index
+
+    def install_snapshot_of(self, other):
+        snapshot = other.machine.snapshot()
+        self.machine.restore(list(snapshot))
+        snapshot.close()
+
+    async def listing(self, *objects, viewer=EVERYTHING, limit=1000, **selector):
+        query = h.ListHistory(selector=h.Selector(objects, **selector), limit=limit)
+        return await list_history(self.recorder, viewer, query)
+
+    async def changes(self, *objects, **options):
+        """Return the changes, the oldest first."""
+        listing = await self.listing(*objects, **options)
+        return [change for entry in reversed(listing.entries) for change in entry.changes]
+
+    async def undo(self, index, viewer=EVERYTHING):
+        """Revert what can be reverted, and return the reasons why the rest cannot."""
+        reasons = []
+        cursor = None
+        while True:
+            page = await plan_undo(self.recorder, lambda: self.store, viewer, h.PlanUndo("", index, cursor))
+            page = msgspec.msgpack.decode(msgspec.msgpack.encode(page), type=h.UndoPage)
+            reasons += [obstacle.reason for obstacle in page.obstacles]
+            for batch in batches_of(page):
+                self.write(batch)
+            if (cursor := page.next) is None:
+                return reasons
+
+    async def serve(self, rpc):
+        """Respond to another server."""
+        if isinstance(rpc, h.CopyHistory):
+            return msgspec.msgpack.encode(await copy_page(self.recorder, rpc))
+        return msgspec.msgpack.encode(await self.recorder.use(Archive.coverage))

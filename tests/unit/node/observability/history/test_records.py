@@ -1,0 +1,136 @@
+"""What the history records, who may read it, and what an undo refuses."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from node.api.http.endpoints.history.diff import LINES_MAX, diff
+from node.errors import Refused
+from node.observability.history.selection import Viewer
+from raftstate.acl import DENY, compile_rules, parse_rules
+from raftstate.model.rows import new_defaults
+from raftstate.model.rows.acl import Policy, Token
+from raftstate.model.rows.canary import Canary, Schedule
+from raftstate.model.rows.catalog import Check, Node, ServiceInstance
+from raftstate.model.rows.intention import Intention
+from raftstate.model.rows.kv import Session
+from raftstate.model.values.operations import request_ids
+from raftstate.state import commands as c
+from tests.support.history import Recorded
+
+PEM = b"-----BEGIN EC PRIVATE KEY-----\nabc"
+ROLLOUT = Canary("api", "1", "version=2", "", Schedule((10.0, 100.0), 60.0, 1), state="running", step=1)
+
+
+@pytest.fixture
+def server(tmp_path):
+    made = Recorded(tmp_path)
+    made.write(c.RegisterNode(Node("n1", "10.0.0.1")))
+    return made
+
+
+def viewer(rules, needs_list=False):
+    return Viewer(compile_rules([parse_rules(rules)], DENY), needs_list)
+
+
+def register(server, service):
+    server.write(c.RegisterService(ServiceInstance(node="n1", id=f"{service}-1", service=service)))
+
+
+async def test_a_timeline_has_instances_transitions_configuration_and_canaries(server):
+    register(server, "api")
+    register(server, "db")
+    for status, output in (("passing", "ok"), ("critical", "refused"), ("critical", "again"), ("passing", "ok")):
+        server.write(c.RegisterCheck(Check("n1", "http", "http", status, output=output, service_id="api-1")))
+    server.write(c.RegisterCheck(Check("n1", "disk", "disk", "warning")))
+    server.write(c.UpsertIntention(Intention("web", "*", "id", action="deny")))
+    index = server.write(c.SetCanary(ROLLOUT))
+    server.write(c.SetCanary(replace(ROLLOUT, state="rolled-back", reason="errors", modify_index=index)))
+    server.write(c.DeregisterService("n1", "api-1"))
+    assert [(item.object, item.action, item.detail) for item in await server.changes(service="api")] == [
+        ("service/api", "registered", ""),
+        ("check/n1/http", "critical", "refused"),
+        ("check/n1/http", "passing", "ok"),
+        ("check/n1/disk", "warning", ""),
+        ("intention/web/*", "created", ""),
+        ("canary/api", "running", "version=2 gets 10% of the calls"),
+        ("canary/api", "rolled-back", "version=2 gets 0% of the calls: errors"),
+        ("service/api", "deregistered", ""),
+    ]
+    assert await server.changes(service="api", viewer=viewer('node "n1" { policy = "read" }')) == []
+
+
+async def test_tokens_locks_and_vault_are_not_recorded_but_a_deleted_tree_is(server):
+    server.write(c.UpsertToken(Token("accessor", "0" * 64)))
+    server.write(c.SessionCreate(Session("s", "n1", node_checks=())))
+    server.write(c.KVLock(key="leader", value=b"a", session="s"))
+    server.write(c.KVSet("vault/core", b"a"))
+    assert await server.changes() == []
+    assert await server.undo(server.write(c.KVDeleteTree("vault/"))) == []
+    assert "vault/core" in server.store.kv.rows
+
+
+async def test_a_private_key_is_never_kept(server):
+    created = server.write(c.KVSet("tls", PEM))
+    assert await server.undo(created) == []
+    assert await server.undo(created + 1) == ["a value with a private key is never kept"]
+    assert [(item.before, item.after) for item in await server.changes()] == [(None, None)] * 2
+
+
+async def test_values_are_kept_only_after_opting_in(server):
+    server.write(c.KVDelete(new_defaults.KEY))
+    first = server.write(c.KVSet("a", b"1"))
+    server.write(c.SetConfigEntry("mesh", "mesh", {"NewDefaults": {"history-values": True}}))
+    server.write(c.KVSet("a", b"2"))
+    assert [bool(item.after) for item in await server.changes("key/a")] == [False, True]
+    assert await server.undo(first) == ["the cluster did not keep old values at that time"]
+
+
+async def test_a_token_learns_nothing_of_what_it_may_not_read(server):
+    reader = viewer('key_prefix "app/" { policy = "read" } key "app/secret" { policy = "deny" }')
+    hidden = server.write(c.KVSet("app/secret", b"1"))
+    server.write(c.UpsertPolicy(Policy("p", "deploy")))
+    server.write(c.SetConfigEntry("service-defaults", "api", {}))
+    server.write(c.KVSet("app/open", b"1"))
+    tree = server.write(c.KVDeleteTree("app/"))
+    listing = await server.listing(viewer=reader, limit=2)
+    assert [([item.name for item in row.changes], row.omitted) for row in listing.entries] == [(["app/open"], 0)] * 2
+    assert not listing.more
+    assert await server.listing("key/app/secret", viewer=reader) == await server.listing("key/none", viewer=reader)
+    assert await server.changes(viewer=replace(reader, needs_list=True)) == []
+    for index in (hidden, 999):
+        with pytest.raises(Refused, match=f"has no write {index}"):
+            await server.undo(index, reader)
+    assert await server.undo(tree, reader) == []
+    assert "app/secret" not in server.store.kv.rows
+
+
+async def test_an_undo_names_the_later_write_or_the_owner(server):
+    first = server.write(c.KVSet("a", b"1"))
+    second = server.write(c.KVSet("a", b"2"))
+    assert await server.undo(first) == [f"write {second} has changed it since"]
+    server.write(c.SessionCreate(Session("s", "n1", node_checks=())))
+    server.write(c.KVLock(key="a", value=b"2", session="s"))
+    assert await server.undo(second) == ["a session holds its lock"]
+    resolver = server.write(c.SetConfigEntry("service-resolver", "api", {}))
+    server.write(c.SetCanary(ROLLOUT))
+    assert "the canary rollout of api" in (await server.undo(resolver))[0]
+
+
+async def test_a_series_is_one_entry_and_is_undone_from_any_of_its_writes(server):
+    server.write(c.KVSet("same", b"1"))
+    ids = request_ids("a" * 32, is_series=True)
+    first, *_ = [server.write(c.KVSet(key, b"1"), next(ids)) for key in ("a", "same", "b")]
+    server.write(c.KVSet("other", b"1"))
+    server.write(c.KVSet("c", b"1"), next(ids))
+    assert [len(entry.changes) for entry in (await server.listing()).entries] == [3, 1, 1]
+    for _ in range(2):
+        assert await server.undo(first) == []
+        assert list(server.store.kv.order.keys_from("a")) == ["other", "same"]
+
+
+def test_a_diff_shows_the_part_that_differs_and_is_bounded():
+    assert diff({"Value": "a\nb\nc"}, {"Value": "a\nB\nc"}) == ["  Value:", "-   b", "+   B"]
+    assert [line[-4:] for line in diff({"V": "x" * 999 + "old"}, {"V": "x" * 999 + "new"})] == ['old"', 'new"']
+    assert len(diff({"V": "a\nb\n" * 50_000}, {"V": "c\nd\n" * 50_000})) == LINES_MAX + 1
