@@ -18,8 +18,10 @@ import pytest
 from cli.main import main
 from node.processes.startup.process import NodeProcess
 from tests.e2e.test_audit_log import SERVERS, World, until
+from tests.support.cluster import cluster
 from tests.support.federation import Federation, federation
 from tests.support.released import agents
+from tests.support.small_mesh import poll, small_mesh
 
 
 async def lictor(datacenter, line, node="client-1"):
@@ -81,6 +83,21 @@ async def test_commands_print_how_to_undo_them_and_acls_apply(tmp_path, monkeypa
         assert await dc.get("/v1/kv/app/?keys") == ["app/b"]
         await lictor(dc, f"{hint(deleted)} -partial")
         assert await dc.get("/v1/kv/app/?keys") == ["app/a", "app/b", "app/c"]
+
+
+@pytest.mark.slow
+async def test_the_command_that_why_prints_restores_calls(tmp_path):
+    async with cluster(tmp_path / "servers", servers=1, clients=1) as made:
+        await made.leader()
+        async with small_mesh(tmp_path, made.clients["client-1"].backend, "client-1") as mesh:
+            await poll(mesh.get, lambda status: status == 200)
+            mesh.keep_sending()
+            await mesh.run("intentions", "delete", "edge", "shop")
+            await poll(mesh.get, lambda status: status != 200)
+            _, text = await mesh.lictor("why", "edge", "shop")
+            assert "Recent change: intention/edge/shop was deleted" in text
+            await mesh.run(*hint(text).split())
+            await poll(mesh.get, lambda status: status == 200)
 
 
 @pytest.mark.slow

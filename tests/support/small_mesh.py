@@ -186,7 +186,7 @@ class SmallMesh:
 
 
 @asynccontextmanager
-async def small_mesh(directory: Path) -> AsyncIterator[SmallMesh]:
+async def small_mesh(directory: Path, backend: Any = None, host: str = "n1") -> AsyncIterator[SmallMesh]:
     """Run the mesh, with traffic reports that are much more frequent than usual."""
     async with AsyncExitStack() as stack:
         patch = stack.enter_context(pytest.MonkeyPatch.context())
@@ -197,10 +197,11 @@ async def small_mesh(directory: Path) -> AsyncIterator[SmallMesh]:
         patch.setattr(
             "node.processes.sidecar.status_lines.print_status", lambda _: None
         )  # or it would mix with the output of commands
-        backend = SigningBackend(TestCa(), "n1")  # it attributes the agent's reports to this node
-        stack.push_async_callback(backend.close)
-        await backend.use_root()
-        node = await stack.enter_async_context(serving(directory, backend=backend, heartbeat_s=0.1))
+        if backend is None:
+            backend = SigningBackend(TestCa(), host)  # it attributes the agent's reports to this node
+            stack.push_async_callback(backend.close)
+            await backend.use_root()
+        node = await stack.enter_async_context(serving(directory, backend=backend, node=host, heartbeat_s=0.1))
         patch.setenv("LICTOR_HTTP_ADDR", node.url)
         mesh = SmallMesh(node, stack, patch)
         await mesh.app.start()

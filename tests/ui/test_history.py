@@ -55,10 +55,8 @@ async def test_the_history_shows_who_changed_what(browser: Browser, tmp_path: Pa
             await page.goto("/ui/history")
             await page.get_by_role("button", name="Undo write").first.click()
             await expect(page.get_by_role("group", name="Plan")).to_contain_text(MARKUP)
-            await page.screenshot(path="/var/tmp/wt/history_1.png")
             await page.get_by_role("button", name="Undo", exact=True).click()
             await expect(page.get_by_role("main").get_by_role("listitem").first).to_contain_text("Created")
-            await page.screenshot(path="/var/tmp/wt/history_2.png")
             assert await datacenter.get("/v1/kv/app/?keys") == ["app/password"]
 
             await datacenter.put("/v1/agent/service/register", {"Name": "api", "Check": {"TTL": "1h"}})
@@ -66,4 +64,3 @@ async def test_the_history_shows_who_changed_what(browser: Browser, tmp_path: Pa
             await page.goto("/ui/services/api")
             timeline = page.get_by_role("group", name="Timeline").get_by_role("listitem")
             await expect(timeline).to_contain_text(["slow", "Registered", "intention/web/api"])
-            await page.screenshot(path="/var/tmp/wt/history_3.png", full_page=True)

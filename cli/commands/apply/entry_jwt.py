@@ -13,7 +13,7 @@ from typing import Any
 from cli.api.client import Api
 from node.api.desired_state.plan import Change, plan
 from node.api.desired_state.rows import INTENTION, DesiredState, Row, entry_jwt_row
-from node.api.desired_state.shared_jwt import allows, by_destination, can_store_jwt, destination_of, shared_jwt_of
+from node.migration.importing.shared_jwt import allows, by_destination, can_store_jwt, destination_of, shared_jwt_of
 from raftstate.entries import INTENTIONS
 
 Jwts = Mapping[str, Any]

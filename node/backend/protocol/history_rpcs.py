@@ -135,6 +135,8 @@ class Selector(msgspec.Struct, frozen=True):
     prefix: str = ""
     service: str = ""
     kinds: tuple[str, ...] = ()
+    is_exact: bool = False
+    """Whether to leave out the intentions of a ``service-intentions`` entry in ``objects``."""
 
 
 class Entry(msgspec.Struct):

@@ -12,7 +12,6 @@ from node.api.client.errors import Rejected
 from node.api.desired_state.batches import split_batches
 from node.api.desired_state.plan import DELETE, Change, batch_body
 from node.api.desired_state.rows import KEY, POLICY, Row, batch_operation
-from node.api.desired_state.shared_jwt import shared_jwt_changes
 from node.migration.importing.renames import Renames, renamed
 from node.migration.importing.rows import (
     KINDS_WITH_IDS,
@@ -25,6 +24,7 @@ from node.migration.importing.rows import (
     key_of,
     node_writes,
 )
+from node.migration.importing.shared_jwt import shared_jwt_changes
 from raftstate.model.rows.acl import ANONYMOUS_ID
 from raftstate.model.rows.migration import IMPORTED_ID_HEADER
 

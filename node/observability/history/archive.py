@@ -147,9 +147,12 @@ class Archive:
 
     def skip_to(self, index: int, time_s: float, reason: str) -> None:
         """Note that the writes up to an index were not recorded."""
-        if index > self.manifest.index:
-            self.add_gap(Gap(self.manifest.index, index, self.manifest.time_s, time_s, reason))
-            self.advance(index, time_s)
+        manifest = self.manifest
+        gap = Gap(manifest.index, index, manifest.time_s, time_s, reason)
+        if manifest.gaps and manifest.gaps[-1].last_index == manifest.index:
+            gap = replace(manifest.gaps.pop(), last_index=index, until=time_s)
+        self.add_gap(gap)
+        self.advance(index, time_s)
 
     def add_gap(self, gap: Gap) -> None:
         """Add a gap. If there are too many, the oldest two become one."""

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from node.backend.protocol.history_rpcs import RESTORED, SNAPSHOT, RowChange, WriteRecord
 from node.config.settings import HistorySettings
@@ -66,12 +67,17 @@ class Recorder:
         self._wake = asyncio.Event()
         self._items: list[_Item] = []
         self._bytes = 0
+        self._snapshot: _Reached | None = None
+        """Until the next write. A snapshot made right after a restore covers more of the log than its index says."""
         self.keeps_values = False
 
     def applied(self, store: Store, envelope: Envelope[Any], value: Any, refusal: Refusal | None, size: int) -> None:
         """See Observer.applied."""
         if not self._items:
             self._wake.set()
+        if self._snapshot is not None:
+            self._items.append(replace(self._snapshot, index=store.index - 1, time_s=store.clock_us / 1e6))
+            self._snapshot = None
         try:
             write = capture(store, envelope, self.keeps_values)
         except Exception:  # an exception would stop every server at this write
@@ -90,7 +96,8 @@ class Recorder:
         """See Observer.replaced."""
         self._read_choice()
         if backup is None:
-            self._skip("this server was not running, or ran an older release")
+            self._snapshot = self._reached("this server was not running, or ran an older release")
+            self._items.append(self._snapshot)
             return
         record = restore_record(index, backup)
         change = RowChange(SNAPSHOT, str(backup.index), RESTORED, detail=f"as of {record.details['SnapshotTime']}")
@@ -166,7 +173,7 @@ class _Writer:
         except Exception as error:  # noqa: BLE001 - even a bug must leave a gap, and not hide writes
             self._archive = None
             self._pending.clear()
-            self._lost = [msgspec.structs.replace(end, gap_reason="the history could not be written")]
+            self._lost = [replace(end, gap_reason="the history could not be written")]
             return NodeError(f"the history in {self._directory} cannot be used: {error}")
 
     def _store(self, archive: Archive, items: list[_Item]) -> None:
@@ -198,7 +205,7 @@ class _Writer:
 
 
 def _reach(archive: Archive, state: _Reached) -> None:
-    if not state.gap_reason:
+    if not state.gap_reason or state.index <= archive.manifest.index:
         archive.advance(state.index, state.time_s)
         return
     has_missed_purge = state.purge_index > archive.manifest.index

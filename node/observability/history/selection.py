@@ -20,10 +20,11 @@ def selects(selector: Selector, change: RowChange) -> bool:
     if change.kind == h.SNAPSHOT:
         return True
     id = change.object
+    entry = id if selector.is_exact else entry_of(id)
     return (
         id.startswith(selector.prefix)
         and (not selector.kinds or change.kind in selector.kinds)
-        and (not selector.objects or id in selector.objects or entry_of(id) in selector.objects)
+        and (not selector.objects or id in selector.objects or entry in selector.objects)
         and (not selector.service or selector.service in change.services or change.services[:1] == ("*",))
     )
 

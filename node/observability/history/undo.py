@@ -41,8 +41,8 @@ async def plan_undo(recorder: Recorder, store: Callable[[], Store], viewer: View
         if record.number <= 1 and not record.part:
             return plan_reversal(store(), page.records, None)
     raise Refused(
-        f"the history has only a part of write {request.index}, so it cannot be undone: the rest was evicted or is in "
-        "a gap. Restore a backup instead",
+        f"the history has only a part of write {request.index}, so it cannot be undone: the rest was evicted or is "
+        "in a gap. Restore a backup instead",
         http_status=409,
     )
 

@@ -30,6 +30,7 @@ from node.multicluster.federation import messages as link_messages
 from node.multicluster.links.messages import WATCH, RemoteRequest, RemoteResult
 from node.multicluster.peering import messages as peering_messages
 from node.multicluster.peering.token import PeeringToken
+from node.observability.history.archive import Manifest
 from node.processes.startup import configured
 from node.security.join_port import discovery
 from node.security.tls.consul_certificates import Signature
@@ -113,6 +114,7 @@ _FILES: dict[str, Any] = {
     "snapshot file header": snapshot_format.SnapshotHeader,
     "snapshot state header": snapshot._Header,
     "snapshot state end": snapshot._End,
+    "history manifest": Manifest,
     "recovery file": membership.Recovery,
     "rejoin marker": rejoin.Marker,
     "node CA": NodeCa,

@@ -43,7 +43,7 @@ async def recent_entries(collector: Collector, selector: h.Selector) -> list[h.E
 
 async def recent_changes(collector: Collector, objects: tuple[str, ...], cause: str) -> RecentChanges:
     """Describe the last change of each object that a diagnosis with this cause blames."""
-    entries = await recent_entries(collector, h.Selector(objects)) if objects else []
+    entries = await recent_entries(collector, h.Selector(objects, is_exact=True)) if objects else []
     suspects = list(_suspects(entries, objects, cause))[:CHANGES_MAX]
     texts = [_describe(entry, change) for entry, change in suspects]
     can_undo = bool(suspects) and suspects[0][0].can_undo

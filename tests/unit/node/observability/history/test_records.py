@@ -31,7 +31,7 @@ def server(tmp_path):
 
 
 def viewer(rules, needs_list=False):
-    return Viewer(compile_rules([parse_rules(rules)], DENY), needs_list)
+    return Viewer(compile_rules(parse_rules(rules), DENY), needs_list)
 
 
 def register(server, service):

@@ -135,6 +135,14 @@ async def test_a_gap_is_shown_until_another_server_fills_it(pair, monkeypatch, f
     assert (await values(server), await gaps(server)) == ([b"hunter2", b"10", b"20"], [])
 
 
+async def test_a_snapshot_with_the_index_of_a_restored_backup_leaves_a_gap(pair):
+    server, backup = pair
+    server.install_snapshot_of(backup)
+    server.store.index += 10
+    index = server.write(c.KVSet("limit", b"20"))
+    assert [gap.last_index for gap in (await server.listing()).gaps] == [index - 1]
+
+
 @pytest.mark.parametrize("is_in_state", [True, False])
 async def test_a_purge_reaches_a_server_that_catches_up_from_a_snapshot(pair, is_in_state):
     server, absent = pair
