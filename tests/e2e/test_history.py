@@ -18,6 +18,7 @@ import pytest
 from cli.main import main
 from node.processes.startup.process import NodeProcess
 from tests.e2e.test_audit_log import SERVERS, World, until
+from tests.e2e.test_why import PATIENT
 from tests.support.cluster import cluster
 from tests.support.federation import Federation, federation
 from tests.support.released import agents
@@ -87,7 +88,7 @@ async def test_commands_print_how_to_undo_them_and_acls_apply(tmp_path, monkeypa
 
 @pytest.mark.slow
 async def test_the_command_that_why_prints_restores_calls(tmp_path):
-    async with cluster(tmp_path / "servers", servers=1, clients=1) as made:
+    async with cluster(tmp_path / "servers", servers=1, clients=1, extra=PATIENT) as made:
         await made.leader()
         async with small_mesh(tmp_path, made.clients["client-1"].backend, "client-1") as mesh:
             await poll(mesh.get, lambda status: status == 200)
@@ -165,10 +166,14 @@ async def test_100_000_deleted_keys_return_after_the_leader_is_killed(world):
     assert set() < set(written) <= set(await dc.get("/v1/kv/other/?keys", node=survivor))
 
 
+@pytest.fixture
+async def dc(tmp_path):
+    async with federation(tmp_path, datacenters=1, servers=3, clients=1) as fed:
+        yield fed["dc1"]
+
+
 @pytest.mark.slow
-async def test_a_purge_reaches_a_server_that_was_down_and_the_history_outlives_each_copy(world):
-    dc = world.primary
-    await world.leader()
+async def test_a_purge_reaches_a_server_that_was_down_and_the_history_outlives_each_copy(dc):
     for key in ("password", "limit"):
         await dc.put(f"/v1/kv/{key}", b"old")
     await dc.put("/v1/snapshot", (await dc.request("GET", "/v1/snapshot")).body)  # the log can no longer be replayed
@@ -178,12 +183,12 @@ async def test_a_purge_reaches_a_server_that_was_down_and_the_history_outlives_e
         after = [entry["Changes"][0]["After"] for entry in listing["Entries"]]
         return after == [None, {"Value": "old"}, None] and not listing["Gaps"]
 
-    world.processes["server-1"].end(signal.SIGTERM)
+    await dc.stop("server-1")
     assert "server-1 has not confirmed" in (await lictor(dc, "history purge key/password"))[2]
-    world.start("server-1")
+    await dc.start("server-1")
     await until(lambda: is_complete("server-1"))
     for name in SERVERS:
-        world.processes[name].end(signal.SIGKILL)
+        await dc.stop(name)
         shutil.rmtree(dc.config.node(name).data_dir / "raft" / "history")
-        world.start(name)
+        await dc.start(name)
         await until(lambda name=name: is_complete(name))
