@@ -1,6 +1,6 @@
 """Adapter to pysyncobj's Raft state. The only module that imports pysyncobj.
 
-These parts of pysyncobj are used: its state (role, term, vote, leader, log, commit and applied index, commit
+These parts of pysyncobj are used: its state (role, term, vote, leader, commit and applied index, commit
 callbacks), restoring that from the journal, term and vote persistence, role changes with a new leader's no-op, and
 log access. These parts are unused, and would raise if called: its thread, poller, pipe, sockets, clock, randomness,
 files, fork, pickle, and the message handlers, whose bugs `docs/design/raft.md` lists.
