@@ -41,7 +41,6 @@ from cli.terminal.flags import (
 from cli.terminal.output import called_as_consul, echo, note, one_line, warning_printer
 from cli.terminal.standard_streams import StdoutError, discard_stdout, prepare_streams
 from cli.terminal.unsupported import command_reason
-from node.api.client.errors import NoResponse
 from raftstate.model.reason_codes import TOKEN_NOT_FOUND, UNKNOWN_KIND
 from raftstate.model.values.input_warnings import WarningsTo
 
@@ -170,8 +169,8 @@ def run(argv: Sequence[str]) -> int:
     try:
         return _run_command(command, args)
     except UserFacingError as error:
-        if isinstance(error, NoAgent | NoResponse) and word in ("status", "why"):
-            error.args = (_with_agent_failure(error, args),)
+        if word in ("status", "why"):
+            error.args = (_with_cause(error, args),)
         datacenter = "" if isinstance(error, NoAgent) else args.text("datacenter")
         if datacenter and _SUGGESTED_COMMAND.search(str(error)):
             advice = f"This is about datacenter {datacenter}: add -datacenter {datacenter} to the suggested command"
@@ -226,12 +225,13 @@ def _run_recorded(argv: Sequence[str]) -> int:
         RECORDER.end()
 
 
-def _with_agent_failure(error: UserFacingError, args: Args) -> str:
-    from cli.api.stopped_agent import agent_failure  # a slow import
+def _with_cause(error: UserFacingError, args: Args) -> str:
+    from cli.api.outage import explain  # a slow import
 
-    if (finding := agent_failure(args)) is None:
+    if (cause := explain(error, args)) is None:
         return str(error)
-    return f"cannot reach an agent: {one_line(finding.text)}\nTo fix it: {finding.remedy}"
+    prefix = "cannot reach an agent: " if isinstance(error, NoAgent) else ""
+    return f"{prefix}{one_line(cause.text)}\nTo fix it: {one_line(cause.remedy)}"
 
 
 def _spare_collections() -> None:

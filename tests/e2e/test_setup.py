@@ -310,6 +310,7 @@ def test_expelling_a_host_cuts_it_off_and_spares_the_others(mesh: Mesh) -> None:
         with pytest.raises(UserFacingError, match="ACL not found"):
             server.api(expelled.token(name)).get("/v1/acl/token/self")
     assert "expelled" in expelled.join(server.home / "join.token", status=1)
+    assert "web-2 was expelled" in expelled.shell("lictor status 2>&1 || true")
     expelled.shell(f"lictor setup join {expelled.flags} -rejoin -token-file {server.home / 'join.token'}")
     expelled.shell(f"lictor services add web -upstream api:{mesh.ports[1]} -sidecar-port {free_ports(1)[0]}")
     assert wait_until(lambda: is_allowed(mesh.ports[1]), PATIENCE_S)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, TypeVar
 from cli.api.client import API_FLAGS, Api
 from cli.api.connection import setting
 from cli.api.host_defaults import default_token_file
-from cli.api.stopped_agent import agent_failure
+from cli.api.outage import explain
 from cli.commands.check import cluster, host
 from cli.commands.check.diagnosis import diagnosed
 from cli.commands.check.finding import FAILED, OK, SKIPPED, WARNING, Finding
@@ -21,7 +21,6 @@ from cli.commands.observe.overview import mesh_status
 from cli.errors import EXIT_FAILED, EXIT_NO_AGENT, NoAgent, Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import Styled, echo, one_line, print_json
-from node.api.client.errors import NoResponse
 from node.api.client.subject import Read
 from node.config.file import load_config
 from node.config.node_name import short_hostname
@@ -135,10 +134,8 @@ def _run_checks(args: Args, api: Api, config: ClusterConfig | None, node: NodeCo
         agent_self = api.agent.info().fetch()
     except NoAgent as error:
         agent_self = None
-        yield _explained(Finding(NO_AGENT, SKIPPED, str(error), "this is expected before installation"), args, node)
-    except NoResponse as error:
-        agent_self = None
-        yield _explained(Finding("agent", FAILED, str(error)), args, node)
+        finding = Finding(NO_AGENT, SKIPPED, str(error), "this is expected before installation")
+        yield _explained(finding, error, args, node)
     except UserFacingError as error:
         agent_self = None
         text = str(error)
@@ -148,7 +145,8 @@ def _run_checks(args: Args, api: Api, config: ClusterConfig | None, node: NodeCo
                 status = SKIPPED
             is_running = node is not None and _is_api_of(api, node)
             text = f"the agent at {api.address} is running, but the remaining checks need a token: {error}"
-        yield Finding("agent", status, text, "pass a token with agent:read: -token-file FILE")
+        finding = Finding("agent", status, text, "pass a token with agent:read: -token-file FILE")
+        yield _explained(finding, error, args, node)
     is_local = agent_self is None or _is_local(api)
     if is_local:
         yield host.open_files(agent_self["DebugConfig"].get("OpenFilesMax") if agent_self is not None else None)
@@ -168,10 +166,10 @@ def _run_checks(args: Args, api: Api, config: ClusterConfig | None, node: NodeCo
             yield check_dns(port, ANY_ADDRESS.get(address, address), has_acls=has_acls)
 
 
-def _explained(finding: Finding, args: Args, node: NodeConfig | None) -> Finding:
-    """Replace the error of a request with why this host's agent does not respond, if that is known."""
+def _explained(finding: Finding, error: UserFacingError, args: Args, node: NodeConfig | None) -> Finding:
+    """Replace the error of a request with its cause, if that is known."""
     directories = [StateDirectory(node.data_dir).process_records] if node is not None else []
-    if (failure := agent_failure(args, *directories)) is None:
+    if (failure := explain(error, args, *directories)) is None:
         return finding
     return Finding(finding.name, FAILED if finding.status == FAILED else WARNING, failure.text, failure.remedy)
 

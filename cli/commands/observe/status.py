@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.outage import missing_leader
 from cli.commands.observe.overview import (
     HIDDEN_SIDECARS,
     NO_SIDECARS,
@@ -54,6 +55,9 @@ def status(args: Args) -> int:
     elif wants_mesh:
         for line, colour in status_lines(mesh):
             echo(Styled(line, colour) if colour else line)
+        if "Error" in mesh and not leader and (cause := missing_leader(api)):
+            echo(Styled(f"- {one_line(cause.text)}", "red"))
+            echo(f"  To fix it: {one_line(cause.remedy)}")
         if mesh.get("Troubles"):
             print_datacenter_note(api)
         if mesh.get("Upgrade"):

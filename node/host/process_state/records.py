@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from node.host.directory import RECORD_VARIABLE
+from node.host.directory import RECORD_VARIABLE, UNIT_RECORDS
 from raftstate.clock import boot_clock
 
 RUNS_MAX = 20
@@ -60,7 +60,8 @@ def _read_run(path: Path) -> Run:
     fields = {}
     for line in read_small_file(path).split("\n")[:-1]:
         fields.update(json.loads(line))
-    if fields["boot"] != _BOOT_ID.read_text():
+    # A boot empties /run. In a container, a unit's sandbox may show another boot ID.
+    if not path.is_relative_to(UNIT_RECORDS) and fields["boot"] != _BOOT_ID.read_text():
         raise ValueError("the record is from an earlier boot")
     error = str(fields.get("error", ""))
     return Run(
