@@ -242,6 +242,9 @@ def _check_cluster(api: Api, agent_self: AgentSelf, *, is_local: bool) -> Iterat
         return cluster.defaults(in_effect, api.config.entries("mesh").fetch() or ())
 
     status = mesh_status(api)
+    problems = status.get("Troubles", ())
+    if any(problem["Cause"] == "quorum" for problem in problems):  # each query would wait for a leader
+        api = api.copy_with(wait_s=min(api.wait_s, 1.0))
     checks = {
         "agents": _query("agents", api.agent.members(), agents),
         "nodes": _query("nodes", api.health.checks("warning"), cluster.warnings),
@@ -252,7 +255,7 @@ def _check_cluster(api: Api, agent_self: AgentSelf, *, is_local: bool) -> Iterat
         "processes": cluster.processes(status),
     }
     for name, measured in checks.items():
-        yield from diagnosed(name, measured, status.get("Troubles", ()))
+        yield from diagnosed(name, measured, problems)
     if not is_local:
         return
     name = agent_self["DebugConfig"]["NodeName"]
