@@ -37,7 +37,7 @@ export async function show(page) {
   const totals = h("dl", { class: "figures wide-figures" });
   const breadcrumbs = h("p", { class: "crumbs" });
   const truncationNote = h("p", { class: "crumbs faint" });
-  const legend = h("p", { class: "legend faint" }, "Lines show calls per second, p99 latency, and errors if there are any.");
+  const legend = h("p", { class: "legend faint" }, "Lines show calls per second, p99 latency, and errors if there are any. For TCP, they show open connections and bytes.");
   const idle = idleLists();
   const leaving = egressTable();
   const names = h("datalist", { id: uid("names") });
