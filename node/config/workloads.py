@@ -70,6 +70,8 @@ class ServiceConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Where the command runs. If empty, in the file's directory."""
     ready: Command = ()
     """A command that succeeds once the app serves, for one that accepts connections earlier."""
+    ready_timeout_s: Annotated[float, Setting(1, 3600)] = 40.0
+    """How long an instance may take to start."""
     stop_signal: Literal["SIGTERM", "SIGINT", "SIGQUIT"] = "SIGTERM"
     """The signal that stops the app gracefully."""
     upstreams: tuple[str, ...] = ()

@@ -1,5 +1,6 @@
 """A local cluster whose sidecars the user starts, as in the walkthrough."""
 
+import shlex
 import socket
 import subprocess
 
@@ -21,13 +22,13 @@ pytestmark = pytest.mark.slow
 def lictor(line, code=0):
     done = subprocess.run([*LICTOR, *line.split()], capture_output=True, text=True, check=False)
     assert done.returncode == code, done.stderr
-    return done.stdout
+    return done.stdout or done.stderr
 
 
 @pytest.fixture
 def host(tmp_path, monkeypatch):
     monkeypatch.setenv("LICTOR_CLUSTER_DIR", str(tmp_path / "cluster"))
-    (tmp_path / "mesh.toml").write_text("[cluster]\n")
+    (tmp_path / "mesh.toml").write_text("[cluster]\nfault_injection = false")
     try:
         lictor(f"cluster up -config {tmp_path}/mesh.toml -servers 1 -clients 1 -port-offset auto")
         yield Host(Supervisor(Layout(tmp_path / "cluster")).http_addr("server-1"), tmp_path)
@@ -55,6 +56,16 @@ def test_checks_and_faults_know_the_users_sidecars(host):
             lictor("cluster kill client-1")
             assert "Still down: client-1. Next: lictor cluster start client-1" in lictor("cluster heal")
             assert responds(port)
+            advice = lictor("cluster fault -status 503 web db", 1).splitlines()[-1]
+            subprocess.run(advice.replace("lictor", shlex.join(LICTOR)), shell=True, check=True)
+            lictor("cluster fault -status 503 web db")
+            assert not responds(port)
+
+
+def test_a_service_chooses_how_long_it_may_take_to_start(host, tmp_path):
+    (tmp_path / "slow.toml").write_text('[services.slow]\ncommand = "sleep 600"\nport = 1\nready_timeout = "2s"')
+    done = subprocess.run([*LICTOR, "cluster", "add", tmp_path / "slow.toml"], capture_output=True, check=False)
+    assert b"after 2 s. If it starts slowly, raise its ready_timeout" in done.stderr
 
 
 def test_an_upstream_on_its_apps_port_does_not_loop(host, tmp_path):

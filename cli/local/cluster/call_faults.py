@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from typing import Any
@@ -142,6 +143,8 @@ class CallFaults:
                 raise UsageError(
                     f"{fault.source} has no upstreams, so no call would be affected. Name the caller first"
                 )
+            if fault.is_http and fault.destination != ANY:
+                self._require_protocol(fault.destination)
             for item in self._instances:
                 if item.node not in connected and _selects(fault.destination, item):
                     raise CliError(f"{item.name} cannot get the fault while its agent {item.node} is down or cut off")
@@ -169,6 +172,17 @@ class CallFaults:
                 raise UsageError(f"{name!r} is not a service or an instance of this cluster, which has {known}")
             if fault.is_http and name not in (ANY, *services):
                 raise UsageError(f"{name} is an instance, but a status, a percentage or a path needs services")
+
+    def _require_protocol(self, service: str) -> None:
+        """Say how to declare HTTP, if no entry can have done so. The servers reject the other cases."""
+        config = self._api.config
+        if config.entry("service-defaults", service).find() or config.entry("proxy-defaults", "global").find():
+            return
+        entry = msgspec.json.encode({"Kind": "service-defaults", "Name": service, "Protocol": "http"}).decode()
+        raise CliError(
+            f"the protocol of {service!r} is 'tcp', and a status, a percentage or a path applies only to HTTP "
+            f"requests. If it serves HTTP, declare that:\n  echo {shlex.quote(entry)} | lictor config write -"
+        )
 
     def _replace(self, faults: list[CallFault]) -> None:
         previous = self.current()

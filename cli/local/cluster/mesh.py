@@ -102,14 +102,14 @@ class Mesh:
             for service in services:
                 del record.placement.added_services[service]
             others = tuple(item for item in by_name.values() if item not in added)
-            self._remove(added)
+            self._remove(added, "could not be added")
             write_record(self._layout.record_file, replace(record, workloads=others))
             raise
 
-    def _remove(self, workloads: Sequence[Workload]) -> None:
+    def _remove(self, workloads: Sequence[Workload], why: str = "was changed or removed") -> None:
         self.stop(workloads)
         for workload in workloads:
-            self._deregister(workload)
+            self._deregister(workload, why)
 
     def start(self, workloads: Sequence[Workload], *, wait: bool = True) -> list[str]:
         """Start the workloads that are not running, one service at a time, and return their names."""
@@ -237,7 +237,7 @@ class Mesh:
                 return port
         raise PortsInUse(f"no port from {_SHARED_PORTS[0]} to {_SHARED_PORTS[-1]} is free for a sidecar")
 
-    def _deregister(self, workload: Workload) -> None:
+    def _deregister(self, workload: Workload, why: str) -> None:
         if workload.role == PROXY or workload.node not in self._cluster.names:
             return  # nothing is registered, or its node was removed from the file too
         try:
@@ -246,7 +246,7 @@ class Mesh:
             if error.status != 404:
                 raise
         self._layout.token(workload.name).unlink(missing_ok=True)
-        self._report(f"{workload.name} was changed or removed, and is stopped")
+        self._report(f"{workload.name} {why}, and is stopped")
 
     def _apply(self, files: Sequence[str]) -> None:
         if not files:
@@ -348,7 +348,9 @@ class Mesh:
         name = workload.name
         log = self._layout.log(workload.name)
         running_since = 0.0
-        remaining_s = started_at + READY_TIMEOUT_S - time.monotonic()
+        timeouts = {service.name: service.ready_timeout_s for service in self._cluster.config.workloads.services}
+        timeout_s = timeouts.get(workload.service, READY_TIMEOUT_S)
+        remaining_s = started_at + timeout_s - time.monotonic()
         for _ in polls(remaining_s, _POLL_S, what=name):
             if self._cluster.state(name) == DEAD:
                 raise CliError(f"{name} exited during startup. The end of its log:\n{self._cluster.log_tail(name)}")
@@ -374,9 +376,9 @@ class Mesh:
             if not problem:
                 self._report(f"{name} is ready ({time.monotonic() - started_at:.1f} s)")
                 return
+        advice = "If it starts slowly, raise its ready_timeout" if workload.command else "Run this command again"
         raise CliError(
-            f"{name} {problem} after {READY_TIMEOUT_S:.0f} s. To continue, run this "
-            f"command again. The end of its log:\n{self._cluster.log_tail(name)}"
+            f"{name} {problem} after {timeout_s:.0f} s. {advice}. The end of its log:\n{self._cluster.log_tail(name)}"
         )
 
     def _passes_ready_command(self, workload: Workload) -> bool:

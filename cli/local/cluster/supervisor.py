@@ -261,6 +261,8 @@ class Supervisor:
 
     def heal(self) -> None:
         """Undo every partition."""
+        if not (self.config.fault_injection or self.partitioned_nodes()):
+            return  # the nodes would reject the request
         for name in self.names:
             if self.state(name) != DEAD:
                 self.block(name, [])

@@ -147,6 +147,7 @@ class Mesh:
         cwd: Path | str = ".",
         node: Node | str = "",
         ready: str | Sequence[object] = (),
+        ready_timeout: float = 40,
         stop_signal: Literal["SIGTERM", "SIGINT", "SIGQUIT"] = "SIGTERM",
     ) -> Service:
         """Start an app and its sidecar for each replica, and wait until they get calls.
@@ -165,6 +166,7 @@ class Mesh:
             "command": command if isinstance(command, str) else list(map(str, command)),
             "port": _ANY_PORT if command and port is None else port or 0,
             "ready": ready if isinstance(ready, str) else list(map(str, ready)),
+            "ready_timeout": f"{ready_timeout:f}s",
             "stop_signal": stop_signal,
             "replicas": replicas,
             "protocol": protocol,

@@ -62,6 +62,7 @@ class Program:
         __tracebackhide__ = True
         if not self.is_open:
             raise MeshError("this mesh is closed")
+        starts_apps = arguments[:2] in [("cluster", word) for word in ("up", "add", "start", "restart")]
         done = subprocess.run(
             [*LICTOR, *arguments],
             cwd=self.cwd,
@@ -70,7 +71,7 @@ class Program:
             capture_output=True,
             text=True,
             errors="replace",
-            timeout=COMMAND_TIMEOUT_S,
+            timeout=None if starts_apps else COMMAND_TIMEOUT_S,  # each app has its ready_timeout
             pass_fds=[self._guard_pipe] if arguments[:1] == ("cluster",) else [],  # it may yet start a process
             check=False,
         )
