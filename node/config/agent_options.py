@@ -32,6 +32,7 @@ class AgentOptions(msgspec.Struct):
     log_level: str = "INFO"
     """The log level as spelled in the configuration."""
     rpc_port: int = 0
+    join_port: int = 0
     peering_port: int = 0
     """The port on which this server accepts peered clusters; 0 unless it is open."""
     http_port: int = 8500

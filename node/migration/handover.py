@@ -7,7 +7,7 @@ import time
 import uuid
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
-from typing import TYPE_CHECKING, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, TypeVar, cast
 
 from node.api.client.client import ApiClient
 from node.api.client.errors import Rejected
@@ -38,16 +38,8 @@ BATCH_BYTES = 256 * 1024
 TXN_OPERATIONS_MAX = 64
 
 
-class Pause(NamedTuple):
-    """The pause of a loaded handover."""
-
-    began_at: float
-    """A `time.monotonic` time."""
-    late_writes: LateWrites
-
-
 @contextmanager
-def loaded(servers: Consul, lictor: Lictor, attempt: str) -> Iterator[Pause]:
+def loaded(servers: Consul, lictor: Lictor, attempt: str) -> Iterator[LateWrites]:
     """Pause requests, and load Consul's data. Later writes are watched for until the block ends.
 
     Raises UserFacingError, in which case the caller must cancel the attempt.
@@ -55,7 +47,6 @@ def loaded(servers: Consul, lictor: Lictor, attempt: str) -> Iterator[Pause]:
     lictor.wait_for_mirror(*Part, timeout_s=FROZEN_WAIT_S)
     staged = take_snapshot(servers.api())
     _stage_keys(lictor, attempt, ConsulSnapshot(0), staged)
-    began_at = time.monotonic()
     lictor.write(SetMigrationPhase(Phase.DRAINING, attempt))
     time.sleep(DRAIN_S)
     lictor.write(SetMigrationPhase(Phase.FROZEN, attempt))
@@ -72,7 +63,7 @@ def loaded(servers: Consul, lictor: Lictor, attempt: str) -> Iterator[Pause]:
         late_writes.poll(consul)
         late_writes.require_none()
         lictor.write(SetMigrationPhase(Phase.LOADED, attempt))
-        yield Pause(began_at, late_writes)
+        yield late_writes
 
 
 def resume(lictor: Lictor) -> str:

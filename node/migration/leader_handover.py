@@ -55,7 +55,7 @@ def _run(servers: Consul, lictor: Lictor, attempt: str) -> None:
     lictor.write(AdvanceHandover(attempt, Stage.REQUESTED, Stage.LOADING))
     try:
         require_only_servers(servers, lictor)  # the command may reach servers that this host does not
-        with loaded(servers, lictor, attempt) as (_, writes):
+        with loaded(servers, lictor, attempt) as writes:
             lictor.write(AdvanceHandover(attempt, Stage.LOADING, Stage.LOADED, writes.snapshot_index))
             _conclude(servers, lictor, attempt, writes)
     except UserFacingError as error:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import json
 import time
 from collections.abc import Callable, Iterator
 from itertools import pairwise
@@ -10,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.hosts.support_migration import until
+from tests.hosts.support_migration import Attempt, until
 from tests.packages.consul_datacenter import (
     CLIENTS,
     DENY,
@@ -68,12 +69,17 @@ def wait_for_services(dc: Datacenter, host: str) -> None:
 
 
 def outages(dc: Datacenter, since: float) -> dict[str, float]:
-    """Return the longest time between two successes, for each host's API and DNS."""
+    """Return the longest time between two successes, for each host's API, DNS, outgoing calls and writes."""
     times: dict[str, list[float]] = {}
-    for probe in dc.attempts("probes"):
+    for probe in (*dc.attempts("probes"), *(item for item in dc.attempts() if item.kind in ("call", "write"))):
         if probe.succeeded and probe.ended > since - 1:
             times.setdefault(f"{probe.host} {probe.kind}", []).append(probe.ended)
     return {name: round(max(b - a for a, b in pairwise(ends)), 1) for name, ends in sorted(times.items())}
+
+
+def is_expected(failure: Attempt) -> bool:
+    """Whether a call was denied, another host had the lock, or Vault, on the servers' hosts, had no leader."""
+    return failure.kind in ("denied", "secret") or (failure.kind == "lock" and failure.detail == "OSError('false')")
 
 
 def require_nothing_lost(dc: Datacenter) -> None:
@@ -110,6 +116,17 @@ def test_lictor_starts_beside_consuls_servers(dc: Datacenter) -> None:
     assert "still run Consul" in first.shell(FINISH.script, check=False).stderr
 
 
+@pytest.mark.parametrize(("port", "verdict"), [(8310, "drop"), (8311, "reject")])
+def test_a_dry_run_finds_a_firewall(dc: Datacenter, port: int, verdict: str) -> None:
+    host = dc.hosts["host-2"]
+    host.shell("nft 'table inet wall { chain out { type filter hook output priority 0; }; }'")
+    host.shell(f"nft add rule inet wall out tcp dport {port} {verdict}")
+    done = host.shell(f"{MOVE.script.strip()} -dry-run", check=False)
+    host.shell("nft delete table inet wall")
+    assert done.returncode == 1
+    assert f"{dc.hosts['server-1'].host.address}:{port}" in done.stderr
+
+
 def test_hosts_move_and_can_go_back(dc: Datacenter, record_property: Callable[[str, object], None]) -> None:
     wait_for_services(dc, "host-1")
     first = dc.hosts["host-1"]
@@ -127,11 +144,12 @@ def test_hosts_move_and_can_go_back(dc: Datacenter, record_property: Callable[[s
     first.shell(f"{move} -drain 1s -back; {RUNS_CONSUL}; ! pgrep -u lictor")
 
     began_at = time.monotonic()
-    dc.machines.type(MOVE.where, MOVE.script)
+    output = dc.machines.type(MOVE.where, f"{MOVE.script.strip()} 2>&1")
+    assert "Outgoing calls were interrupted for" in output
     wait_for_traffic(dc)
     wait_for_services(dc, "host-1")
     record_property("outages_s", outages(dc, began_at))
-    print(outages(dc, began_at))
+    print(output, outages(dc, began_at))
     assert [
         item for item in dc.attempts() if item.kind == "call" and item.started > began_at and not item.succeeded
     ] == []
@@ -176,6 +194,9 @@ def test_the_handover_loses_nothing(dc: Datacenter, record_property: Callable[[s
     record_property("outages_s", outages(dc, began_at))
     print(output, outages(dc, began_at))
     require_nothing_lost(dc)
+    on_clients = [item for item in (*dc.attempts(), *dc.attempts("probes")) if item.host in CLIENTS]
+    failures = [item for item in on_clients if item.started > began_at and not item.succeeded]
+    assert [item for item in failures if not is_expected(item)] == []
     wait_for_services(dc, "server-2")
     assert sorted(row["Node"] for row in dc.api("host-1", "catalog/nodes")) == [*CLIENTS, *SERVERS]
 
@@ -205,5 +226,24 @@ def test_the_cluster_is_like_one_from_setup(dc: Datacenter) -> None:
     server.shell("lictor services allow shop -node host-1; lictor intentions create shop api")
     dc.hosts["host-1"].shell("lictor services add shop -upstream api:21500")
     dc.hosts["host-1"].wait_for("exec 3<>/dev/tcp/127.0.0.1/21500; echo >&3; head -c 4 <&3 | grep -E 'host|serv'")
-    assert "/etc/lictor/agent.d" in server.shell("lictor setup https", check=False).stderr
     server.shell("lictor secure -dry-run -recovery-file lictor-recovery.key")
+
+
+def test_setup_https_keeps_consuls_certificate(dc: Datacenter) -> None:
+    server = dc.hosts["server-2"]
+    assert "No changes" in server.shell("lictor setup https").stdout
+    assert "has its own certificate" in server.shell("lictor setup https -name mesh.example", check=False).stderr
+    server.shell("lictor setup https -port 9443; systemctl restart lictor-agent")
+    server.wait_for("curl -sf --cacert /etc/consul.d/consul-agent-ca.pem https://127.0.0.1:9443/v1/status/leader")
+    assert "does not serve HTTPS" in server.shell("lictor setup https -remove").stdout
+    server.shell("! ss -ltn | grep -E ':(8501|9443) '")
+
+
+@pytest.mark.parametrize(("name", "flags"), [("host-1", ""), ("server-3", "-name mesh.example -name '*.example'")])
+def test_setup_https_issues_a_certificate_if_consul_had_no_https(dc: Datacenter, name: str, flags: str) -> None:
+    host = dc.hosts[name]
+    host.shell("sed -i '/https = /d' /etc/lictor/agent.d/*; systemctl restart lictor-agent")
+    result = json.loads(host.shell(f"lictor setup https -json {flags}").stdout)
+    host.shell("systemctl restart lictor-agent")
+    host.wait_for(f"curl -sf --cacert {result['CAFile']} {result['Address']}/v1/status/leader")
+    assert "No changes" in host.shell(f"lictor setup https {flags}").stdout

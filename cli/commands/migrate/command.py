@@ -145,7 +145,7 @@ def run(args: Args) -> None:
 @commands.add(
     "migrate host",
     Flag("back", "move from Lictor back to Consul", switch=True),
-    Flag("dry-run", "print what the move would interrupt, without changing anything", switch=True),
+    Flag("dry-run", "test the servers' ports and print what the move interrupts, without moving", switch=True),
     Flag("drain", "how long calls in flight get before the sidecars stop (default 5s)", "TIME", duration),
     Flag("timeout", "how long each step may take (default 60s)", "TIME", duration),
     Flag("no-hold", "let new connections to upstreams fail during the move, instead of using nftables", switch=True),
@@ -184,15 +184,17 @@ def _shell_commands(args: Args, timeout_s: float) -> tuple[Api, StatusSource, Pr
     if missing := [f"-{flag.name}" for flag in _SHELL_FLAGS if not args.given(flag.name)]:
         raise UsageError(f"lictor migrate host: missing {' and '.join(missing)}. See: lictor migrate host -help")
     agent = Api.of(args)
+    server = agent.copy_with(address=args.text("lictor-addr"))
     programs = ShellCommands(
         agent=agent,
+        server=server,
         consul_dir=Path(args.text("data-dir")),
         starts={side: _hook(args, f"start-{side.lower()}") for side in Side},
         stops={side: _hook(args, f"stop-{side.lower()}") for side in Side},
         agent_flags=parse_flags(args.text("agent-flags")),
         timeout_s=timeout_s,
     )
-    return agent, Lictor(agent.copy_with(address=args.text("lictor-addr"))), programs
+    return agent, Lictor(server), programs
 
 
 @commands.add(
@@ -237,7 +239,9 @@ def _finish_with_shell_command(args: Args) -> None:
             "command without -from. Otherwise, give Lictor's server another node_name"
         )
     finishing.require_ready(consul, lictor, status)
-    finishing.finish(consul.distinct(), lictor, status, finishing.ShellStop(consul, _hook(args, "stop-consul")))
+    stop = finishing.ShellStop(consul, _hook(args, "stop-consul"))
+    with finishing.reported_pause(lictor):
+        finishing.finish(consul.distinct(), lictor, status, stop)
     echo("The migration is finished: Lictor owns all data. Do not start Consul again.")
     if status.is_delegated and migration.root_ids:
         echo(finishing.ROOT_NOTICE)

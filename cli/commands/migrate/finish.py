@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import math
-import time
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import Protocol
 
 from cli.api.outages import read_patiently
 from cli.commands.migrate.hooks import Hook
+from cli.commands.migrate.outage import Outage
 from cli.errors import CliError, Rejected, UserFacingError
 from cli.terminal.output import echo, note
 from node.backend.protocol.migration_rpcs import MigrationStatus
+from node.errors import NodeError
 from node.migration import handover
-from node.migration.clusters import Consul, Lictor, wait_for
+from node.migration.clusters import Consul, Lictor, StatusSource, wait_for
 from node.migration.conclusion import EXIT_WAIT_S
 from node.waiting import POLL_S, wait_until
 from raftstate.model.rows.migration import Handover, Phase, Stage
@@ -87,15 +89,31 @@ def finish(servers: Consul, lictor: Lictor, status: MigrationStatus, stop_consul
         _end(lictor, status.migration.attempt)
         return
     if status.is_delegated:
-        paused_at = _finish_on_leader(servers, lictor, stop_consul)
+        _finish_on_leader(servers, lictor, stop_consul)
     else:
         note(_NOT_DELEGATED)
-        paused_at = _finish_here(servers, lictor, stop_consul)
-    echo(f"Requests were paused for {time.monotonic() - paused_at:.1f} s.")
+        _finish_here(servers, lictor, stop_consul)
 
 
-def _finish_on_leader(servers: Consul, lictor: Lictor, stop_consul: Stop) -> float:
-    """Return when the pause began."""
+@contextmanager
+def reported_pause(*servers: StatusSource) -> Iterator[None]:
+    """Print the longest time in the block in which a client agent could get keys from none of these servers."""
+    with Outage(*(partial(_serves_keys, server) for server in servers)) as outage:
+        yield
+    echo(f"Requests were paused for {outage.duration(EXIT_WAIT_S)}.")
+
+
+def _serves_keys(server: StatusSource) -> bool:
+    try:
+        migration = server.status().migration
+    except Rejected as error:
+        return error.status == 403  # the migration's token is deleted at its end
+    except (UserFacingError, NodeError):
+        return False
+    return migration is None or migration.phase is Phase.RUNNING
+
+
+def _finish_on_leader(servers: Consul, lictor: Lictor, stop_consul: Stop) -> None:
     attempt = uuid.uuid4().hex
     peers = len(servers.api().raft.configuration().fetch()["Servers"])
     lictor.write(RequestHandover(Handover(attempt, servers.for_agents().urls, stop_consul.timeout_s, peers=peers)))
@@ -112,7 +130,6 @@ def _finish_on_leader(servers: Consul, lictor: Lictor, stop_consul: Stop) -> flo
             note(f"Warning: {error}, but Consul has stopped. Make sure that it does not start again")
     progress.advance(Stage.STOPPING, Stage.STOPPED)
     progress.wait_while(Stage.STOPPED, timeout_s=END_WAIT_S)
-    return progress.last_running_at
 
 
 class _Cancelled(CliError):
@@ -126,7 +143,6 @@ class _Progress:
         self._lictor = lictor
         self._attempt = attempt
         self._may_have_finished = False
-        self.last_running_at = time.monotonic()
 
     def wait_while(self, *stages: Stage, timeout_s: float = math.inf) -> None:
         if not wait_until(lambda: self._stage() not in stages, timeout_s, what="the leader's next step"):
@@ -151,21 +167,18 @@ class _Progress:
             raise _Cancelled(own.error)
         if own is None or status.migration is None or status.migration.attempt != self._attempt:
             raise _Cancelled("another lictor migrate command has taken over: see lictor status")
-        if status.migration.phase is Phase.RUNNING:
-            self.last_running_at = time.monotonic()
         return own.stage
 
 
-def _finish_here(servers: Consul, lictor: Lictor, stop_consul: Stop) -> float:
+def _finish_here(servers: Consul, lictor: Lictor, stop_consul: Stop) -> None:
     """Like `_finish_on_leader`, doing the leader's part too, as in a cluster with servers of 0.6.0."""
     attempt = handover.resume(lictor)
     note(_COPYING)
-    with _cancelled_on_failure(lictor), handover.loaded(servers, lictor, attempt) as pause:
+    with _cancelled_on_failure(lictor), handover.loaded(servers, lictor, attempt) as late_writes:
         stop_consul.stop()
-        pause.late_writes.join()
-        pause.late_writes.require_none()
+        late_writes.join()
+        late_writes.require_none()
     _end(lictor, attempt)
-    return pause.began_at
 
 
 @contextmanager

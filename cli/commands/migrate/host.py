@@ -11,6 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cli.api.client import Api
+from cli.commands.migrate import firewall
 from cli.commands.migrate.host_state import (
     DRAIN_REASON,
     MAINTENANCE,
@@ -21,23 +22,29 @@ from cli.commands.migrate.host_state import (
     move_warnings,
     read_host_state,
 )
+from cli.commands.migrate.outage import Outage
 from cli.commands.migrate.programs import Programs, Side
 from cli.commands.migrate.replay import adopted_node, forget_registrations, replay_registrations
 from cli.errors import CliError, Rejected, UserFacingError
 from cli.terminal.output import echo, note, one_line
 from node.api.client.errors import AgentDown
 from node.backend.protocol.migration_rpcs import Part
+from node.config.settings import ANY_ADDRESS
 from node.errors import NodeError
+from node.host.addresses import connection_error
+from node.host.directory import HostDirectory
 from node.host.files import read_json_file, remove, write_private
 from node.migration.clusters import StatusSource, wait_for
 from node.migration.consul_files import read_consul_registrations
 from node.migration.errors import NotJoined
 from node.migration.units import connection_hold
+from node.security.tls.contexts import TlsFiles
+from node.waiting import wait_until
 from raftstate.model.rows.catalog import PASSING, SERF_HEALTH
 from raftstate.model.rows.migration import Phase
 
 IN_FLIGHT_S = 1.0
-"""The time for calls that began just before the hold."""
+"""The longest wait for calls that began just before the hold."""
 MIRROR_WAIT_S = 20.0
 CONFIGURATION_WAIT_S = 20.0
 ALIAS_WAIT_S = 75.0
@@ -68,12 +75,14 @@ class HostMove:
         if state is None:
             state = self._inspect(target)
         if dry_run:
+            self._require_open_ports(state, target)
             self._report_dry_run(state, target)
             return
         connection_hold.require_permission(self._held_ports(state))
         is_new_move_to_lictor = target is Side.LICTOR and not file.exists()
         if is_new_move_to_lictor:
             self.programs.join()
+        self._require_open_ports(state, target)
         is_mirrored = self._require_migration(target)
         if is_new_move_to_lictor:
             forget_registrations(self.programs.lictor_dir, state.node)  # the host may have been moved back by hand
@@ -98,8 +107,12 @@ class HostMove:
         with suppress(NotJoined):
             self._require_migration(target)
         echo(f"{state.node} can move to {target}. Nothing was changed.")
-        if target is Side.LICTOR:
-            note("Note: a dry run does not test whether Lictor's agent can join")
+
+    def _require_open_ports(self, state: HostState, target: Side) -> None:
+        if target is Side.CONSUL or self._side() is not Side.CONSUL:
+            return
+        has_joined = TlsFiles(HostDirectory(self.programs.lictor_dir).tls).cert(state.node).exists()
+        firewall.require_open(self.programs.server_ports(), has_joined=has_joined)
 
     def _side(self) -> Side | None:
         try:
@@ -187,21 +200,11 @@ class HostMove:
         if side is target.other and is_mirrored:
             note(f"Draining {state.node}")
             self._drain(state, target)
-        connection_hold.hold(self._held_ports(state), self.timeout_s)
-        if side is not target:
-            time.sleep(IN_FLIGHT_S)
-            self._stop(target.other)
-        note(f"Starting {target}")
-        self.programs.start(target)
-        wait_for(lambda: "" if self._side() is target else f"{target}'s agent has not started", self.timeout_s)
-        wait_for(lambda: self._unregistered(state, target), self.timeout_s)
-        if target is Side.CONSUL:
-            replay_registrations(self.agent, self.programs.consul_dir, self.programs.lictor_dir, state.node)
-        wait_for(lambda: missing_listeners(state, read_host_state(self.agent)), self.timeout_s)
+        self.programs.prepare(target)
+        with Outage(self.agent.is_reachable) as api_outage, self._call_outage(state) as call_outage:
+            self._swap(state, side, target)
         if target is Side.LICTOR:
             self._require_servers_default()
-            self._wait_for_configuration(state)
-        connection_hold.release(self._held_ports(state))
         wait_for(lambda: failing_services(state, read_host_state(self.agent)), self.timeout_s)
         if target is Side.LICTOR:
             wait_for(lambda: self._unpublished(state), self.timeout_s)
@@ -215,6 +218,36 @@ class HostMove:
                 self._wait_for_catalogs(state, in_maintenance=state.in_maintenance)
         except UserFacingError as error:
             note(f"Warning: check this host before you move the next, because it may not get calls yet: {error}")
+        if side is target.other:
+            note(f"The agent's API was down for {api_outage.duration(self.timeout_s)}")
+        if side is target.other and state.upstream_ports:
+            note(f"Outgoing calls were interrupted for {call_outage.duration(self.timeout_s)}")
+
+    def _call_outage(self, state: HostState) -> Outage:
+        """Probe one upstream. A held connection includes the client's wait for its next retransmission."""
+        listening = connection_hold.listening_ports()
+        port = min(state.upstream_ports.intersection(listening), default=0)
+        if not port:
+            return Outage()
+        address = ANY_ADDRESS.get(listening[port], listening[port])
+        return Outage(lambda: connection_error(address, port, self.timeout_s) is None)
+
+    def _swap(self, state: HostState, side: Side | None, target: Side) -> None:
+        """Replace the programs. Outgoing calls wait meanwhile, so this does only what they need."""
+        connection_hold.hold(self._held_ports(state), self.timeout_s)
+        if side is not target:
+            wait_until(lambda: not connection_hold.has_connections(state.upstream_ports), IN_FLIGHT_S)
+            self._stop(target.other)
+        note(f"Starting {target}")
+        self.programs.start(target)
+        wait_for(lambda: "" if self._side() is target else f"{target}'s agent has not started", self.timeout_s)
+        wait_for(lambda: self._unregistered(state, target), self.timeout_s)
+        if target is Side.CONSUL:
+            replay_registrations(self.agent, self.programs.consul_dir, self.programs.lictor_dir, state.node)
+        wait_for(lambda: missing_listeners(state, read_host_state(self.agent)), self.timeout_s)
+        if target is Side.LICTOR:
+            self._wait_for_configuration(state)
+        connection_hold.release(self._held_ports(state))
 
     def _drain(self, state: HostState, target: Side) -> None:
         try:

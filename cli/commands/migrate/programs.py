@@ -11,9 +11,11 @@ from typing import Protocol
 
 from cli.api.client import Api
 from cli.commands.migrate.early_join import join_early
+from cli.commands.migrate.firewall import ServerPorts
 from cli.commands.migrate.hooks import Hook
 from cli.errors import UserFacingError
 from cli.terminal.output import note
+from raftstate.model.values.address import split_host_port
 
 
 class Side(StrEnum):
@@ -55,8 +57,14 @@ class Programs(Protocol):
     def require_reversible(self) -> None:
         """Raise an error if going back to Consul would lose changes to the configuration."""
 
+    def server_ports(self) -> list[ServerPorts]:
+        """Return where Lictor's agent will find its servers, while Consul's still runs."""
+
     def join(self) -> None:
         """Have Lictor's agent load its configuration and join, while Consul's still runs."""
+
+    def prepare(self, target: Side) -> None:
+        """Do the slow parts of the swap that interrupt nothing."""
 
     def stop(self, side: Side) -> None:
         """Stop one side, also after a reboot."""
@@ -70,6 +78,8 @@ class ShellCommands:
     """Implements `Programs`. Both agents use the same data directory."""
 
     agent: Api
+    server: Api
+    """One of Lictor's servers."""
     consul_dir: Path
     starts: dict[Side, Hook]
     stops: dict[Side, Hook]
@@ -90,11 +100,18 @@ class ShellCommands:
     def require_reversible(self) -> None:
         pass  # the operator maintains both sides' files
 
+    def server_ports(self) -> list[ServerPorts]:
+        join_port = self.server.agent.info().fetch()["DebugConfig"].get("SerfPortLAN", 0)
+        return [ServerPorts(*split_host_port(address), join_port) for address in self.server.raft.voters().fetch()]
+
     def join(self) -> None:
         if self.agent_flags:
             join_early(self.agent_flags, self.consul_dir / "serf", self.timeout_s)
         else:
             note("Warning: without -agent-flags, Lictor's configuration is loaded only after Consul has stopped")
+
+    def prepare(self, target: Side) -> None:
+        pass  # the operator's commands do everything
 
     def stop(self, side: Side) -> None:
         if side is Side.LICTOR:

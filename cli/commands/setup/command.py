@@ -53,6 +53,7 @@ from node.host.units import (
     supervisor_of,
 )
 from node.host.users import as_owner
+from node.migration.units.lictor_units import override_settings
 from node.processes.startup.token_join import join_cluster
 from node.security.tls.certificates import ensure_local_pki, require_node
 from node.security.tls.join_tokens import parse_token
@@ -211,29 +212,38 @@ def rotate_token(args: Args) -> None:
 def setup_https(args: Args) -> None:
     """Serve this host's API and web UI over HTTPS, with a certificate that renews automatically.
 
-    The node CA signs the certificate. The agent restarts if its configuration changes, which does not affect mesh
-    traffic.
+    The node CA signs the certificate, unless the node has its own. The agent restarts if its configuration changes,
+    which does not affect mesh traffic.
     """
     directory = directory_of(args)
     with as_owner(directory):
         if not agent_address(directory):
             raise CliError(f"{directory} was not set up by `lictor setup`: set https_port in the node's cluster.toml")
-        is_changed = https.configure(args, *_load(args, directory))
+        is_migrated = https.is_migrated(directory)
+        config, node = _load(args, directory)
+        keys = https.wanted_keys(args, node)
+        is_changed = https.configure(keys, config, node)
         config, node = _load(args, directory)
         ca_pem = https.ca_file(config).read_text()
     supervisor = supervisor_of(directory)
-    _start_agent(supervisor, directory, node, restart=is_changed)
+    if is_migrated:
+        override_settings({f"node.{key}": value for key, value in keys.items()})
+        supervisor.start(Unit(AGENT_UNIT), restart=is_changed)
+    else:
+        _start_agent(supervisor, directory, node, restart=is_changed)
+    ca_file = "" if node.https_cert_file else str(https.ca_file(config))
     url = ""
     if node.https_port:
         await_ready(supervisor, Unit(AGENT_UNIT), lambda: https.handshake_problem(node, ca_pem))
         url = f"https://{host_port(https.reachable_address(node), node.https_port)}"
     if args.boolean("json"):
-        print_json({"Changed": is_changed, "Address": url, "CAFile": str(https.ca_file(config))})
+        print_json({"Changed": is_changed, "Address": url, "CAFile": ca_file})
         return
     state = f"serves the API at {url}, and the web UI at {url}/ui/" if url else "does not serve HTTPS"
     echo(f"{node.name} {state}" if is_changed else f"No changes: {node.name} {state}")
     if url:
-        echo(f"Clients need a token, and a copy of {https.ca_file(config)}")
+        trust = f"a copy of {ca_file}" if ca_file else f"the CA that signed {node.https_cert_file}"
+        echo(f"Clients need a token, and {trust}")
 
 
 def _state_of(directory: Path) -> object:

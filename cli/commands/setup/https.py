@@ -12,8 +12,9 @@ from cli.terminal.flags import Args, Flag, port
 from node.config.file import parse_config
 from node.config.settings import ANY_ADDRESS, ClusterConfig, NodeConfig
 from node.config.toml_text import with_node_keys
-from node.host.directory import Author, HostDirectory
-from node.host.files import write_public
+from node.host.directory import DATA_DIR, Author, HostDirectory
+from node.host.files import write_private, write_public
+from node.migration.units.lictor_units import BESIDE_FILE
 from node.security.tls.contexts import TlsFiles
 
 DEFAULT_PORT = 8501
@@ -24,13 +25,24 @@ FLAGS = (
 )
 
 
-def configure(args: Args, config: ClusterConfig, node: NodeConfig) -> bool:
-    """Write the flags into the node's section. Return whether it has changed. Raises UserFacingError."""
-    if HostDirectory(config.path.parent).author() is Author.TRANSLATION:
-        raise CliError(
-            "this agent has a Consul configuration: set ports.https and its certificate in /etc/lictor/agent.d"
-        )
-    keys = _removed_keys(args) if args.boolean("remove") else _changed_keys(args, node)
+def is_migrated(directory: Path) -> bool:
+    """Whether the agent generates its ``cluster.toml`` from Consul's files. Raises CliError before the handover."""
+    if HostDirectory(directory).author() is not Author.TRANSLATION:
+        return False
+    if directory != DATA_DIR:
+        raise CliError("this agent has a Consul configuration: set ports.https and its certificate there")
+    if BESIDE_FILE.exists():
+        raise CliError("Consul still serves this host's API: run lictor migrate finish first")
+    return True
+
+
+def wanted_keys(args: Args, node: NodeConfig) -> dict[str, Any]:
+    """Return the node's keys that the flags change. None removes a key. Raises UserFacingError."""
+    return _removed_keys(args, node) if args.boolean("remove") else _changed_keys(args, node)
+
+
+def configure(keys: dict[str, Any], config: ClusterConfig, node: NodeConfig) -> bool:
+    """Write keys into the node's section. Return whether it has changed. Raises UserFacingError."""
     old = config.path.read_text()
     new = with_node_keys(old, node.name, keys)
     if new is None:
@@ -40,18 +52,23 @@ def configure(args: Args, config: ClusterConfig, node: NodeConfig) -> bool:
     changed = parse_config(new, config.path).node(node.name)
     if changed.https_port not in (0, node.https_port):
         _require_free(changed)
-    write_public(config.path, new.encode())
+    write = write_private if HostDirectory(config.path.parent).author() is Author.TRANSLATION else write_public
+    write(config.path, new.encode())
     return True
 
 
-def _removed_keys(args: Args) -> dict[str, Any]:
+def _removed_keys(args: Args, node: NodeConfig) -> dict[str, Any]:
     args.reject(FLAGS, "cannot be used with -remove")
-    return dict.fromkeys(("https_address", "https_port", "https_names"))
+    port = 0 if node.https_cert_file else None  # the file that names the certificate may also set the port
+    return {"https_address": None, "https_port": port, "https_names": None}
 
 
 def _changed_keys(args: Args, node: NodeConfig) -> dict[str, Any]:
-    if node.https_cert_file:
-        raise CliError("this node has its own https_cert_file: remove it and https_key_file from cluster.toml first")
+    if args.given("name") and node.https_cert_file:
+        raise CliError(
+            f"this node has its own certificate, {node.https_cert_file}: add the name to that, or remove it and "
+            "its key from the agent's configuration first"
+        )
     if args.given("port") and not args.number("port"):
         raise UsageError("lictor setup https: -port cannot be 0. To turn HTTPS off, use -remove")
     keys: dict[str, Any] = {}
@@ -88,6 +105,9 @@ def ca_file(config: ClusterConfig) -> Path:
 def handshake_problem(node: NodeConfig, ca_pem: str) -> str:
     """Return why the node does not serve a certificate with all of its ``https_names``, or ""."""
     context = ssl.create_default_context(cadata=ca_pem)
+    if node.https_cert_file:  # its CA and its names are unknown
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
     address = ANY_ADDRESS.get(node.https_address, node.https_address), node.https_port
     try:
         for name in node.https_names or ("localhost",):

@@ -12,14 +12,22 @@ from proxy.redirect import nft
 
 _TABLE = "inet lictor_migrate"
 _NO_HOLD = "With -no-hold, connections to upstreams fail during the move instead"
+_IS_SYN = "tcp flags & (syn | ack) == syn"
 _REMOVE = f"add table {_TABLE}; delete table {_TABLE}"
 
 
-def listening_ports() -> set[int]:
-    """Return the TCP ports that are open in this network namespace."""
-    return {
-        item.laddr.port for item in psutil.net_connections("tcp") if item.status == psutil.CONN_LISTEN and item.laddr
-    }
+def listening_ports() -> dict[int, str]:
+    """Return the TCP ports that are open in this network namespace, each with one of its addresses."""
+    return {port: address for address, port in _local_addresses(psutil.CONN_LISTEN)}
+
+
+def has_connections(ports: Collection[int]) -> bool:
+    """Whether a connection to one of these local ports is open."""
+    return any(port in ports for _, port in _local_addresses(psutil.CONN_ESTABLISHED))
+
+
+def _local_addresses(status: str) -> list[tuple[str, int]]:
+    return [item.laddr for item in psutil.net_connections("tcp") if item.status == status and item.laddr]
 
 
 def require_permission(ports: Collection[int], advice: str = _NO_HOLD) -> None:
@@ -30,25 +38,32 @@ def require_permission(ports: Collection[int], advice: str = _NO_HOLD) -> None:
 
 def hold(ports: Collection[int], timeout_s: float) -> None:
     """Hold new connections. The kernel ends the hold after the timeout, even if this process is killed."""
-    _drop("input", "tcp flags & (syn | ack) == syn", ports, timeout_s)
+    _replace_rules(_rule("input", ports, f"{_IS_SYN} drop", timeout_s))
 
 
-def hold_local_clients(ports: Collection[int], except_uid: int, timeout_s: float) -> None:
-    """Like `hold`, for all that this host's programs send to its own ports, also on open connections."""
-    _drop("output", f"oif lo meta skuid != {except_uid}", ports, timeout_s)
+def hold_api(ports: Collection[int], proxy_ports: Collection[int], except_uid: int, timeout_s: float) -> None:
+    """Like `hold`, for all that this host's programs send to its agent, also on open connections.
+
+    The proxies that need the agent refuse other hosts meanwhile, so that callers choose another instance.
+    """
+    refusal = _rule("input", proxy_ports, f"iif != lo {_IS_SYN} reject with tcp reset", timeout_s)
+    _replace_rules(refusal + _rule("output", ports, f"oif lo meta skuid != {except_uid} drop", timeout_s))
 
 
-def _drop(hook: str, condition: str, ports: Collection[int], timeout_s: float) -> None:
+def _rule(hook: str, ports: Collection[int], action: str, timeout_s: float) -> list[str]:
     if not ports:
-        return
+        return []
     elements = ", ".join(f"{port} timeout {math.ceil(timeout_s)}s" for port in sorted(ports))
-    _load(
-        _REMOVE,
-        f"add table {_TABLE}",
-        f"add set {_TABLE} ports {{ type inet_service; flags timeout; elements = {{ {elements} }}; }}",
+    return [
+        f"add set {_TABLE} {hook}_ports {{ type inet_service; flags timeout; elements = {{ {elements} }}; }}",
         f"add chain {_TABLE} {hook} {{ type filter hook {hook} priority -10; }}",
-        f"add rule {_TABLE} {hook} tcp dport @ports {condition} drop",
-    )
+        f"add rule {_TABLE} {hook} tcp dport @{hook}_ports {action}",
+    ]
+
+
+def _replace_rules(statements: list[str]) -> None:
+    if statements:
+        _load(_REMOVE, f"add table {_TABLE}", *statements)
 
 
 def release(ports: Collection[int]) -> None:

@@ -6,7 +6,6 @@ The cluster tells it only when to act. What it stops and starts was decided on t
 from __future__ import annotations
 
 import time
-from contextlib import suppress
 from typing import Protocol
 
 from msgspec.structs import replace
@@ -20,7 +19,7 @@ from node.host.units import AGENT_UNIT, BACKUP_UNIT, Systemd, Unit
 from node.migration.clusters import Lictor, wait_for
 from node.migration.errors import MigrationError, TakeOverFailed
 from node.migration.handover import DRAIN_S
-from node.migration.units import connection_hold, lictor_units, shared_token, stand_ins
+from node.migration.units import connection_hold, lictor_units, restart_order, shared_token, stand_ins
 from node.migration.units.duties import Duty, duty_of
 from node.migration.units.lictor_units import (
     AGENT_FLAGS,
@@ -89,7 +88,7 @@ class Follower:
                 self._prepare_or_cancel()
             case Duty.HOLD_CLIENTS:
                 self._prepare_or_cancel()
-                connection_hold.hold_local_clients(self._record.api_ports, DATA_DIR.stat().st_uid, HOLD_S_MAX)
+                self._hold_clients()
             case Duty.STOP_CONSUL:
                 self._require_hold(previous)
                 self._stop_consul()
@@ -125,6 +124,10 @@ class Follower:
         self._record = saved
         self._is_prepared = True
 
+    def _hold_clients(self) -> None:
+        record = self._record
+        connection_hold.hold_api(record.api_ports, record.proxy_ports, DATA_DIR.stat().st_uid, HOLD_S_MAX)
+
     def _require_hold(self, previous: Duty | None) -> None:
         """After a reboot, Consul may have acknowledged writes that nobody saw. The leader then cancels."""
         if previous is not Duty.HOLD_CLIENTS and not stand_ins.is_replaced(self._record.unit):
@@ -147,9 +150,10 @@ class Follower:
             self._stop_consul()
         if not self._has_consuls_ports():
             self._restart_with_consuls_ports()
+        if self._record.sidecar_units:
+            stand_ins.install(lictor_units.sidecar_replacements(self._record))
+            stand_ins.kill(*self._record.sidecar_units.values())
         connection_hold.release(self._record.api_ports)
-        stand_ins.install(lictor_units.sidecar_replacements(self._record))
-        stand_ins.kill(*self._record.sidecar_units.values())
         lictor_units.start_units(self._record)
         self._replace_shared_token()
         Systemd().start(Unit(BACKUP_UNIT))
@@ -162,8 +166,8 @@ class Follower:
         return self._record.api_ports[0] in connection_hold.listening_ports()
 
     def _restart_with_consuls_ports(self) -> None:
-        with suppress(UserFacingError):  # a leader would first wait for the other servers, which restart too
-            systemctl("kill", "--signal=SIGKILL", AGENT_UNIT)
+        restart_order.await_turn(own_api(), self._record)
+        note("Restarting Lictor's server")
         systemctl("stop", AGENT_UNIT)
         try:
             self._files.adopt_registrations(self._record)

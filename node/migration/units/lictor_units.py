@@ -5,8 +5,10 @@ Every function can be repeated, and raises UserFacingError or NodeError.
 
 from __future__ import annotations
 
+import json
 import os
-from collections.abc import Sequence
+import shlex
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from node.api.client.client import ApiClient
@@ -19,6 +21,7 @@ from node.host.host_tokens import MANAGEMENT, read_token
 from node.host.systemctl import systemctl
 from node.host.units import AGENT_UNIT, DEFAULTS_FILE, sidecar_unit_name
 from node.host.users import as_owner
+from node.migration.errors import MigrationError
 from node.migration.units import stand_ins
 from node.migration.units.record import ETC, Record
 
@@ -33,19 +36,34 @@ BESIDE_FILE = ETC / "beside-consul.json"
 
 def set_agent_flags(flags: Sequence[str]) -> None:
     """Give the agent's unit these arguments, and the trust in the network that this command has."""
-    values = {"AGENT_OPTIONS": " ".join(flags)} | ({TRUST_VARIABLE: "1"} if trusts_network() else {})
+    values = {"AGENT_OPTIONS": shlex.join(flags)} | ({TRUST_VARIABLE: "1"} if trusts_network() else {})
     before = DEFAULTS_FILE.read_text().splitlines() if DEFAULTS_FILE.exists() else []
     lines = [line for line in before if line.strip().partition("=")[0] not in values]
-    lines += [f'{name}="{value}"' for name, value in values.items()]
+    lines += [f"{name}={json.dumps(value, ensure_ascii=False)}" for name, value in values.items()]
     write_public(DEFAULTS_FILE, "\n".join((*lines, "")).encode())
+
+
+def override_settings(values: Mapping[str, object]) -> None:
+    """Change the ``-set`` flags of the agent's unit. A value of None removes one."""
+    prefixes = tuple(f"-set={key}=" for key in values)
+    flags = [flag for flag in shlex.split(_unit_variable("AGENT_OPTIONS")) if not flag.startswith(prefixes)]
+    flags += [f"-set={key}={json.dumps(value)}" for key, value in values.items() if value is not None]
+    set_agent_flags(flags)
 
 
 def inherit_trust() -> None:
     """Trust the network in this process if the agent's unit does."""
+    if value := _unit_variable(TRUST_VARIABLE):
+        os.environ.setdefault(TRUST_VARIABLE, value)
+
+
+def _unit_variable(name: str) -> str:
     lines = DEFAULTS_FILE.read_text().splitlines() if DEFAULTS_FILE.exists() else []
-    for name, _, value in (line.strip().partition("=") for line in lines):
-        if name == TRUST_VARIABLE:
-            os.environ.setdefault(name, value.strip("\"'"))
+    values = {key: value for key, _, value in (line.strip().partition("=") for line in lines)}
+    try:
+        return " ".join(shlex.split(values.get(name, "")))
+    except ValueError:
+        raise MigrationError(f"{DEFAULTS_FILE}: write the value of {name} on one line, in quotes") from None
 
 
 def sidecar_replacements(record: Record) -> dict[str, str]:
@@ -57,10 +75,10 @@ def sidecar_replacements(record: Record) -> dict[str, str]:
 def start_units(record: Record) -> None:
     """Start Lictor's agent and sidecars, now and at each boot."""
     sidecars = sidecar_replacements(record).values()
+    systemctl("enable", "--no-reload", "--", AGENT_UNIT, *sidecars)
+    # The sidecars load their code while the agent starts, and then wait for it.
+    systemctl("start", "--no-block", stand_ins.ALONE, "--", AGENT_UNIT, *sidecars)
     systemctl("start", AGENT_UNIT)
-    systemctl("enable", "--", AGENT_UNIT, *sidecars)
-    for unit in sidecars:
-        systemctl("start", "--no-block", "--", unit)
     stand_ins.activate(*record.units)
 
 

@@ -52,6 +52,8 @@ class Record(msgspec.Struct, frozen=True):
     """The arguments of Lictor's server while Consul's still runs."""
     is_handed_over: bool = False
     """Set on a server once it has learned that Lictor is the owner."""
+    proxy_ports: tuple[int, ...] = ()
+    """The ports of the sidecars that cannot accept a connection without the agent's API."""
 
     @property
     def units(self) -> tuple[str, ...]:

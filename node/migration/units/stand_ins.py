@@ -18,7 +18,7 @@ from node.migration.conclusion import EXIT_WAIT_S
 from raftstate.user_errors import UserFacingError
 
 UNITS = Path("/etc/systemd/system")
-_ALONE = "--job-mode=ignore-dependencies"
+ALONE = "--job-mode=ignore-dependencies"
 _DROP_IN = """\
 # Written by `lictor migrate`: {replacement} has replaced this unit. It remains for the units that depend on it.
 [Unit]
@@ -87,7 +87,7 @@ def _remaining_process(unit: str) -> str:
 
 def activate(*units: str) -> None:
     """Mark stand-ins as started, once their replacements run. Raises UserFacingError."""
-    systemctl("start", _ALONE, "--", *units)
+    systemctl("start", ALONE, "--", *units)
 
 
 def restore(*units: str) -> None:
@@ -98,5 +98,5 @@ def restore(*units: str) -> None:
             _drop_in(unit).replace(_undone_drop_in(unit))
     systemctl("daemon-reload")
     for unit in filter(is_replaced, units):
-        systemctl("restart", "--no-block", _ALONE, "--", unit)
+        systemctl("restart", "--no-block", ALONE, "--", unit)
         remove(_undone_drop_in(unit))

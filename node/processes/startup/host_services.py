@@ -97,6 +97,7 @@ class HostServices:
         peering_port: PeeringPort | None = None,
         migration_worker: MigrationWorker | None = None,
         settings: Callable[[], NodeSettings] | None = None,
+        join_port: int = 0,
     ) -> None:
         """``node_warnings``: the state of the node's certificate and clock. ``certificate``: see `NodeRenamer`.
 
@@ -126,6 +127,7 @@ class HostServices:
                 meta=node.meta,
                 is_server=node.is_server,
                 rpc_port=node.rpc_port,
+                join_port=join_port,
                 peering_port=peering_port.number if peering_port is not None else 0,
                 http_port=node.http_port,
                 dns_port=node.dns_port,

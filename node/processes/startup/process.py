@@ -203,6 +203,7 @@ class NodeProcess:
 
         client = self._client
         definitions = self._installation.definitions
+        join_port = self._installation.join_port
         services = HostServices(
             self.config,
             self.node,
@@ -219,6 +220,7 @@ class NodeProcess:
             access_settings=client.access_settings if client is not None else None,
             peering_port=self._server.peering.port if self._server is not None else None,
             migration_worker=self._server.migration_worker if self._server is not None else None,
+            join_port=join_port.local.join_port if join_port is not None else 0,
         )
         if client is not None:
             client.backend.subscriptions.on_exhausted = services.agent.on_subscriptions_exhausted

@@ -5,11 +5,13 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from pathlib import Path
+from threading import Thread
 from typing import Any
 
 from cli.api.client import Api
 from cli.commands.agent.consul import config_messages
 from cli.commands.migrate.early_join import join_early
+from cli.commands.migrate.firewall import ServerPorts
 from cli.commands.migrate.programs import Side, leave
 from cli.commands.migrate.units import lictor_host
 from cli.commands.migrate.units.consul_host import ConsulHost, api_of, find_consul, require_consul, require_package
@@ -33,6 +35,7 @@ from node.migration.units.lictor_units import AGENT_FLAGS, AGENT_SERVICE, CONFIG
 from node.migration.units.record import ETC, Record, read_record, save_record
 from node.security.tls.certificates import host_id_of_file
 from node.security.tls.contexts import TlsFiles
+from node.waiting import wait_until
 from raftstate.model.rows.catalog import KIND_CONNECT_PROXY
 from raftstate.model.values.address import host_port
 
@@ -128,13 +131,20 @@ class ClientUnits:
                 "files the servers' acl.enabled and acl.default_policy, and repeat this command"
             )
 
-    def _join_flags(self) -> list[str]:
+    def server_ports(self) -> list[ServerPorts]:
         members = self.agent.agent.members().fetch()
         servers = [row for row in members if row["Tags"].get("role") == "consul" and row["Status"] == _MEMBER_ALIVE]
         if not servers:
             raise CliError("Consul's agent lists no server: pass a management token with -token-file")
-        flags = [f"-retry-join={host_port(row['Addr'], row['Port'] + PORT_OFFSET)}" for row in servers]
-        return [f"-data-dir={DATA_DIR}", f"-serf-lan-port={servers[0]['Port'] + PORT_OFFSET}", *flags]
+        return [
+            ServerPorts(row["Addr"], int(row["Tags"]["port"]) + PORT_OFFSET, row["Port"] + PORT_OFFSET)
+            for row in servers
+        ]
+
+    def _join_flags(self) -> list[str]:
+        servers = self.server_ports()
+        flags = [f"-retry-join={host_port(server.address, server.join)}" for server in servers]
+        return [f"-data-dir={DATA_DIR}", f"-serf-lan-port={servers[0].join}", *flags]
 
     def _ensure_host_token(self) -> None:
         """Create in Consul the token that ``lictor setup join`` gives a host."""
@@ -152,6 +162,10 @@ class ClientUnits:
         with as_owner(DATA_DIR):
             save_tokens(DATA_DIR, {DNS: secret})
 
+    def prepare(self, target: Side) -> None:
+        if target is Side.LICTOR:
+            stand_ins.install(lictor_units.sidecar_replacements(self._record) | {self._record.unit: AGENT_SERVICE})
+
     def stop(self, side: Side) -> None:
         if side is Side.LICTOR:
             for unit in sidecar_units(DATA_DIR).values():
@@ -159,10 +173,19 @@ class ClientUnits:
             leave(self.agent)
             Systemd().stop(Unit(AGENT_UNIT))
             return
-        stand_ins.install(lictor_units.sidecar_replacements(self._record) | {self._record.unit: AGENT_SERVICE})
+        # Consul responds only seconds after its servers have removed the node.
+        leaving = Thread(target=leave, args=(self.agent,), daemon=True)
+        leaving.start()
         stand_ins.kill(*self._record.sidecar_units.values())
-        leave(self.agent)
+        wait_until(lambda: not leaving.is_alive() or self._has_left(), self._timeout_s)
         stand_ins.kill(self._record.unit)
+        leaving.join()  # its request must not reach the next agent
+
+    def _has_left(self) -> bool:
+        try:
+            return not self.agent.copy_with(wait_s=0).catalog.node(self._record.node).fetch()
+        except UserFacingError:
+            return False
 
     def start(self, side: Side) -> None:
         if side is Side.LICTOR:

@@ -140,6 +140,7 @@ class ConsulHost:
             self.local_api(),
             tuple(filter(None, ports)),
             sidecar_units,
+            proxy_ports=tuple(sorted({port for sidecar in self.sidecars for port in sidecar.dependent_ports})),
         )
 
 

@@ -32,6 +32,8 @@ class Program(NamedTuple):
     environment: Mapping[str, str]
     directory: Path
     user: User
+    ports: tuple[int, ...] = ()
+    """The TCP ports on which it listens."""
 
 
 class Sidecar(NamedTuple):
@@ -40,6 +42,8 @@ class Sidecar(NamedTuple):
     unit: str
     instance: str
     token: str
+    dependent_ports: tuple[int, ...] = ()
+    """The ports that work only while the agent does. Consul's built-in proxy asks it about each connection."""
 
 
 def consul_programs() -> list[Program]:
@@ -51,9 +55,9 @@ def consul_programs() -> list[Program]:
             environment = process.environ()
             words = _started_with(process, service.get("ExecStart", ""), environment)
             if arguments := consul_arguments(words):
-                programs.append(
-                    Program(service["Id"], arguments, environment, Path(process.cwd()), _user_of(process))
-                )
+                directory = Path(process.cwd())
+                ports = _ports_of(process)
+                programs.append(Program(service["Id"], arguments, environment, directory, _user_of(process), ports))
     return programs
 
 
@@ -62,6 +66,10 @@ def _main_process(pid: int) -> psutil.Process:
     process = psutil.Process(pid)
     children = process.children() if Path(process.exe()).name in _SHELLS else []
     return children[0] if len(children) == 1 else process
+
+
+def _ports_of(process: psutil.Process) -> tuple[int, ...]:
+    return tuple(item.laddr.port for item in process.net_connections("tcp") if item.status == psutil.CONN_LISTEN)
 
 
 def _user_of(process: psutil.Process) -> User:
@@ -103,7 +111,8 @@ def sidecars_among(programs: Sequence[Program]) -> Iterator[Sidecar]:
             raise CliError(f"{program.unit} runs a gateway, or a proxy without -sidecar-for. {MANUAL_ADVICE}")
         if problem := file_name_problem(instance):
             raise CliError(f"{program.unit}: {problem}. {MANUAL_ADVICE}")
-        yield Sidecar(program.unit, instance, _token_of(program))
+        is_built_in = program.arguments[1] == "proxy"
+        yield Sidecar(program.unit, instance, _token_of(program), program.ports if is_built_in else ())
 
 
 def _token_of(program: Program) -> str:

@@ -2,32 +2,37 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+import time
+from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 from cli.commands.migrate import finish as finishing
 from cli.commands.migrate.link import link
 from cli.commands.migrate.mirror import delegate
+from cli.commands.migrate.outage import Outage
 from cli.commands.migrate.units.consul_host import api_of, require_consul, require_package
-from cli.commands.migrate.units.server import Peer, missing_peers, start_beside
+from cli.commands.migrate.units.rpc_status import RpcStatus
+from cli.commands.migrate.units.server import PROBE_S, Peer, missing_peers, start_beside
 from cli.commands.setup.backups import ensure_recovery
 from cli.errors import CliError, Rejected, UserFacingError
 from cli.terminal.output import echo, note
-from node.backend.protocol.migration_rpcs import Part
+from node.backend.protocol.migration_rpcs import MigrationStatus, Part
 from node.host.directory import DATA_DIR
 from node.host.units import AGENT_UNIT
 from node.host.users import as_owner
 from node.migration.clusters import Consul, Lictor, wait_for
 from node.migration.conclusion import EXIT_WAIT_S
 from node.migration.units import lictor_units, shared_token
-from node.migration.units.lictor_units import BESIDE_FILE, FOLLOWER_UNIT, own_api, shared_secret
+from node.migration.units.lictor_units import BESIDE_FILE, FILES, FOLLOWER_UNIT, own_api, shared_secret
 from node.migration.units.record import Record, read_record
+from node.migration.units.restart_order import TURN_S_MAX, is_alive
 from raftstate.model.rows.catalog import PASSING, SERF_HEALTH
 from raftstate.model.rows.migration import Phase, copy_name
 
 CLUSTER_WAIT_S = 90.0
 FIRST_COPY_WAIT_S = 600.0
-TAKEOVER_WAIT_S = 120.0
+TAKEOVER_WAIT_S = 180.0
 
 
 def server_record() -> Record:
@@ -91,20 +96,39 @@ def finish(record: Record, recovery_file: Path, timeout_s: float) -> None:
     status = finishing.patient_status(Lictor(own_api()))
     if status.migration is None and not status.is_handed_over:
         raise CliError("no migration is in progress: run lictor migrate start on each server")
-    if status.migration is not None:
+    if status.migration is None:
+        _await_takeover()
+    else:
         finishing.require_ready(consul, lictor, status)
         ensure_recovery(own_api(), recovery_file)
-        finishing.finish(consul, lictor, status, _Followers(consul, timeout_s))
-        note("Waiting for Lictor's servers to restart with Consul's ports and services")
-    try:
-        wait_for(_awaited_servers, TAKEOVER_WAIT_S)
-    except UserFacingError as error:
-        raise CliError(f"Lictor owns all data, but {error}. See journalctl -u {FOLLOWER_UNIT} there") from None
+        _hand_over(record, status, timeout_s)
     echo("The migration is finished. Each server saves an encrypted backup to /var/lib/lictor-backup every hour.")
     _warn_of_shared_token(secret)
     if status.migration is not None and status.migration.root_ids:
         echo(finishing.ROOT_NOTICE)
     echo(f"Next step, to replace the keys that Consul's secrets reveal: lictor secure -recovery-file {recovery_file}")
+
+
+def _hand_over(record: Record, status: MigrationStatus, timeout_s: float) -> None:
+    consul, lictor = clusters_of(record)
+    outages = {server.endpoint.host: Outage(server.is_reachable) for server in consul.running()}
+    with ExitStack() as measurements:
+        servers = RpcStatus(FILES, record.node, lictor.api.token).by_server()
+        measurements.enter_context(finishing.reported_pause(*servers))
+        for outage in outages.values():
+            measurements.enter_context(outage)
+        finishing.finish(consul, lictor, status, _Followers(consul, timeout_s))
+        note("Waiting for Lictor's servers to restart with Consul's ports and services, one at a time")
+        _await_takeover()
+    for host, outage in outages.items():
+        echo(f"The API at {host} was down for {outage.duration(PROBE_S)}.")
+
+
+def _await_takeover() -> None:
+    try:
+        wait_for(partial(_awaited_servers, {}), TAKEOVER_WAIT_S)
+    except UserFacingError as error:
+        raise CliError(f"Lictor owns all data, but {error}. See journalctl -u {FOLLOWER_UNIT} there") from None
 
 
 def _other_handover() -> str:
@@ -113,12 +137,14 @@ def _other_handover() -> str:
     return "an earlier handover has not ended" if migration and migration.phase is not Phase.RUNNING else ""
 
 
-def _awaited_servers() -> str:
+def _awaited_servers(alive_at: dict[str, float]) -> str:
+    """``alive_at``: when each was last healthy. One that restarts may fail its check for a while."""
     api = own_api()  # this host's token changes meanwhile
     servers = []
     for name in Lictor(api).status().awaited_servers:
-        checks = api.health.node_checks(name).fetch()
-        if any(check["CheckID"] == SERF_HEALTH and check["Status"] == PASSING for check in checks):
+        if is_alive(api, name) or name not in alive_at:
+            alive_at[name] = time.monotonic()
+        if time.monotonic() - alive_at[name] < TURN_S_MAX:
             servers.append(name)
         else:
             note(f"Warning: {name} is down. It takes over from Consul when it is back")

@@ -24,12 +24,18 @@ from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context
 
 
 class RpcStatus(StatusSource):
-    """Asks each server in turn."""
+    """Asks each server in turn, or only the one that is named."""
 
-    def __init__(self, files: HostDirectory, node: str, token: str) -> None:
+    def __init__(self, files: HostDirectory, node: str, token: str, only: str = "") -> None:
         self._files = files
         self._node = node
         self._token = token
+        self._only = only
+
+    def by_server(self) -> list[RpcStatus]:
+        """Return one source for each server. Raises NodeError."""
+        servers = load_config(self._files.config).servers()
+        return [RpcStatus(self._files, self._node, self._token, server.name) for server in servers]
 
     def status(self) -> MigrationStatus:
         if not TlsFiles(self._files.tls).cert(self._node).exists():
@@ -42,6 +48,8 @@ class RpcStatus(StatusSource):
         body = wire.encode(wire.OperatorRequest(GetMigration.spec.name, token=self._token))
         problem = "none is known"
         for server in config.servers():
+            if self._only not in ("", server.name):
+                continue
             try:
                 address = server.advertise_address, server.rpc_port
                 with closing(await dial(address, context, config.datacenter)) as connection:

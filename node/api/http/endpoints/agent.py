@@ -204,6 +204,7 @@ async def self_(ctx: Context, request: web.Request) -> web.StreamResponse:
             "AdvertiseAddrLAN": member.addr,
             "Logging": {"LogLevel": options.log_level},
             "SerfAdvertiseAddrLAN": f"tcp://{host_port(member.addr, member.port)}",
+            "SerfPortLAN": options.join_port,
             "OpenFilesMax": resource.getrlimit(resource.RLIMIT_NOFILE)[1],
             "CertificateError": str(ctx.agent.certificate_error() or ""),
         },

@@ -101,6 +101,8 @@ class AgentDebugConfig(TypedDict):
     Logging: LoggingConfig
     SerfAdvertiseAddrLAN: str
     """The address at which other nodes join this one. Clients pass it to ``/v1/agent/join``."""
+    SerfPortLAN: int
+    """The join port; 0 if there is none."""
     OpenFilesMax: int
     CertificateError: str
     """Set if the node's certificate is for another datacenter."""

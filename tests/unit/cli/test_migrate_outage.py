@@ -1,0 +1,57 @@
+from queue import Queue
+from types import SimpleNamespace
+
+import pytest
+
+from cli.commands.migrate import outage
+from tests.support.promises import PATIENCE_S
+
+
+class Client:
+    """A probe whose attempts end when the test says so."""
+
+    def __init__(self):
+        self.now = 0.0
+        self._waiting = Queue()
+        self._outcomes = Queue()
+
+    def probe(self):
+        self._waiting.put(None)
+        self.now, succeeded = self._outcomes.get()
+        return succeeded
+
+    def await_attempt(self):
+        self._waiting.get(timeout=PATIENCE_S)
+
+    def end_attempt(self, at, *, succeeded):
+        self._outcomes.put((at, succeeded))
+
+
+@pytest.fixture
+def client(monkeypatch):
+    client = Client()
+    monkeypatch.setattr(outage, "time", SimpleNamespace(monotonic=lambda: client.now))
+    monkeypatch.setattr(outage, "INTERVAL_S", 0)
+    return client
+
+
+def measure(client, attempts):
+    with outage.Outage(client.probe) as measured:
+        client.await_attempt()
+        for at, succeeded in attempts:
+            client.end_attempt(at, succeeded=succeeded)
+            client.await_attempt()
+    return measured
+
+
+@pytest.mark.parametrize(("last_at", "expected"), [(7, "4.0 s"), (21, "15.0 s")])
+def test_the_longest_gap_counts_even_if_it_outlasts_the_block(client, last_at, expected):
+    measured = measure(client, [(1, True), (2, False), (4, False), (5, True), (6, True)])
+    client.end_attempt(last_at, succeeded=True)
+    assert measured.duration(PATIENCE_S) == expected
+
+
+def test_an_outage_that_has_not_ended_is_a_lower_bound(client):
+    measured = measure(client, [(1, True), (9, False)])
+    assert measured.duration(0) == "at least 8.0 s"
+    client.end_attempt(10, succeeded=False)
