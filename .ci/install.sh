@@ -123,6 +123,18 @@ export_program_paths() {
     export ENVOY_LOWEST_PROGRAM
 }
 
+# Prints what the demo and the unit tests need on another Python.
+minimal_requirements() {
+    python3 <<'END'
+import tomllib
+
+with open("pyproject.toml", "rb") as file:
+    project = tomllib.load(file)["project"]
+test_tools = [name for name in project["optional-dependencies"]["test"] if name.startswith(("pytest", "hypothesis"))]
+print(*project["dependencies"], *test_tools, sep="\n")
+END
+}
+
 can_use_apt() {
     command -v apt-get >/dev/null && [ "$(id -u)" = 0 ]
 }

@@ -1,18 +1,12 @@
 # A part of .ci/full. All other tests run on Debian's Python, the oldest that is supported. The newest runs the demo and
 # the tests that depend most on asyncio, TLS and JSON, uncompiled.
 set -euo pipefail
+source .ci/install.sh
 environment=$(mktemp -d)
 trap 'rm -rf "$environment"' EXIT
 
 /opt/newest/bin/python -m venv "$environment"
-"$environment/bin/python" >"$environment/requirements.txt" <<'END'
-import tomllib
-
-with open("pyproject.toml", "rb") as file:
-    project = tomllib.load(file)["project"]
-test_tools = [name for name in project["optional-dependencies"]["test"] if name.startswith(("pytest", "hypothesis"))]
-print(*project["dependencies"], *test_tools, sep="\n")
-END
+minimal_requirements >"$environment/requirements.txt"
 "$environment/bin/pip" install -q -c requirements.lock -r "$environment/requirements.txt"
 
 "$environment/bin/pytest" -q -o cache_dir="$environment/cache" -n "$(nproc)" --dist=loadfile \

@@ -1,4 +1,5 @@
-# Runs the README's two commands as an ordinary user. The other tiers need root on Debian: see .ci/run.
+# Runs the README's two commands as an ordinary user, on x86-64 and Arm, and builds the packages on Arm.
+# The other tiers need root on Debian: see .ci/run.
 name: Tests
 
 on:
@@ -15,7 +16,11 @@ concurrency:
 
 jobs:
   readme:
-    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 40
     env:
       LICTOR_PURE: "0" # fail if the proxy cannot be compiled
@@ -29,3 +34,16 @@ jobs:
           python-version: "3.11"
       - run: packaging/install && .venv/bin/lictor demo
       - run: packaging/install --tests && .venv/bin/pytest
+
+  arm-packages:
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: FORMATS="archive deb" packaging/build
+      - run: sudo apt-get install -y ./dist/lictor_*_arm64.deb && lictor demo

@@ -17,7 +17,7 @@ REQUIREMENTS = (
     f"python {PYTHON_VERSION}.*",
     "openssl >=3.5,<4",  # the first with ML-KEM
     "libstdcxx",
-    f"gcc_impl_{PLATFORM} 14.*",
+    f"gcc_impl_{PLATFORM} >=14,<16",
     f"sysroot_{PLATFORM} {GLIBC_VERSION}.*",
 )
 

@@ -32,6 +32,7 @@ PARTS = (
     Part("quick", command="pytest"),
     Part("merge", command="pytest --tier merge -m 'not smoke'"),
     Part("newest-python", command="bash .ci/newest-python.sh"),
+    Part("arm", command="bash .ci/arm.sh"),
     Part("modules", files="unit/* property/* security/* gate/*"),
     Part("integration", files="integration/*"),
     Part("raft-simulation", files="simulation/test_*", workers=1),

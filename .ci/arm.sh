@@ -1,0 +1,52 @@
+# A part of .ci/full, for an x86-64 host. It cross-compiles the proxy for 64-bit Arm, and runs the journal's tests and
+# the demo under qemu-user.
+set -euo pipefail
+source .ci/install.sh
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+version=$(python -c 'import sysconfig; print(sysconfig.get_python_version())')
+arm=$CACHE/arm-python  # a constant path, because the compiler's flags are part of its cache key
+
+main() {
+    install_arm_python
+    install_arm_wheels
+    mkdir "$work/source"
+    git ls-files -z --cached --others --exclude-standard | tar -c --null -T- | tar -xC "$work/source"
+    cd "$work/source"
+    cross_compile
+    python -m compileall -q cli node proxy raftstate  # far quicker than under emulation
+    export PYTHONPATH=$PWD
+    "$arm/bin/emulated" -c 'import proxy.mux.frames as m; assert "aarch64" in m.__file__, m.__file__'
+    # qemu-user lacks Linux's asynchronous I/O, so the journal is synced by a thread.
+    "$arm/bin/emulated" -m pytest -q -n 0 tests/unit/raftstate/storage/test_journal{,_damage,_restarts}.py
+    "$arm/bin/emulated" -m cli demo
+}
+
+# The script is also sys.executable, so child processes need no binfmt_misc.
+install_arm_python() {
+    apt_install gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user-static
+    CONDA_OVERRIDE_GLIBC=2.28 micromamba create -y -q --no-pyc -p "$arm" -c conda-forge --platform linux-aarch64 \
+        "python=$version" libstdcxx
+    cat >"$arm/bin/emulated" <<END
+#!/bin/sh
+exec qemu-aarch64-static -cpu cortex-a72 -L /usr/aarch64-linux-gnu -0 "\$0" "$arm/bin/python$version" "\$@"
+END
+    chmod +x "$arm/bin/emulated"
+}
+
+install_arm_wheels() {
+    minimal_requirements >"$work/requirements.txt"
+    pip wheel -q -c requirements.lock -w "$work/wheels" pysyncobj  # it has no wheel
+    pip install -q -c requirements.lock -r "$work/requirements.txt" -f "$work/wheels" --only-binary=:all: \
+        --platform=manylinux{2014,_2_{17..28}}_aarch64 --upgrade --target "$arm/lib/python$version/site-packages"
+}
+
+cross_compile() {
+    CC=aarch64-linux-gnu-gcc LDSHARED="aarch64-linux-gnu-gcc -shared" CPPFLAGS="-I$arm/include/python$version" \
+        LICTOR_COMPILED=$CACHE/compiled-arm python setup.py -q build_ext --inplace
+    find proxy -name '*-x86_64-*.so' | while read -r library; do
+        mv "$library" "${library/x86_64/aarch64}"
+    done
+}
+
+main
