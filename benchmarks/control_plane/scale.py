@@ -236,7 +236,7 @@ async def measure(stage: Mesh, options: argparse.Namespace) -> dict[str, Any]:
     count, instances = options.agents, options.agents * options.instances_per_agent
     found: dict[str, Any] = {"agents": count, "instances": instances, "rss_mib_empty": rss_mib(servers)}
     watch = Stopwatch(stage, servers, found)
-    Link.places = asyncio.Semaphore(STARTS_AT_ONCE)
+    Link.places = asyncio.Semaphore(min(STARTS_AT_ONCE, options.dials_at_once))
     agents = [Agent(number, config, options.instances_per_agent, max(1, instances // 10)) for number in range(count)]
     dead = Dead(agents[0])
     try:

@@ -65,8 +65,8 @@ class FrameConnection(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self.last_read_at = 0.0
         """The loop time at which data last arrived."""
-        self._out: list[bytes] = []
-        self._out_bytes = 0
+        self._out = bytearray()
+        self._is_batching = False
         self._writable = asyncio.Event()
         self._writable.set()
         self._has_dropped_data = False
@@ -194,13 +194,22 @@ class FrameConnection(asyncio.Protocol):
             waiter.set()
 
     def _send_now(self, frame: Frame) -> None:
-        """Write a frame at the end of this loop iteration, with all others, so that the peer wakes up only once."""
-        if not self._out:
-            self._loop.call_soon(self._flush)
-        self._out.append(encode_frame(frame))
-        self._out_bytes += len(self._out[-1])
-        if self._out_bytes >= BATCH_BYTES_MAX:
+        """Write a frame at the end of this loop iteration, with all others, so that the peer wakes up only once.
+
+        A stream's item is written at once if it is the first frame: its source times the work for its subscribers.
+        """
+        self._out += encode_frame(frame)
+        if not self._is_batching:
+            self._is_batching = True
+            self._loop.call_soon(self._end_batch)
+            if type(frame) is Item:
+                self._flush()
+        if len(self._out) >= BATCH_BYTES_MAX:
             self._flush()
+
+    def _end_batch(self) -> None:
+        self._is_batching = False
+        self._flush()
 
     @property
     def is_uploading(self) -> bool:
@@ -267,7 +276,8 @@ class FrameConnection(asyncio.Protocol):
             self._transport.resume_reading()
 
     def abort(self, error: BaseException | None = None) -> None:
-        """Close immediately, discarding unsent data."""
+        """Close immediately, discarding the data that the kernel has not accepted."""
+        self._flush()
         if self._transport is not None:
             self._transport.abort()
         self._end(error)
@@ -298,10 +308,13 @@ class FrameConnection(asyncio.Protocol):
             future.set_result(None)
 
     def _flush(self) -> None:
-        data = b"".join(self._out)
+        data = bytes(self._out)
         self._out.clear()
-        self._out_bytes = 0
-        if not data or self.closed or self._transport is None or self._dropped():
+        if data and not self._dropped():
+            self._write(data)
+
+    def _write(self, data: bytes) -> None:
+        if self.closed or self._transport is None:
             return
         self._transport.write(data)
         if self._transport.get_write_buffer_size() > WRITE_BUFFER_MAX:

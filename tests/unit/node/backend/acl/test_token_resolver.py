@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from node.backend.acl.agent_calls import RpcAuthorizer
 from node.backend.acl.tokens import SMALL_CHARS_MAX, Principal, TokenResolver, hash_secret
 from node.backend.fairness import scheduler
 from node.backend.fairness.usage import Party
@@ -164,3 +165,9 @@ async def test_a_compilation_starts_ahead_of_the_queue_and_is_charged_to_its_cal
     async with asyncio.timeout(5):
         await renewal.run(TokenResolver(ChangingBackend()).resolve_hash("hash"))
     assert node.ledger.of(Party("web-1", "accessor", "compile policies")).requests == 1
+
+
+async def test_a_call_is_charged_to_its_token_while_that_is_being_compiled():
+    tokens = TokenResolver(ChangingBackend())
+    assert RpcAuthorizer(tokens, None, tokens_required=lambda: True).accessor_of("secret") == "accessor"
+    await tokens.resolve("secret")

@@ -6,11 +6,12 @@ import asyncio
 import errno
 from collections.abc import AsyncIterator
 from contextlib import aclosing
+from unittest.mock import Mock
 
 import pytest
 
 from node.backend.rpc.client import ClientConnection
-from node.backend.rpc.frames import Credit, End, Item, Part, Response, encode_frame
+from node.backend.rpc.frames import Cancel, Credit, End, Item, Part, Request, Response, encode_frame
 from node.backend.rpc.methods import Call, Methods
 from node.backend.rpc.pacing import (
     PART_BYTES,
@@ -237,3 +238,17 @@ def test_only_the_smallest_unary_frames_bypass_a_full_window() -> None:
     list(sender.parts())
     frames = Response(2, b"x"), Response(3, bytes(2000)), Item(4, b"x"), End(4)
     assert [not is_exempt(frame) and sender.offer(frame) for frame in frames] == [False, True, True, True]
+
+
+async def test_the_calls_of_one_iteration_and_their_responses_take_one_write_each(link: Link) -> None:
+    for pipe in (link.up, link.down):
+        pipe.write = Mock(wraps=pipe.write)
+    await link.finish(asyncio.gather(*(link.call("echo") for _ in range(16))))
+    assert (link.up.write.call_count, link.down.write.call_count) == (1, 1)
+
+
+async def test_a_call_that_is_cancelled_before_its_first_step_leaves_nothing(link: Link) -> None:
+    link.server.frame_received(Request(1000, "hang", 60_000, b""))
+    link.server.frame_received(Cancel(1000))
+    await link.finish(link.call("echo"))
+    assert (len(link.server), len(link.tasks), len(link.server._timeouts)) == (0, 0, 0)

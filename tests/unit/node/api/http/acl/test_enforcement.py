@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
+import uuid
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import aiohttp
 import pytest
@@ -18,7 +20,9 @@ from node.api.http.endpoints.table import all_routes
 from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret
 from node.errors import NoLeader
 from raftstate.model.rows.acl import ANONYMOUS_ID
+from raftstate.model.rows.kv import Session
 from raftstate.state import commands as c
+from raftstate.state.commands import SessionCreate
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.promises import PATIENCE_S
 from tests.unit.node.api.http.acl.support_acl_api import N1, get, put
@@ -304,3 +308,20 @@ async def test_without_servers_cached_tokens_keep_working_and_others_are_denied(
         for other in ("another", ""):
             with pytest.raises(Exception, match="cannot be checked now"):
                 await tokens.resolve(other)
+
+
+async def test_a_session_is_looked_up_once_and_every_renewal_is_authorized(tmp_path: Path) -> None:
+    async with guarded(tmp_path) as node:
+        owner = await token_with(node.backend, 'session "n2" { policy = "write" }')
+        other = await token_with(node.backend, 'session "n3" { policy = "write" }')
+        id = str(uuid.uuid4())
+
+        async def renew(token: str) -> int:
+            return (await ask(node, "PUT", f"/v1/session/renew/{id}", token))[0]
+
+        assert await renew(other) == 404
+        await ask(node, "PUT", "/v1/catalog/register", ROOT, json={"Node": "n2", "Address": "::1"})
+        (await node.backend.apply(SessionCreate(Session(id, "n2", node_checks=())))).unwrap()
+        node.backend.query = AsyncMock(wraps=node.backend.query)
+        assert [await renew(token) for token in (other, owner, other, owner)] == [403, 200, 403, 200]
+        assert [call.args[0] for call in node.backend.query.call_args_list].count("session.info") == 1
