@@ -14,8 +14,12 @@ from tests.simulation.system.kernel import KERNEL, sleep
 
 YEAR_S = 365 * 86400.0
 YEARS = 25
-BASELINE_YEAR = 11
-"""Like the last year, it has no absent host, and lies between the end of one CA and the next rotation."""
+MEASURED_YEARS = (11, 18, 25)
+"""At their ends, no host is absent, and no old CA is trusted."""
+GROWTH_MAX = 3
+"""Less than one entry in two years. Sizes also vary with the server that each agent uses, but do not keep growing."""
+BACKUPS = "files", "backups"
+BACKUPS_PER_SERVER = 30
 AGENT_OFF = {1, 2, 3, 6, 7, 8, 13, 14, 15, 20, 21, 22}
 SERVER_OFF = {5, 6, 7, 16, 17, 18}
 """The years of each absence, which outlasts a node certificate. Most span a rotation of the CAs."""
@@ -29,6 +33,7 @@ def check_decades(world: World) -> None:
     token.write_text(world.a_server().run("join-token create -ephemeral -services api -ttl never"))
     absences = {_join(world, token=None): AGENT_OFF, _idle_server(world): SERVER_OFF}
     first_cas = _cas(world)
+    measurements = []
     for year in range(1, YEARS + 1):
         world.narrate(f"year {year}")
         for host in [host for host, years in absences.items() if year in years and host.is_on]:
@@ -44,11 +49,19 @@ def check_decades(world: World) -> None:
         checks.check_calls(world)
         eventually(Invariant.RENEWAL, partial(checks.require_certificates, world.a_server()))
         world.retire(visitor)
-        if year == BASELINE_YEAR:
-            baseline = _sizes(world)
-    grown = {name: count for name, count in (_sizes(world) - baseline).items() if count > sizes.GROWTH_MAX}
-    eventually(Invariant.BOUNDED, partial(require, not grown, f"since year {BASELINE_YEAR}: {grown}"), 0)
+        if year in MEASURED_YEARS:
+            measurements.append(_sizes(world))
+    eventually(Invariant.BOUNDED, partial(_require_level, world, *measurements), 0)
     eventually(Invariant.RENEWAL, lambda: require(first_cas.isdisjoint(_cas(world)), "a first CA is still trusted"))
+
+
+def _require_level(world: World, first: Counter, second: Counter, third: Counter) -> None:
+    growth = (second - first) & (third - second)
+    totals = {name: (first[name], second[name], third[name]) for name in growth}
+    world.narrate(f"these sizes have grown twice: {totals}")
+    leaks = [name for name, count in growth.items() if count > GROWTH_MAX and name != BACKUPS]
+    require(not leaks, f"these keep growing: {leaks}")
+    require(third[BACKUPS] <= BACKUPS_PER_SERVER * len(world.servers), "old backups are not deleted")
 
 
 def _idle_server(world: World) -> Host:

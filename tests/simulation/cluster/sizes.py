@@ -108,7 +108,7 @@ def measure(world: World) -> Counter[tuple[str, str]]:
     """Return each program's sizes, summed over the hosts: client agents move between servers with their watches."""
     sizes: Counter[tuple[str, str]] = Counter()
     for host in world.hosts:
-        sizes["hosts", "files"] += len(list(host.directory.rglob("*")))
+        sizes.update(("files", path.parent.name) for path in host.directory.rglob("*"))
         for process in host.processes:
             for name, size in _sizes(process):
                 sizes[process.name, name] += size
