@@ -159,7 +159,8 @@ class Decoder:
         if size > self._list_bytes_max:
             self.problem = f"a header list of more than {self._list_bytes_max} bytes"
             self._too_long = True
-        elif self._may_hold_invalid and not self.problem:
+        elif self._may_hold_invalid:
+            fields = [_with_encoded_spaces(field) for field in fields]
             self.problem = _first_error(fields)
         return fields
 
@@ -269,6 +270,13 @@ def _size_of(field: Pair) -> int:
 def _belongs_to_grpc(fields: list[Pair]) -> bool:
     """Whether these are the headers or trailers of a gRPC message."""
     return any(field[0] == b"grpc-status" or (field[0] == b"content-type" and is_grpc(field[1])) for field in fields)
+
+
+def _with_encoded_spaces(field: Pair) -> Pair:
+    """gRPC servers send an error's text with a space at either end, which HTTP/2 forbids. Clients decode ``%20``."""
+    if field[0] == b"grpc-message" and value_error(field[1]):
+        return (field[0], field[1].replace(b" ", b"%20"))
+    return field
 
 
 def _first_error(fields: list[Pair]) -> str:

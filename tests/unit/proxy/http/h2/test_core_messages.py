@@ -139,3 +139,10 @@ def test_a_bodyless_response_may_have_a_content_length() -> None:
             assert isinstance(events[0], ResponseReceived)
             assert core.sendable_bytes(1) == -1
     assert reset_of(client(method=b"HEAD"), head(1, [(b":status", b"200"), length]) + data(1, b"h"))
+
+
+def test_a_grpc_message_may_start_or_end_with_a_space() -> None:
+    fields = [(b":status", b"200"), (b"grpc-status", b"5"), (b"grpc-message", b" no such id: ")]
+    response, *_ = client().receive(head(1, fields, end=True))
+    assert isinstance(response, ResponseReceived)
+    assert response.message.fields[-1] == (b"grpc-message", b"%20no%20such%20id:%20")
