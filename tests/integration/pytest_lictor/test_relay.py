@@ -264,3 +264,9 @@ def test_postgres_faults(relay, tmp_path):
             assert not recording.unreached
         with psycopg.connect(address) as db:
             assert db.execute("SELECT fault FROM orders").fetchall() == [("COMMIT: lost reply",)] * 2
+        inject(relay, "COPY: lost reply")
+        with closing(psycopg.connect(address, autocommit=True)) as db, pytest.raises(psycopg.OperationalError):
+            with db.cursor().copy("COPY orders FROM STDIN") as copy:
+                copy.write_row(["copied"])
+        with psycopg.connect(address) as db:
+            assert db.execute("SELECT count(*) FROM orders").fetchone() == (3,)

@@ -73,7 +73,7 @@ def test_it_finds_exactly_the_minimal_failures_in_few_runs():
     assert roles["profile"].startswith("needed: ")
     assert roles["bookmarks"] == "has a fallback: telemetry, trending"
     assert roles["trending"] == "needed after a fault of app -> bookmarks"
-    assert roles["telemetry"] == "tolerated: the test passes without it"
+    assert roles["telemetry"] == "no retry or fallback, and the test accepts the result"
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -175,3 +175,17 @@ def test_faults_are_parsed_as_they_are_printed():
 def test_a_wrong_fault_is_explained(text):
     with pytest.raises(ValueError, match=r"Write, for example|Choose from"):
         parse_faults(text)
+
+
+def test_a_call_that_a_retry_renumbers_is_reported_once():
+    def test(call):
+        if call("queue", "EXEC"):
+            call("queue", "EXEC")
+        assert call("queue", "EXEC") is not Kind.LOST_REPLY
+
+    assert Exploration(test, depth=2).failures == ["app -> queue, EXEC #2: lost reply"]
+
+
+def test_calls_are_numbered_from_one():
+    with pytest.raises(ValueError, match="does not name a fault"):
+        parse_faults("web -> db, COMMIT #0: reset")

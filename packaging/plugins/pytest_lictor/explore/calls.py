@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple
 
-_INJECTION = re.compile(r"(\S+) *-> *([^\s,]+), *(.+?)(?: +#([1-9][0-9]*))? *: *([A-Za-z ]+)")
+_INJECTION = re.compile(r"(\S+) *-> *([^\s,]+), *((?:(?! #).)+?)(?: +#([1-9][0-9]*))? *: *([A-Za-z ]+)")
 
 
 class Kind(StrEnum):

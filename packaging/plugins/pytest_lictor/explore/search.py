@@ -98,7 +98,7 @@ class Search:
     @property
     def remaining(self) -> list[Faults]:
         """The sets that are still to try. Those that pass may lead to more."""
-        return [faults for faults, _ in self._queue if not self._contains_failure(faults)]
+        return [faults for faults, parent in self._queue if not self._contains_failure(faults, parent)]
 
     @property
     def has_injected(self) -> bool:
@@ -114,7 +114,7 @@ class Search:
         self._extend((), clean)
         while self._queue and self._now() < deadline:
             faults, parent = self._queue.popleft()
-            if self._contains_failure(faults):
+            if self._contains_failure(faults, parent):
                 continue
             trial, has_recovered = yield from self._try(faults, parent)
             self.trials.append(trial)
@@ -182,6 +182,15 @@ class Search:
             later.update(self.baseline[self.baseline.index(faulted[-1]) :])
         return (call for call in calls if call in later and call not in faulted)
 
-    def _contains_failure(self, faults: Faults) -> bool:
-        calls = {fault.call for fault in faults}
+    def _contains_failure(self, faults: Faults, parent: Outcome) -> bool:
+        calls = {fault.call for fault in faults} | {self._without_retries(faults, parent)}
         return any(calls.issuperset(fault.call for fault in failure.faults) for failure in self.failures)
+
+    def _without_retries(self, faults: Faults, parent: Outcome) -> CallId:
+        """Return the last fault's call as a clean run numbers it. Retrying an earlier call raises its number."""
+        last = faults[-1].call
+        if all(fault.call.edge != last.edge for fault in faults[:-1]):
+            return last
+        alike = [call for call in parent.calls if (call.edge, call.operation) == (last.edge, last.operation)]
+        retries = sum(call not in self.baseline for call in alike)
+        return replace(last, number=last.number - retries)

@@ -60,7 +60,7 @@ def _role(edge: Edge, search: Search) -> str:
     reactions = [call.edge for trial in passed for call in trial.new_calls if call.edge.caller == edge.caller]
     if others := dict.fromkeys(reaction.upstream for reaction in reactions if reaction != edge):
         return f"has a fallback: {', '.join(others)}"
-    return "tolerated: it is called again" if reactions else "tolerated: the test passes without it"
+    return "tolerated: it is called again" if reactions else "no retry or fallback, and the test accepts the result"
 
 
 def gaps(search: Search, unexplored: Mapping[Edge, str]) -> Iterator[tuple[str, list[str]]]:

@@ -59,6 +59,9 @@ class Protocol(ABC):
 class Sequential(Protocol):
     """A protocol whose replies come in the order of the requests."""
 
+    PROMPTS: tuple[bytes, ...] = ()
+    """How the messages start that ask for the rest of a request. They are not part of its reply."""
+
     def __init__(self, requests: Pipe, replies: Pipe, begin: Callable[[Operation], Kind | None]) -> None:
         super().__init__(requests, replies, begin)
         self._awaited: deque[Kind | None] = deque()
@@ -98,8 +101,8 @@ class Sequential(Protocol):
 
     async def relay_replies(self) -> None:
         while True:
-            await self.replies.peek()
-            if self._awaited and self._awaited[0] is Kind.LOST_REPLY:
+            start = await self.replies.peek()
+            if self._awaited and self._awaited[0] is Kind.LOST_REPLY and not start.startswith(self.PROMPTS):
                 await self.lose_reply(self.read_reply)
             if await self.read_reply() and self._awaited:
                 self._awaited.popleft()

@@ -28,6 +28,8 @@ async def _read_body(pipe: Pipe) -> bytes:
 
 
 class Postgres(Sequential):
+    PROMPTS = (b"G",)  # CopyInResponse
+
     def __init__(self, requests: Pipe, replies: Pipe, begin: Callable[[Operation], Kind | None]) -> None:
         super().__init__(requests, replies, begin)
         self._has_asked_for_encryption = False
