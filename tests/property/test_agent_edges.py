@@ -12,6 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from node.api.http.endpoints.catalog import Deregistration, Registration
+from node.api.http.endpoints.txn import Operation
 from node.config.definitions.services_and_checks import CheckDefinition, ServiceDefinition
 from node.config.input import consul_json
 from node.config.input.consul_json import BadJson, loads
@@ -115,7 +116,7 @@ def _pair(kind: Any) -> st.SearchStrategy[tuple[Any, Any]]:
 def _outcome(value: Any, kind: Any, *, always_fold: bool = False) -> Any:
     with pytest.MonkeyPatch.context() as patch:
         if always_fold:
-            patch.setattr(consul_json, "_exact_for", lambda _: None)
+            patch.setattr(consul_json, "_exact_for", lambda _: consul_json._never)
         try:
             return loads(msgspec.json.encode(value), kind)
         except BadJson as error:
@@ -123,7 +124,7 @@ def _outcome(value: Any, kind: Any, *, always_fold: bool = False) -> Any:
 
 
 @settings(suppress_health_check=[HealthCheck.too_slow], deadline=None)
-@given(st.sampled_from([Registration, Deregistration, Intention, KVEntry]).flatmap(_pair))
+@given(st.sampled_from([Registration, Deregistration, Intention, KVEntry, CheckDefinition, Operation]).flatmap(_pair))
 def test_the_exact_key_fast_path_matches_key_folding(pair: tuple[Any, Any]) -> None:
     kind, value = pair
     assert _outcome(value, kind) == _outcome(value, kind, always_fold=True)
@@ -132,13 +133,13 @@ def test_the_exact_key_fast_path_matches_key_folding(pair: tuple[Any, Any]) -> N
 def test_exact_keys_are_not_folded_and_others_are() -> None:
     exact = {"Node": "n", "Service": {"ID": "a", "Weights": {"Passing": 2}}, "Checks": [{"Status": "passing"}]}
     sees = consul_json._exact_for(Registration)
-    assert sees is not None
     assert sees(exact)
     assert not sees(exact | {"node": "n"})
     assert not sees(exact | {"Service": {"id": "a"}})
     assert not sees(exact | {"Service": {"Weights": {"passing": 2}}})
     assert not sees(exact | {"Checks": [{"Status": "passing"}, {"status": "passing"}]})
-    assert consul_json._exact_for(ServiceDefinition) is None, "its checks have durations"
+    assert consul_json._exact_for(ServiceDefinition)({"Name": "web"})
+    assert not consul_json._exact_for(ServiceDefinition)({"Check": {"TTL": 5}}), "a duration needs conversion"
 
 
 @given(st.binary(max_size=80))

@@ -252,8 +252,6 @@ class Server:
     async def call(self, method: str, request: object, caller: str = AGENT.node) -> None:
         deadline = asyncio.get_running_loop().time() + 5
         call = Call(Peer(caller, "client", "dc1"), wire.encode(request), deadline, chunks=Behind())
-        if method in self.methods.direct:
-            self.methods.direct[method](call, Behind())
         if method in self.methods.immediate:
             self.methods.immediate[method](call)
         elif method in self.methods.unary:
@@ -374,7 +372,7 @@ async def test_an_agent_cannot_speak_for_a_server(server: Server, method: str) -
 
 def test_every_method_is_listed(server: Server) -> None:
     methods = server.methods
-    served = {*methods.immediate, *methods.unary, *methods.direct, *methods.streaming, *methods.feeding}
+    served = {*methods.immediate, *methods.unary, *methods.streaming, *methods.feeding}
     without_token = {wire.HEARTBEAT, wire.SUBSCRIBE}
     assert served == {wire.APPLY, wire.OPERATOR, *SERVER_METHODS, *without_token, *(row[0] for row in METHODS)}
 

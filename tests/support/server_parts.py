@@ -29,7 +29,7 @@ def actors() -> Actors:
 
 def server_writes(replica: Any, route: Any) -> ServerWrites:
     """Return the writes of a primary at the current feature level. Private keys are not sealed."""
-    level: Any = SimpleNamespace(current=LEVEL, missing_level=lambda command: None)
+    level: Any = SimpleNamespace(current=LEVEL, missing_level=lambda command: None, has_reached=lambda level: True)
     keys: Any = SimpleNamespace(admit=unchanged)
     admission = Admission(lambda: replica.machine.store, keys)
     return ServerWrites(

@@ -5,33 +5,43 @@ from __future__ import annotations
 import asyncio
 import socket
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from dnslib import DNSRecord
 
 from node.api.dns.server import DnsServer
+from node.backend.protocol.wire import ApplyReply, encode
 from node.backend.rpc.methods import Call, Methods
 from raftstate.loop_load import LOOP
+from raftstate.state.commands import KVSet
 from tests.support.http_api import serving
 from tests.support.promises import PATIENCE_S
 from tests.support.rpc import rpc_ends
+from tests.support.server_parts import server_writes
 
 
 @pytest.mark.parametrize(
-    ("method", "path", "counted"),
+    ("method", "path"),
     [
-        ("GET", "/v1/status/leader", 1),
-        ("POST", "/v1/agent/connect/authorize", 1),  # left to aiohttp
-        ("PUT", "/v1/kv/a", 0),  # waits for raft itself
+        ("GET", "/v1/status/leader"),
+        ("POST", "/v1/agent/connect/authorize"),  # left to aiohttp
     ],
 )
-async def test_http_requests_are_counted_except_writes(tmp_path: Path, method: str, path: str, counted: int) -> None:
+async def test_http_requests_are_counted(tmp_path: Path, method: str, path: str) -> None:
     async with serving(tmp_path) as node:
         before = LOOP.requests
         async with node.http.request(method, node.url + path, data=b"" if method == "GET" else b"{}") as answer:
             await answer.read()
         assert answer.status in (200, 400)
-        assert LOOP.requests - before == counted
+        assert LOOP.requests - before == 1
+
+
+async def test_a_write_is_deducted_because_it_waits_for_raft_anyway() -> None:
+    route = AsyncMock(run=AsyncMock(return_value=encode(ApplyReply(1))))
+    before = LOOP.requests
+    await server_writes(None, route).apply(KVSet("a", b""))
+    assert LOOP.requests - before == -1
 
 
 async def test_rpc_calls_are_counted(tmp_path: Path) -> None:
