@@ -10,6 +10,7 @@ CPU time. On a busy machine, use short rounds and rely on CPU time: ``--seconds 
 With ``--busy N``, N processes for each core spin throughout, each in its own session, like other services of a host.
 With ``--access-control``, a second Lictor cluster replaces etcd, and each write to the first carries an ACL token.
 With ``--audit-log``, Lictor is compared with a Lictor cluster that writes an audit log.
+With ``--history``, a Lictor cluster without its history replaces etcd.
 
 One client's write is a chain of wake-ups, each of which waits for a core. Any other work on the machine therefore
 widens the range, and one or two rounds can mislead.
@@ -36,6 +37,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
+from unittest import mock
 
 from benchmarks.support.cpu_time import cpu_s, time_slices
 from benchmarks.support.http_load import Result, put_request, run_load
@@ -233,6 +235,32 @@ class WithAuditLog(Lictor):
 
     def put(self, member: int) -> Callable[[int], bytes]:
         self._require_complete()
+        return super().put(member)
+
+
+class WithoutHistory(Lictor):
+    """Three Lictor servers that neither observe writes nor name their actors. No setting can do that."""
+
+    name = "without the history"
+    patch = """
+import sys
+if "agent" in sys.orig_argv:
+    from node.observability.audit_log.actors import Actors
+    from node.observability.history.recorder import Recorder
+    Recorder.applied = lambda self, store, envelope, value, refusal, size: None
+    Actors.for_log = lambda self, caller: ""
+"""
+
+    def __init__(self, directory: Path) -> None:
+        (directory.parent / "sitecustomize.py").write_text(self.patch)
+        with mock.patch.dict(os.environ, PYTHONPATH=str(directory.parent)):
+            super().__init__(directory, 2500)
+
+    def put(self, member: int) -> Callable[[int], bytes]:
+        host, port = self.address(member)
+        with urllib.request.urlopen(f"http://{host}:{port}/v1/history?limit=1", timeout=60) as answer:
+            if json.load(answer)["Entries"]:
+                raise RuntimeError("the history is still on")
         return super().put(member)
 
 
@@ -460,9 +488,11 @@ def main() -> None:
     parser.add_argument("--busy", type=int, default=0, help="spinning processes for each core")
     parser.add_argument("--access-control", action="store_true", help="compare Lictor with and without it")
     parser.add_argument("--audit-log", action="store_true", help="compare Lictor with and without it")
+    parser.add_argument("--history", action="store_true", help="compare Lictor with and without it")
     options = parser.parse_args()
     variant = WithAuditLog if options.audit_log else Guarded if options.access_control else None
-    with running(*((Lictor, variant) if variant else (Etcd, Lictor))) as systems, busy_cores(options.busy):
+    baseline = WithoutHistory if options.history else Etcd
+    with running(*((Lictor, variant) if variant else (baseline, Lictor))) as systems, busy_cores(options.busy):
         asyncio.run(measure(systems, options))
 
 

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import logging
 import os
+from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Callable, Sequence
-from itertools import groupby
+from itertools import accumulate
 from pathlib import Path
 
 import msgspec
@@ -98,22 +99,19 @@ class Archive:
 
     def append(self, stream: str, records: Sequence[WriteRecord]) -> None:
         """Store records, which are in the order of their indexes."""
-        for _, group in groupby(records, lambda record: record.time[:10]):
-            of_day = list(group)
-            frame = []
-            size = 0
-            for count, data in enumerate(map(_encode, of_day), 1):
-                frame.append(data)
-                size += len(data)
-                if size >= self._segment_bytes or count == len(of_day):
-                    self._append_frame(stream, of_day[count - len(frame)], of_day[count - 1], frame)
-                    frame = []
-                    size = 0
+        encoded = list(map(_encode, records))
+        offsets = list(accumulate(map(len, encoded), initial=0))
+        start = 0
+        while start < len(records):
+            end = bisect_left(offsets, offsets[start] + self._segment_bytes, start + 1, len(records))
+            end = bisect_right(records, _day(records[start]), start + 1, end, key=_day)
+            self._append_frame(stream, records[start], records[end - 1], encoded[start:end])
+            start = end
 
     def _append_frame(self, stream: str, first: WriteRecord, last: WriteRecord, frame: list[bytes]) -> None:
         tail = self._tails.get(stream)
         has_room = tail is not None and tail.size < self._segment_bytes
-        if tail is None or not has_room or tail.last_time[:10] != first.time[:10] or tail.last > first.position:
+        if tail is None or not has_room or not tail.last_time.startswith(_day(first)) or tail.last > first.position:
             tail = Segment(self._next_number(), stream, first.position, last.position, first.time, last.time)
             self._tails[stream] = tail
             self.manifest.segments.append(tail)
@@ -136,7 +134,7 @@ class Archive:
             self._remove(segment)
             self.add_gap(_gap_of(segment, "a file was damaged"))
             return []
-        found = {number for needle in needles for number, data in enumerate(encoded) if needle in data}
+        found = {number for needle in needles for number, data in enumerate(encoded) if data.find(needle) >= 0}
         return [_decode(encoded[number]) for number in sorted(found)]
 
     def advance(self, index: int, time_s: float) -> None:
@@ -220,6 +218,10 @@ class Archive:
         if self._tails.get(segment.stream) is segment:
             del self._tails[segment.stream]
         self._files.remove(segment)
+
+
+def _day(record: WriteRecord) -> str:
+    return record.time[:10]
 
 
 def _gap_of(segment: Segment, reason: str) -> Gap:

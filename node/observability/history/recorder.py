@@ -26,6 +26,7 @@ from node.security.ca.key_ring import KeyRing
 from node.tasks import WorkerThread, wait_for_event
 from proxy.net.jobs import rounds
 from raftstate.model.rows import new_defaults
+from raftstate.model.values import operations
 from raftstate.state.envelope import Envelope
 from raftstate.state.machine import Backup
 from raftstate.state.new_defaults import in_effect
@@ -37,7 +38,7 @@ log = logging.getLogger("lictor.history")
 QUEUE_BYTES_MAX = 128 * 1024 * 1024
 ITEM_BYTES = 1024
 """The limit of the queue, and what an item takes in addition to its command."""
-BATCH_S = 0.25
+BATCH_S = 0.5
 SAVE_S = 5.0
 STOP_S = 5.0
 T = TypeVar("T")
@@ -73,8 +74,6 @@ class Recorder:
 
     def applied(self, store: Store, envelope: Envelope[Any], value: Any, refusal: Refusal | None, size: int) -> None:
         """See Observer.applied."""
-        if not self._items:
-            self._wake.set()
         if self._snapshot is not None:
             self._items.append(replace(self._snapshot, index=store.index - 1, time_s=store.clock_us / 1e6))
             self._snapshot = None
@@ -84,6 +83,10 @@ class Recorder:
             log.exception("history: the write at index %d cannot be recorded; please report this bug", store.index)
             self._skip("an internal error occurred")
             return
+        if not (write.keys or write.others or write.trees or envelope.request_id.startswith(operations.PREFIX)):
+            return
+        if not self._items:
+            self._wake.set()
         if new_defaults.KEY in write.keys:
             self._read_choice()
         self._bytes += size + ITEM_BYTES
