@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from cli.api.client import Api
-from cli.errors import UserFacingError
+from cli.errors import Rejected, UserFacingError
 from cli.terminal.flags import Args
 from cli.terminal.output import called_as_consul, note
 from raftstate.model.values.address import without_password
@@ -26,7 +26,12 @@ def undoable(args: Args, api: Api, *, is_series: bool = False) -> Iterator[Api]:
     operation = os.urandom(16).hex()
     writer = api.copy_with()
     writer.request_ids = request_ids(operation, is_series=is_series)
-    yield writer
+    try:
+        yield writer
+    except (Rejected, KeyboardInterrupt):
+        if is_series:  # its earlier writes remain
+            print_undo_hint(args, api, operation)
+        raise
     print_undo_hint(args, api, operation)
 
 
@@ -34,7 +39,8 @@ def print_undo_hint(args: Args, api: Api, operation: str) -> None:
     """Print the command that undoes an operation, if the cluster can."""
     if called_as_consul() or args.boolean("json"):
         return
-    with suppress(UserFacingError):  # Consul and older releases have no history
+    # The write has succeeded, whatever Consul, an older release or a reverse proxy responds here.
+    with suppress(UserFacingError, LookupError, TypeError, ValueError):
         listing = api.copy_with(wait_s=0.0).history.entries({"operation": operation}).fetch(takes_s=LOOKUP_S)
         for entry in listing["Entries"]:
             if entry["CanUndo"]:

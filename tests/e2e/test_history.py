@@ -85,6 +85,11 @@ async def test_commands_print_how_to_undo_them_and_acls_apply(tmp_path, monkeypa
         await lictor(dc, f"{hint(deleted)} -partial")
         assert await dc.get("/v1/kv/app/?keys") == ["app/a", "app/b", "app/c"]
 
+        keys = json.dumps([{"key": key, "value": ""} for key in ("imported", "_lictor/rejected")])
+        code, _, failed = await lictor(dc, f"kv import '{keys}'")
+        assert code == 1
+        assert "delete key/imported" in (await lictor(dc, hint(failed)))[1]
+
 
 @pytest.mark.slow
 async def test_the_command_that_why_prints_restores_calls(tmp_path):

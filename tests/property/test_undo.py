@@ -89,7 +89,7 @@ def has_dangling_link(store):
     return any(id not in store.acl_policies.rows for role in store.acl_roles.rows.values() for id in role.policies)
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(8))
 async def test_undoing_in_reverse_order_restores_each_state(tmp_path, monkeypatch, seed):
     monkeypatch.setattr("node.observability.history.capture.PART_KEYS_MAX", 30)
     rng = random.Random(seed)

@@ -49,7 +49,7 @@ def undo(args: Args) -> None:
     if args.boolean("dry-run") or not _count(plan):
         print_if_json(args, {**plan, "Changed": False})
         return
-    with calling(f"Reverting {_count(plan):,} changes"):
+    with calling(f"Reverting write {index}"):
         result = api.history.undo(index, partial=args.boolean("partial"))
     if not print_if_json(args, {**result, "Changed": True}):
         echo(f"Undone, except for {result['ObstacleCount']:,} skipped." if result["Obstacles"] else "Undone.")

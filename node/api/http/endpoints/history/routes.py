@@ -101,7 +101,7 @@ def _selector(request: web.Request) -> rpcs.Selector:
         kind, _, name = id.partition("/")
         if kind not in _KINDS or (id in objects and not name):
             raise BadRequest(
-                f"{id[:80]!r} is not an object of the history: write KIND/NAME, such as key/app/limit, "
-                "intention/web/api, service-router/api, policy/deploy, role/ops or service/api"
+                f"{id[:80]!r} is not an object of the history: write KIND/NAME. For a key, put key/ before its name. "
+                "Other examples: intention/web/api, service-router/api, policy/deploy, role/ops or service/api"
             )
     return rpcs.Selector(objects, prefix, query.get("service", ""), kinds)

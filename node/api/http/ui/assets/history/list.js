@@ -10,7 +10,8 @@ import { change } from "./change.js";
 import { offerUndo } from "./undo.js";
 
 const REFRESH_MS = 5000;
-/** A slow search is repeated less often, so that an open page takes at most this share of a server's time. */
+const REFRESH_MS_MAX = 60000;
+/** A slow search is repeated less often, so that an open page takes about this share of a server's time. */
 const LOAD_MAX = 0.02;
 const CLOCK = new Intl.DateTimeFormat("en", { month: "short", day: "numeric", hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" });
 
@@ -27,7 +28,7 @@ export function historyList(filters, signal) {
     const started = performance.now();
     if (!document.hidden) draw(await get(`/v1/history?${new URLSearchParams(filters)}`, { quiet: true, signal }).catch((error) => error.message));
     clearTimeout(timer);
-    if (!signal.aborted) timer = setTimeout(refresh, Math.max(REFRESH_MS, (performance.now() - started) / LOAD_MAX));
+    if (!signal.aborted) timer = setTimeout(refresh, Math.min(REFRESH_MS_MAX, Math.max(REFRESH_MS, (performance.now() - started) / LOAD_MAX)));
   }
 
   function draw(result) {
