@@ -47,7 +47,9 @@ def agent(script: Callable[[int, str], Reply | None], version: Reply | None = No
     class Handler(http.server.BaseHTTPRequestHandler):
         def _answer(self) -> None:
             reply = version
-            if reply is None or self.path != VERSION_PATH:
+            if self.path.startswith("/v1/history?operation="):  # the hint for undo must tolerate any response
+                reply = (200, b"<html>")
+            elif reply is None or self.path != VERSION_PATH:
                 fake.bodies.append(self.rfile.read(int(self.headers.get("Content-Length") or 0)))
                 fake.requests.append((self.command, self.path, self.headers.get(REQUEST_ID_HEADER, "")))
                 reply = fake.script(len(fake.requests), self.path)
