@@ -73,7 +73,9 @@ OTHER_NAMES = {
     "Nomad": "cni_path grpc_ca_file kill_timeout raw_exec shutdown_delay sidecar_task",
     "OpenSSL": "system_default",
     "peerings and prepared queries": "Remote.TrustDomain Service.Peer",
-    "Prometheus alerts": "LictorCallersThrottled LictorLeaderChanges LictorServerStalls",
+    "Prometheus alerts": "LictorCallersThrottled LictorLeaderChanges LictorServerStalls "
+    "LictorCaNotRotated LictorCaRotationAhead LictorOldCaExpires",
+    "simulation steps": "check_decades check_long_outage check_wrong_boots",
     "systemd": "CapabilityBoundingSet PrivateNetwork RestrictAddressFamilies RestrictNamespaces",
 }
 """Names in the manual that look like keys, but belong to another product or API."""

@@ -99,5 +99,7 @@ def test_clock_skew_is_reported_once() -> None:
     assert clock.warning == ""
     clock.compare(now, now - 400, now - 398)
     assert "the clock of client-1 is 399 s behind the servers'" in clock.warning
+    clock.compare(now + 1095 * 86400, now, now)
+    assert "is 1095 days behind" in clock.warning
     clock.compare(now, now, now)
     assert clock.warning == ""

@@ -13,6 +13,12 @@ OFFSET_S_MAX = 300.0
 """Certificates are backdated by this much (`node.security.ca.signing.SKEW`)."""
 
 
+def describe_offset(offset_s: float) -> str:
+    """Return the size of a clock's error, in days if it is large."""
+    days = abs(offset_s) / 86400
+    return f"{days:.0f} days" if days >= 2 else f"{abs(offset_s):.0f} s"
+
+
 class HostClock:
     """The clock of one host. Times in seconds since the epoch."""
 
@@ -30,7 +36,7 @@ class HostClock:
         elif abs(offset_s - self._reported_s) > OFFSET_S_MAX:
             direction = "ahead of" if offset_s > 0 else "behind"
             self._report(
-                f"the clock of {self.node} is {abs(offset_s):.0f} s {direction} the servers': other hosts will "
+                f"the clock of {self.node} is {describe_offset(offset_s)} {direction} the servers': other hosts will "
                 "reject the certificates of its services, and it will reject theirs; synchronize its clock with NTP",
                 offset_s,
             )

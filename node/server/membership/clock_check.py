@@ -11,7 +11,7 @@ import msgspec
 
 from node.backend.protocol import wire
 from node.errors import NodeError, Refused
-from node.security.tls.node_warnings import OFFSET_S_MAX, HostClock
+from node.security.tls.node_warnings import OFFSET_S_MAX, HostClock, describe_offset
 from proxy.net.jobs import rounds
 from raftstate.clock import boot_clock
 from raftstate.raft.membership import Member
@@ -76,7 +76,7 @@ class ServerClocks:
     def _difference(self) -> str:
         largest_s = max(map(abs, self._offsets_s().values()))
         others = ", ".join(self._differing())
-        return f"the clock of {self._replica.id} differs from that of {others} by {largest_s:.0f} s"
+        return f"the clock of {self._replica.id} differs from that of {others} by {describe_offset(largest_s)}"
 
     def all_agree(self) -> bool:
         """Whether most servers have responded, and none of them contradicts this one."""

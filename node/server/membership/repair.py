@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+import shlex
 import shutil
 import time
 from contextlib import suppress
@@ -51,7 +52,8 @@ class Repair:
         self._marker = RejoinMarker(RealDisk(), node.data_dir)
         self._remembered = RememberedMembers(self._files.members(self._id)).value
         self._others = [item for item in last_known_servers(config, node) if item.id not in (node.name, self._id)]
-        self._recover = f"lictor operator raft recover -config FILE -node {node.name}"
+        file = shlex.quote(str(config.path)) if config.path.suffix == ".toml" and config.path.is_file() else "FILE"
+        self._recover = f"lictor operator raft recover -config {file} -node {node.name}"
 
     async def prepare(self) -> None:
         """Set the data aside once that is safe, so that the next start rejoins. Raises Refused, OSError."""
@@ -77,7 +79,8 @@ class Repair:
             if marker is not None and abs(time.time() - marker.repaired_at) < REPAIR_INTERVAL_S:
                 raise Refused(
                     f"{self._error}. {self._node.name} has already repaired itself within the last day, so its disk "
-                    f"is probably failing: check or replace it, and then run: {self._recover}"
+                    f"is probably failing: check or replace it. Then stop the agent, and as its user, run: "
+                    f"{self._recover}. See {_MANUAL}"
                 )
 
     async def _await_removal(self, peers: PeerConnections) -> None:
@@ -140,8 +143,8 @@ class Repair:
             backup = f"There is no backup in {' or '.join(map(str, directories))}"
         return Refused(
             f"{self._error}. {self._node.name} is the cluster's only server, and does not start with less data than "
-            f"it had. {backup}. To continue with what is still readable, and keep a copy of the files, run: "
-            f"{self._recover} -peers {self._node.name}. See {_MANUAL}"
+            f"it had. {backup}. To continue with what is still readable, and keep a copy of the files, stop the "
+            f"agent, and as its user, run: {self._recover} -peers {self._node.name}. See {_MANUAL}"
         )
 
     def _no_leader_error(self, failures: list[str]) -> Refused:
