@@ -58,6 +58,9 @@ async def test_the_history_shows_who_changed_what(browser: Browser, tmp_path: Pa
             await page.get_by_role("button", name="Undo", exact=True).click()
             await expect(page.get_by_role("main").get_by_role("listitem").first).to_contain_text("Created")
             assert await datacenter.get("/v1/kv/app/?keys") == ["app/password"]
+            await page.get_by_label("Before").fill("2020-01-01T00:00")
+            await page.get_by_role("button", name="Filter").click()
+            await expect(page.get_by_role("main")).to_contain_text("no change that matches")
 
             await datacenter.put("/v1/agent/service/register", {"Name": "api", "Check": {"TTL": "1h"}})
             await datacenter.put("/v1/agent/check/warn/service:api?note=slow")

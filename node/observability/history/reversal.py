@@ -72,6 +72,8 @@ def _plan(store: Store, record: WriteRecord, change: RowChange, page: UndoPage) 
     if index != record.index and (change.withheld or not _is_same(current, after)):
         if current is None:
             return "it has been deleted since"
+        if 0 < index < record.index:
+            return "a restored snapshot has changed it since"
         return f"write {index} has changed it since" if index else "it has changed since"
     if isinstance(before, Intention) and _has_moved(store, record, before):
         return "it has another source or destination now"

@@ -8,7 +8,7 @@ from node.backend.acl.commands import config_permission
 from node.backend.acl.readable import can_read_instance
 from node.backend.protocol import history_rpcs as h
 from node.backend.protocol.audit_log_rpcs import Actor
-from node.backend.protocol.callers import UNKNOWN
+from node.backend.protocol.callers import AGENT, UNKNOWN
 from node.backend.protocol.history_rpcs import RowChange, Selector
 from node.observability.audit_log.objects import entry_of
 from raftstate.acl import LIST, READ, Authorizer
@@ -88,4 +88,7 @@ class Viewer(msgspec.Struct, frozen=True):
         """Return who made a write. Its token and address take the permissions of the audit log."""
         actor = msgspec.json.decode(encoded, type=Actor) if encoded else Actor(UNKNOWN)
         may_audit = all(self.token.allows(resource, "", READ) for resource in ("operator", "acl"))
-        return actor if may_audit else Actor(actor.origin)
+        if not may_audit:
+            return Actor(actor.origin)
+        # An agent reports checks with a stored token, whose owner has done nothing.
+        return Actor(AGENT, node=actor.node, datacenter=actor.datacenter) if actor.origin == AGENT else actor

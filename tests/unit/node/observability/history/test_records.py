@@ -17,7 +17,7 @@ from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.kv import Session
 from raftstate.model.values.operations import request_ids
 from raftstate.state import commands as c
-from tests.support.history import Recorded
+from tests.support.history import EVERYTHING, Recorded
 
 PEM = b"-----BEGIN EC PRIVATE KEY-----\nabc"
 ROLLOUT = Canary("api", "1", "version=2", "", Schedule((10.0, 100.0), 60.0, 1), state="running", step=1)
@@ -116,6 +116,19 @@ async def test_an_undo_names_the_later_write_or_the_owner(server):
     resolver = server.write(c.SetConfigEntry("service-resolver", "api", {}))
     server.write(c.SetCanary(ROLLOUT))
     assert "the canary rollout of api" in (await server.undo(resolver))[0]
+
+
+async def test_a_conflict_with_an_older_row_names_the_restore(server):
+    server.write(c.KVSet("a", b"1"))
+    saved = server.store.kv.rows["a"]
+    server.write(c.KVSet("a", b"2"))
+    deleted = server.write(c.KVDelete("a"))
+    server.store.kv.put("a", saved)
+    assert await server.undo(deleted) == ["a restored snapshot has changed it since"]
+
+
+def test_what_an_agent_does_on_its_own_is_not_attributed_to_its_token():
+    assert EVERYTHING.actor('{"Origin":"agent","AccessorID":"1","Node":"n1"}').who_and_where == "agent from n1"
 
 
 async def test_a_series_is_one_entry_and_is_undone_from_any_of_its_writes(server):

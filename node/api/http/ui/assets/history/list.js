@@ -47,7 +47,7 @@ function listing({ Entries, More, Gaps, KeepsValues }, onUndone) {
   return [
     Entries.length ? h("ol", { "aria-label": "Changes" }, Entries.map((one) => entry(one, onUndone))) : hint("The history has no change that matches."),
     Gaps.map(({ Since, Until, Reason }) => hint(badge("Gap", "warn"), " Changes ", Since ? ["between ", clock(Since), " and "] : "before ", clock(Until), ` may be missing: ${Reason}.`)),
-    More && hint("For older changes, use ", h("code", {}, "lictor history"), "."),
+    More && hint("For older changes, filter the History view, or use ", h("code", {}, "lictor history"), "."),
     !KeepsValues && hint("This cluster keeps no old values. For diffs and undo, turn on the new default ", h("code", {}, "history-values"), "."),
   ];
 }
