@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from cli.local.chaos.topology import Topology
     from cli.local.cluster.layout import Layout
 
+_PARTITIONS = ("partition", "one-way")
 DEFAULT_FAULTS = "kill,pause,partition,one-way,kill-all,disk-full"
 RESULTS = ("history.json", "report.txt", "timeline.svg", "timeline.html")
 RECOVERY_S = 20.0
@@ -195,11 +196,20 @@ def _use_config_file(layout: Layout, args: Args, options: Options) -> None:
         )
     if config.acl_enabled:
         raise CliError(f"{file} enables ACLs, but the clients of a run have no token: set acl_enabled = false")
-    if {"partition", "one-way", "stall"} & set(options.faults) and not config.fault_injection:
+    faults = _possible_faults(args, options.faults, len(config.nodes))
+    if {*_PARTITIONS, "stall"} & set(faults) and not config.fault_injection:
         raise CliError(
             f"stalls and partitions need fault_injection = true in [cluster] of {file}. Set it, or choose -faults"
         )
     adopt(layout, file, placement)
+
+
+def _possible_faults(args: Args, faults: tuple[str, ...], node_count: int) -> tuple[str, ...]:
+    """Leave out the default faults that a single node cannot have. Raises UsageError if the user has chosen one."""
+    possible = tuple(kind for kind in faults if node_count > 1 or kind not in _PARTITIONS)
+    if possible != faults and args.given("faults"):
+        raise UsageError("-faults: partition and one-way need at least two nodes")
+    return possible
 
 
 def _save_artifacts(directory: Path, destination: Path) -> None:
@@ -221,6 +231,7 @@ def _with_services(args: Args, topology: Topology, options: Options) -> Options:
     from cli.local.cluster.settling import settle
 
     cluster = next(iter(topology.clusters.values()))
+    options = replace(options, faults=_possible_faults(args, options.faults, len(cluster.names)))
     has_apps = all(map(apps_of, topology.clusters.values()))
     if has_apps and args.given("config") and not args.given("faults"):
         options = replace(options, faults=options.faults + SERVICE_FAULTS)

@@ -262,9 +262,9 @@ class Mesh:
         )
         if result.returncode:
             raise CliError(f"cannot apply the mesh files, so no service was started:\n{result.stderr.strip()}")
+        self._report(f"applied {', '.join(os.path.relpath(path) for path in files)}")
         for line in result.stderr.splitlines():
             self._report(line)
-        self._report(f"applied {', '.join(os.path.relpath(path) for path in files)}")
 
     # -- processes --------------------------------------------------------------------------------------------------
 

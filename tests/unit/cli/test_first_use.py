@@ -5,6 +5,8 @@ import sys
 import pytest
 
 from cli import main as entry
+from cli.commands.local.chaos import _possible_faults
+from cli.terminal.flags import Args
 
 
 def test_without_arguments_the_help_fits_one_screen(capsys):
@@ -31,3 +33,11 @@ def test_a_missing_function_is_a_bug_only_on_linux(capsys, monkeypatch, platform
     monkeypatch.setattr(sys, "platform", platform)
     assert entry.main(["members"]) == 1
     assert text in capsys.readouterr().err
+
+
+def test_a_chaos_run_does_not_partition_a_single_node(capsys, monkeypatch, tmp_path):
+    assert _possible_faults(Args({}, [], []), ("kill", "one-way"), 1) == ("kill",)
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "one.toml").write_text('[nodes.one]\nrole = "server"')
+    assert entry.main(["chaos", "run", "-config", "one.toml", "-faults", "partition"]) == 2
+    assert "at least two nodes" in capsys.readouterr().err
