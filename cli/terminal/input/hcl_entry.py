@@ -72,6 +72,6 @@ def _value(value: Any, path: str) -> Any:
         return [_value(item, f"{path}[{number}]") for number, item in enumerate(value[1])]
     if isinstance(value, tuple):
         if value[1] not in _KEYWORDS:
-            raise BadSyntax(f"{path}: {value[1][:80]} must be true, false, null or a quoted string")
+            raise BadSyntax(f"{path}: the value must be true, false, null or a quoted string")
         return _KEYWORDS[value[1]]
     return value

@@ -10,6 +10,7 @@ from __future__ import annotations
 import fcntl
 import json
 import os
+import re
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -20,6 +21,8 @@ from raftstate.clock import boot_clock
 RUNS_MAX = 20
 ERROR_CHARS_MAX = 600
 RECORD_BYTES_MAX = 16384
+_SECRET = re.compile(r"(?i)[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|[a-z0-9+/]{22,}={1,2}")
+"""Looks like a token or a key."""
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
@@ -37,6 +40,11 @@ class Run(NamedTuple):
     def is_serving(self) -> bool:
         """Whether it has started, and is still running."""
         return self.is_alive and self.was_ready
+
+
+def reportable(error: str) -> str:
+    """Return an error as one short line. A syntax error may quote a secret, and more people see this than the log."""
+    return _SECRET.sub("<hidden>", " ".join(error[:RECORD_BYTES_MAX].split()))[:ERROR_CHARS_MAX]
 
 
 def read_runs(folder: Path) -> list[Run]:
@@ -150,7 +158,7 @@ class Recorder:
         """Record a fatal error, or a clean exit. Only the first call has an effect."""
         if (path := self._path) is None:
             return
-        self._write(error=" ".join(error.split())[:ERROR_CHARS_MAX])
+        self._write(error=reportable(error))
         self._path = None
         is_duplicate = not self._is_ready and any(run.is_serving for run in read_runs(path.parent))
         with suppress(OSError):

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from node.host.directory import DATA_DIR, UNIT_RECORDS
 from node.host.host_tokens import instances_with_tokens
-from node.host.process_state.records import ERROR_CHARS_MAX, Run, forget, read_runs, read_small_file
+from node.host.process_state.records import Run, forget, read_runs, read_small_file, reportable
 from node.host.process_state.status import AGENT, CRASH_WINDOW_S, PROCESSES_MAX, RECENT_S, SIDECAR, ProcessStatus
 from node.host.process_state.unit_states import UnitState, read_units
 from raftstate.clock import boot_clock
@@ -34,7 +34,9 @@ def survey(directory: Path, check_command: CommandCheck = lambda arguments: "") 
         status = status_of(name, runs, unit, _last_exit(folder), boot_clock())
         if status.is_running:
             error = (_unit_error(unit, check_command) if unit and status.unit_state else "") or _token_error(runs)
-            status = replace(status, next_start_error=error[:ERROR_CHARS_MAX])
+            status = replace(status, next_start_error=reportable(error))
+        elif name == AGENT and unit is not None and DATA_DIR.is_symlink() and not os.path.exists(DATA_DIR):
+            status = replace(status, error=f"{DATA_DIR} links to {DATA_DIR.readlink()}, which is missing")
         statuses.append(status)
     return statuses
 
@@ -83,6 +85,10 @@ def status_of(name: str, runs: Sequence[Run], unit: UnitState | None, last_exit:
         return status
     if unit.is_down and unit.setup_error:
         status = replace(status, start_failed=True, error=unit.setup_error)
+    elif (
+        last_exit and not runs and unit["ActiveState"] in ("activating", "failed")
+    ):  # before it could record anything
+        status = replace(status, start_failed=True)
     return replace(
         status,
         is_running=not (unit.is_down or status.start_failed),

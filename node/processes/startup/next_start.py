@@ -14,7 +14,7 @@ from node.config.settings import ClusterConfig, NodeConfig
 from node.config.state_ownership import certified_name
 from node.errors import NodeError
 from node.host.free_ports import bind_error
-from node.host.process_state.records import ERROR_CHARS_MAX, RECORDER
+from node.host.process_state.records import RECORDER, reportable
 from node.host.process_state.status import AGENT, ProcessStatus
 from node.host.process_state.survey import CommandCheck, prune, survey
 from node.processes.startup.installation import Installation
@@ -50,7 +50,7 @@ def next_start_error(installation: Installation, config: ClusterConfig, node: No
         _check_new_listeners(wanted.node, node)
         _check_log(wanted.cluster.log.file)
     except (NodeError, UserFacingError, OSError, ValueError) as error:
-        return " ".join(str(error).split())[:ERROR_CHARS_MAX]
+        return reportable(str(error))
     return ""
 
 

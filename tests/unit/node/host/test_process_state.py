@@ -153,3 +153,13 @@ def test_options_are_checked_without_running_the_command(tmp_path):
 def test_lost_and_found_is_never_a_nodes_state(tmp_path):
     (tmp_path / "lost+found" / "agent").mkdir(parents=True)
     assert states_in(tmp_path) == []
+
+
+def test_a_unit_can_fail_before_its_process_records_anything():
+    assert status_of("a", [], unit(ActiveState="activating"), "it exited with status 1", 0).start_failed
+
+
+@pytest.mark.parametrize("secret", ["6a1253d2-1785-24fd-91c2-f8e78c745511", "pUqJrVyVRj5jsiYEkM/tFQ=="])
+def test_a_misplaced_secret_is_not_recorded(tmp_path, secret):
+    start(tmp_path).end(f"unexpected argument {secret}")
+    assert survey(tmp_path)[0].error == "unexpected argument <hidden>"
