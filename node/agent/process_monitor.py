@@ -48,12 +48,12 @@ class ProcessMonitor:
             await wait_for_event(self._requested, IDLE_INTERVAL_S)
 
     def report(self, sidecars: Sequence[SidecarState]) -> tuple[ProcessStatus, ...]:
-        """Return the processes that are unhealthy, or whose proxies are."""
+        """Return the processes that are unhealthy, and the proxies' units, which a remedy may need to name."""
         services = {sidecar.instance: sidecar.service for sidecar in sidecars}
         unready = {sidecar.service for sidecar in sidecars if not sidecar.ready}
         statuses = (replace(item, service=services.get(item.instance, item.instance)) for item in self._statuses)
-        reported = [item for item in statuses if not item.is_healthy or item.service in unready]
-        reported.sort(key=lambda item: not (item.is_running or item.is_expected or item.service in unready))
+        reported = [item for item in statuses if not item.is_healthy or (item.service and item.unit_state)]
+        reported.sort(key=lambda item: (item.service not in unready, item.is_healthy))
         return tuple(reported[:PROCESSES_MAX])
 
 

@@ -54,9 +54,10 @@ def config_text(path: Path) -> str:
     try:
         return read_text(path)
     except OSError as error:
-        raise ConfigErrors(
-            str(path), [f"cannot be read: {error.strerror or error}; copy the sample cluster.toml"]
-        ) from None
+        advice = "restore it, or for a new cluster copy the sample cluster.toml"
+        if not isinstance(error, FileNotFoundError):
+            advice = "check its owner and mode. The systemd units cannot follow a link into /home or /root"
+        raise ConfigErrors(str(path), [f"cannot be read: {error.strerror or error}; {advice}"]) from None
     except NotText as error:
         raise ConfigErrors(str(path), [str(error)]) from None
 

@@ -37,6 +37,7 @@ async def test_an_expelled_server_says_so(tmp_path):
         await datacenter.start()
         name = next(name for name, node in datacenter.nodes.items() if not node.member.replica.is_leader)
         other = next(other for other in datacenter.nodes if other != name)
+        await datacenter.put("/v1/kv/a", b"1", node=name)  # shows the leader its handmade certificate
         await datacenter.put(f"/v1/operator/expel/{name}?force=true", None, node=other)
         await poll(
             lambda: datacenter.get("/v1/mesh/status", node=name),

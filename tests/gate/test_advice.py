@@ -65,7 +65,9 @@ def untested(advice: set[Advice]) -> set[Advice]:
 def test_every_advised_command_has_a_test() -> None:
     assert not untested(advice_in_source()), "add a case to tests/e2e/test_advice.py"
     for advice, path in IN_OTHER_FILES.items():
-        assert ", ".join(f'"{word}"' for word in advice.command.split()) in (ROOT / path).read_text()
+        text = (ROOT / path).read_text()
+        arguments = ", ".join(f'"{word}"' for word in advice.command.split())
+        assert arguments in text or f'shell(f"lictor {advice.command} ' in text
 
 
 def test_every_repair_belongs_to_a_remedy_that_exists() -> None:

@@ -65,3 +65,22 @@ def test_an_agent_that_cannot_start(host):
     host.shell(f"echo 'no_such_key = 1' >>{CONFIG}; systemctl restart lictor-agent", check=False)
     reported(host, "the agent on this host fails to start.*no_such_key")
     host.shell(f"sed -i /no_such_key/d {CONFIG}")
+
+
+def test_a_frozen_sidecar_is_restarted_through_its_unit(host):
+    host.shell("systemctl kill -s STOP lictor-sidecar@api")
+    reported(host, "systemctl restart lictor-sidecar@api", ["why web api"])
+    host.shell("systemctl kill -s CONT lictor-sidecar@api")
+
+
+def test_a_recovery_by_root_leaves_files_that_the_agent_can_use(host):
+    host.shell("systemctl stop lictor-agent")
+    host.shell(f"lictor operator raft recover -config {CONFIG} -node server-1 -peers server-1")
+    assert host.shell("find /var/lib/lictor/ -user root").stdout == ""
+    host.shell("systemctl start lictor-agent")
+
+
+def test_a_deleted_host_socket(host):
+    host.shell("rm /var/lib/lictor/agent.sock")
+    reported(host, "agent.sock on server-1 has been deleted", ["status"])
+    host.shell("systemctl restart lictor-agent")

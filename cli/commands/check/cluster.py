@@ -139,7 +139,7 @@ def sidecars(traffic: MeshTraffic, now: datetime.datetime) -> Iterator[Finding]:
             text = f"the certificate of {where} has expired"
             yield Finding("sidecars", FAILED, text, f"see the log of the agent of {row['Node']}, which renews it")
         elif row["Trouble"]:
-            yield Finding("sidecars", WARNING, f"the sidecar of {where}: {row['Trouble']}", "see its log")
+            yield Finding("sidecars", WARNING, f"the sidecar of {where}: {row['Trouble']}")
         else:
             healthy += 1
     if healthy == len(rows):

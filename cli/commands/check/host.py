@@ -162,7 +162,7 @@ def servers(
             f"this host cannot reach {where}: {os.strerror(problem)}",
             f"start the agent of {name}, or see its log"
             if is_refused
-            else f"open TCP port {port} from this host to {name}",
+            else f"if its host is up, open TCP port {port} from this host to {name}",
         )
     if reachable_servers:
         yield Finding("servers", OK, f"this host can reach {', '.join(reachable_servers)}")

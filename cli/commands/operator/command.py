@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
 
 from cli.api.changes import JSON_FLAG, reporting_changes, stored
@@ -119,11 +120,20 @@ def recover(args: Args) -> None:
     if args.text("peers"):
         _force_members(config, node, args.text("peers"))
         return
-    backup_dir = prepare(config, node)
+    with _as_agent(node):
+        backup_dir = prepare(config, node)
     if backup_dir is not None:
         echo(f"Kept the old Raft data in {backup_dir}: delete it when you no longer need it")
     echo(f"Start {node.name}. The other servers will remove it from Raft, then add it again as a non-voter")
     echo("until it has caught up. See: lictor operator raft list-peers")
+
+
+def _as_agent(node: NodeConfig) -> AbstractContextManager[None]:
+    """Let root act as the owner of a node's directory, so that the agent can use the new files."""
+    from node.host.users import User
+
+    directory = next(path for path in (node.data_dir, *node.data_dir.absolute().parents) if path.exists())
+    return User.of_directory(directory).with_groups().acting()
 
 
 def _force_members(config: ClusterConfig, node: NodeConfig, peers: str) -> None:
@@ -132,7 +142,9 @@ def _force_members(config: ClusterConfig, node: NodeConfig, peers: str) -> None:
     from node.server.membership.remembered_members import last_known_servers
     from raftstate.state.links import Links
 
-    result = force_members(config, node, parse_peers(peers, config, last_known_servers(config, node)))
+    members = parse_peers(peers, config, last_known_servers(config, node))
+    with _as_agent(node):
+        result = force_members(config, node, members)
     state = result.state
     recovery = result.recovery
     if result.damage:

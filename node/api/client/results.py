@@ -1406,6 +1406,7 @@ class ProcessStatus(TypedDict, total=False):
     IsExpected: bool
     Disabled: str
     Service: str
+    LostSocket: str
 
 
 class ProviderRef(TypedDict, total=False):

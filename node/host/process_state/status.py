@@ -40,6 +40,8 @@ class ProcessStatus(Wire, frozen=True):
     """``disabled`` or ``masked`` if its unit would not start at boot."""
     service: str = ""
     """For a sidecar or a gateway."""
+    lost_socket: str = ""
+    """The path of an agent's host socket, if that has been deleted."""
 
     @property
     def instance(self) -> str:
@@ -49,4 +51,5 @@ class ProcessStatus(Wire, frozen=True):
     @property
     def is_healthy(self) -> bool:
         """Whether there is nothing to report."""
-        return self.is_running and self.crashes < CRASHES_MIN and not (self.next_start_error or self.disabled)
+        has_warning = self.next_start_error or self.disabled or self.lost_socket
+        return self.is_running and self.crashes < CRASHES_MIN and not has_warning

@@ -15,6 +15,13 @@ _PROPERTIES = (
 TIMEOUT_S = 5.0
 SETUP_STATUS_MIN = 200
 """The exit codes from this one on are systemd's own: it could not execute the program."""
+_SETUP_STEPS = {
+    "200": "enter its working directory",
+    "217": "find its user",
+    "226": "set up its sandbox",
+    "238": "write to its directory in /var/lib",
+    "240": "write to /var/log/lictor",
+}
 _ASSIGNMENT = re.compile(r"""^\s*(\w+)\s*=[ \t]*(?:"([^"\\]*)"|'([^']*)'|([^"'\\\n]*))[ \t]*$""", re.MULTILINE)
 
 
@@ -61,7 +68,8 @@ class UnitState:
         if self["Result"] == "resources":
             return "systemd cannot set up its environment"
         if self.is_down and int(self["ExecMainStatus"] or 0) >= SETUP_STATUS_MIN:
-            return f"systemd cannot execute it (status {self['ExecMainStatus']} in systemd.exec(5))"
+            step = _SETUP_STEPS.get(self["ExecMainStatus"], "execute it")
+            return f"systemd cannot {step} (status {self['ExecMainStatus']} in systemd.exec(5))"
         return ""
 
     def next_command(self) -> list[str]:

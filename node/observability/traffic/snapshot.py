@@ -150,7 +150,7 @@ class FailingJob(Wire, frozen=True):
 
 
 class NodeProcessStatus(Wire, frozen=True):
-    """A process that is unhealthy, or whose proxy is."""
+    """A process that is unhealthy, or a proxy that systemd manages."""
 
     node: str
     process: ProcessStatus

@@ -13,6 +13,7 @@ from node.backend.acl.tokens import management_secret
 from node.config.settings import ClusterConfig, NodeConfig
 from node.config.state_ownership import certified_name
 from node.errors import NodeError
+from node.host.directory import HostDirectory
 from node.host.free_ports import bind_error
 from node.host.process_state.records import RECORDER, reportable
 from node.host.process_state.status import AGENT, ProcessStatus
@@ -37,7 +38,11 @@ def survey_host(
         statuses = {status.name: status for status in survey(RECORDER.directory, check_command)}
         agent = statuses.get(AGENT, ProcessStatus(AGENT))
         error = agent.next_start_error or next_start_error(installation, config, node)
-    statuses[AGENT] = replace(agent, is_running=True, start_failed=False, next_start_error=error)
+    host = HostDirectory(config.path.parent)
+    lost_socket = str(host.socket) if host.is_set_up() and not os.path.exists(host.socket) else ""
+    statuses[AGENT] = replace(
+        agent, is_running=True, start_failed=False, next_start_error=error, lost_socket=lost_socket
+    )
     return list(statuses.values())
 
 

@@ -22,6 +22,8 @@ log = logging.getLogger("lictor.node")
 
 INTERVAL_S = 3.0
 """However many clients ask, a node probes each server at most this often."""
+WATCH_INTERVAL_S = 15.0
+"""Unasked, it is rare: servers without a leader may be overloaded."""
 
 
 class ServerProbes:
@@ -58,7 +60,7 @@ class ServerProbes:
         """Report that this server was expelled, or "" once that is no longer so. Runs forever."""
         previous = ""
         for _ in rounds():
-            await asyncio.sleep(INTERVAL_S)
+            await asyncio.sleep(WATCH_INTERVAL_S)
             servers = () if self._backend.contact().known_leader else await self.results()
             is_banned = any(server.state is ServerState.BANS for server in servers)
             text = f"{self._node.name} {BANNED}" if is_banned else ""

@@ -44,12 +44,18 @@ PROCESS_STOPPED = Code(
 )
 NEXT_START_FAILS = Code(
     "next-start-fails", "process", WARNING, "{process} on {node} is running, but may not start again: {error}",
-    "on {node}: fix that before the next restart, reboot or upgrade",
+    "on {node}: undo or correct that change before the next restart, reboot or upgrade. The package's units need "
+    "their keys, tokens and state to belong to the user lictor",
 )
 UNIT_DISABLED = Code(
     "unit-disabled", "process", WARNING,
     "{process} on {node} is running, but {unit} is {disabled}, so it may not start at the next boot",
     "on {node}: systemctl enable {unit!q}", {Case.MASKED: _UNMASK},
+)
+SOCKET_MISSING = Code(
+    "host-socket-missing", "process", WARNING,
+    "{path} on {node} has been deleted, so root's commands there may be denied",
+    "on {node}: systemctl restart {unit!q}", {Case.NO_UNIT: "on {node}: restart the agent"},
 )
 AGENT_UNRESPONSIVE = Code(
     "agent-unresponsive", "process", WARNING,

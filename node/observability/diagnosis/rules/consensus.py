@@ -44,6 +44,8 @@ def repaired_servers(evidence: Evidence) -> Iterator[Finding]:
     """Servers that have replaced their damaged data within the last day."""
     voters = evidence.servers.names - evidence.servers.non_voters
     for repair in evidence.consensus.repairs:
+        if evidence.servers.names and repair.node not in evidence.servers.names | evidence.servers.former:
+            continue  # it has left the cluster
         yield codes.SERVER_REPAIRED(
             node=repair.node,
             age=duration(max(0.0, evidence.now - repair.time)),

@@ -39,6 +39,8 @@ def processes(evidence: Evidence) -> Iterator[Finding]:
             yield finding
         if status.next_start_error:
             yield codes.NEXT_START_FAILS(error=status.next_start_error, **_about(row.node, status))
+        if status.lost_socket:
+            yield codes.SOCKET_MISSING(path=status.lost_socket, **_about(row.node, status))
         if status.is_running and status.disabled:
             yield codes.UNIT_DISABLED(disabled=status.disabled, **_about(row.node, status))
 

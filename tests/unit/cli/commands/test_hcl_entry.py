@@ -105,7 +105,7 @@ def test_nested_blocks_map_to_the_right_fields() -> None:
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("Kind = service-router", "service-router"),
+        ("Kind = service-router", "Kind: the value must be"),
         ('Kind = "a"\nKind = "b"', "Kind is given twice"),
         ('Subsets "v1" {}\nSubsets "v1" {}', "Subsets.v1 is given twice"),
         ('Kind = "a', "line 1"),

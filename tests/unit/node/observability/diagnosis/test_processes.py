@@ -31,6 +31,7 @@ def problems(process, **fields):
         (UNIT, [("process-stopped", "warning")]),
         ({"NextStartError": "typo"}, [("next-start-fails", "warning")]),
         ({"Disabled": "disabled"}, [("unit-disabled", "warning")]),
+        ({"LostSocket": "agent.sock"}, [("host-socket-missing", "warning")]),
     ],
 )
 def test_each_state_has_one_finding(process, expected):
