@@ -239,7 +239,7 @@ def test_setup_https_keeps_consuls_certificate(dc: Datacenter) -> None:
     server.shell("! ss -ltn | grep -E ':(8501|9443) '")
 
 
-@pytest.mark.parametrize(("name", "flags"), [("host-1", ""), ("server-3", "-name mesh.example -name '*.example'")])
+@pytest.mark.parametrize(("name", "flags"), [("host-1", ""), ("server-3", "-name '*.mesh.example'")])
 def test_setup_https_issues_a_certificate_if_consul_had_no_https(dc: Datacenter, name: str, flags: str) -> None:
     host = dc.hosts[name]
     host.shell("sed -i '/https = /d' /etc/lictor/agent.d/*; systemctl restart lictor-agent")
