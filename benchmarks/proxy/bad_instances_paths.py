@@ -19,7 +19,7 @@ from benchmarks.proxy import data_plane_envoy as envoy
 from tests.support.certs import TestCA
 from tests.support.ports import free_ports
 
-DOWNLOAD = bytes(1 << 20)
+DOWNLOAD = bytes(3 << 20)
 
 
 class Setup(NamedTuple):
