@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import io
 import itertools
 import json
@@ -143,7 +144,13 @@ async def test_100_000_deleted_keys_return_after_the_leader_is_killed(world):
     for start in range(0, 100_000, 1000):
         keys = [{"KV": {"Key": f"app/{n}", "Value": f"{n:064}", "Flags": n}} for n in range(start, start + 1000)]
         await dc.put("/v1/batch", keys, node="client-1")
-    exported = await lictor(dc, "kv export app/")
+
+    async def export():
+        code, output, errors = await lictor(dc, "kv export -wait 5m app/")
+        assert code == 0, errors
+        return hashlib.sha256(output.encode()).hexdigest()
+
+    exported = await export()
     leader = await world.leader()
     survivor = next(name for name in SERVERS if name != leader)
     written = []
@@ -166,8 +173,7 @@ async def test_100_000_deleted_keys_return_after_the_leader_is_killed(world):
     writer.cancel()
     assert (code, "100,000 to create" in output) == (0, True), errors
     assert await term() == elected
-    is_identical = await lictor(dc, "kv export app/") == exported
-    assert is_identical
+    assert await export() == exported
     assert set() < set(written) <= set(await dc.get("/v1/kv/other/?keys", node=survivor))
 
 

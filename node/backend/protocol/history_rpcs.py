@@ -117,6 +117,11 @@ class WriteRecord(msgspec.Struct, array_like=True, gc=False):
     def position(self) -> Position:
         return self.index, self.part
 
+    @property
+    def is_first(self) -> bool:
+        """Whether its write or operation has no earlier record."""
+        return self.number <= 1 and not self.part
+
 
 class Gap(Wire, frozen=True):
     """Writes that may be missing: those after one index, up to another. Times are seconds since the epoch."""

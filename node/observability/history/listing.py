@@ -35,13 +35,17 @@ async def list_history(recorder: Recorder, viewer: Viewer, query: ListHistory) -
             continue
         if query.since <= seconds_of(record.time) <= until:
             listing.add(record)
-        if listing.more or (query.operation and record.number <= 1 and not record.part):
+        if listing.more or (query.operation and record.is_first):
             break
+    else:
+        if query.operation in listing.entries:  # its beginning was evicted
+            listing.entries[query.operation].can_undo = False
     entries = list(listing.entries.values())
     coverage = await recorder.use(Archive.coverage)
     evicted = [gap for stream, gap in coverage.evicted.items() if with_keys or not has_only_keys(stream)]
     since = seconds_of(entries[-1].time) if listing.more else query.since
     gaps = [gap for gap in (*coverage.gaps, *_latest(evicted)) if gap.until >= since and gap.since <= until]
+    gaps.sort(key=lambda gap: gap.until)
     return Entries(entries, listing.more, gaps, recorder.keeps_values)
 
 

@@ -128,9 +128,9 @@ def _owner(store: Store, record: WriteRecord, change: RowChange, current: Any) -
         primary = replication.primary.datacenter
         return f"it belongs to the primary datacenter {primary}; see: lictor history -datacenter {primary}"
     canary = store.of(Canaries).rows.get(change.name) if change.kind in _CANARY_KINDS else None
-    if record.canary or (canary and canary.is_active):
-        return f"it belongs to the canary rollout of {change.name}; use lictor canary abort or lictor canary reset"
-    return ""
+    if canary and canary.is_active:
+        return f"it belongs to the canary rollout of {change.name}; use lictor canary abort first"
+    return f"a canary rollout of {record.canary} made this write; use lictor canary" if record.canary else ""
 
 
 def _without_private_key(row: Any) -> Any:

@@ -38,7 +38,7 @@ async def plan_undo(recorder: Recorder, store: Callable[[], Store], viewer: View
         if not page.add(record):
             return plan_reversal(store(), page.records, cursor)
         cursor = UndoCursor(record.position, record.number, operation)
-        if record.number <= 1 and not record.part:
+        if record.is_first:
             return plan_reversal(store(), page.records, None)
     raise Refused(
         f"the history has only a part of write {request.index}, so it cannot be undone: the rest was evicted or is "

@@ -8,16 +8,18 @@ import time
 
 import pytest
 
-from node.backend.protocol.history_rpcs import Selector
+from node.backend.protocol.history_rpcs import ListHistory, Selector
 from node.errors import NodeError, Refused
 from node.observability.history import streams
 from node.observability.history.archive import DAY_S
 from node.observability.history.backfill import fill_gaps
+from node.observability.history.listing import list_history
 from node.observability.history.purge import KEY, purge_command
 from node.security.ca.key_ring import split_keys
 from raftstate.model.rows.catalog import Check, Node
+from raftstate.model.values.operations import request_ids
 from raftstate.state import commands as c
-from tests.support.history import Recorded
+from tests.support.history import EVERYTHING, Recorded
 
 SMALL = 64 * 1024
 
@@ -104,8 +106,11 @@ async def test_a_partly_evicted_tree_is_not_undone(tmp_path, monkeypatch):
     server = Recorded(tmp_path, bytes_max=SMALL)
     for number in range(100):
         server.write(c.KVSet(f"a/{number}", bytes(500)))
+    index = server.write(c.KVDeleteTree("a/"), next(request_ids("a" * 32, is_series=False)))
+    (entry,) = (await list_history(server.recorder, EVERYTHING, ListHistory(operation="a" * 32))).entries
+    assert not entry.can_undo
     with pytest.raises(Refused, match="only a part"):
-        await server.undo(server.write(c.KVDeleteTree("a/")))
+        await server.undo(index)
 
 
 @pytest.mark.parametrize("fault", ["snapshot", "damage", "full disk", "slow disk"])
