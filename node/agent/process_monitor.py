@@ -22,12 +22,13 @@ Survey = Callable[[], Sequence[ProcessStatus]]
 
 
 class ProcessMonitor:
-    """Surveys the processes once a minute, and with each report while someone is watching."""
+    """Surveys the processes once a minute, when a proxy comes or goes, and with each watched report."""
 
     def __init__(self, on_change: Callable[[], None]) -> None:
         self._on_change = on_change
-        self._statuses: Sequence[ProcessStatus] = ()
+        self._statuses: Sequence[ProcessStatus] = []
         self._requested = asyncio.Event()
+        self._readiness: dict[str, bool] = {}
 
     def refresh(self) -> None:
         """Ask for a new survey."""
@@ -40,7 +41,7 @@ class ProcessMonitor:
             self._requested.clear()
             previous = self._statuses
             self._statuses, cpu_s = await asyncio.to_thread(_timed, survey)
-            if _unhealthy(self._statuses) != _unhealthy(previous):
+            if self._statuses != previous:
                 self._on_change()
             usual_cpu_s = min(cpu_s, previous_cpu_s)  # one survey may have had to import modules
             previous_cpu_s = cpu_s
@@ -49,6 +50,10 @@ class ProcessMonitor:
 
     def report(self, sidecars: Sequence[SidecarState]) -> tuple[ProcessStatus, ...]:
         """Return the processes that are unhealthy, and the proxies' units, which a remedy may need to name."""
+        readiness = {sidecar.instance: sidecar.ready for sidecar in sidecars}
+        if readiness != self._readiness:  # have the cause at hand before someone asks
+            self._readiness = readiness
+            self.refresh()
         services = {sidecar.instance: sidecar.service for sidecar in sidecars}
         unready = {sidecar.service for sidecar in sidecars if not sidecar.ready}
         statuses = (replace(item, service=services.get(item.instance, item.instance)) for item in self._statuses)
@@ -61,7 +66,3 @@ def _timed(survey: Survey) -> tuple[Sequence[ProcessStatus], float]:
     started_s = time.thread_time()
     statuses = survey()
     return statuses, time.thread_time() - started_s
-
-
-def _unhealthy(statuses: Sequence[ProcessStatus]) -> list[ProcessStatus]:
-    return [status for status in statuses if not status.is_healthy]
