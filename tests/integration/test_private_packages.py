@@ -75,7 +75,9 @@ def test_pythonpath_can_select_another_copy_of_lictor(site):
 
 
 def test_old_module_paths_work_if_nothing_else_has_the_name(site):
-    assert python("-I", "-m", "cli") == "lictor lictor python None"
+    write_packages(site, "library", ["proxy"])
+    assert python("-I", "-m", "cli", "version") == "lictor lictor python None"
+    assert python("-c", "import cli.main; cli.main.main()") == "lictor library python None"
 
 
 def test_a_project_keeps_its_modules(site, tmp_path):

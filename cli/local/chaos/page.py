@@ -26,6 +26,8 @@ def page(history: History, slow_s: float, svg: str, servers: Sequence[str], fail
     verdict = '<span class="badge bad">Failed</span>' if failures else '<span class="badge good">Passed</span>'
     parts = [f"<h1>Chaos run, seed {history.seed} {verdict}</h1>"]
     parts += [f'<p class="bad-text">{escape(text)}</p>' for text in failures]
+    if not failures and any(call.error for call in history.calls):
+        parts.append("<p>Failed calls alone do not fail a run. To limit them, set <code>-max-failed</code>.</p>")
     if history.calls:
         parts.append(_section(call_totals(history, slow_s), _table(call_rows(history, slow_s))))
     parts.append(_section("Timeline", svg))

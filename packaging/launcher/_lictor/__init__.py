@@ -51,6 +51,8 @@ class _Fallback:
         later_finders = sys.meta_path[sys.meta_path.index(cls) + 1 :]
         if any(finder.find_spec(name, None) for finder in later_finders if hasattr(finder, "find_spec")):
             return None
+        if sys.argv[:1] == ["-m"] and sys.orig_argv[-len(sys.argv)].partition(".")[0] == name:
+            _prefer_lictor()  # Python is looking for its main module, so the process is Lictor's
         return PathFinder.find_spec(name, [_root()])
 
 
