@@ -3,7 +3,7 @@ import socket
 import pytest
 
 from cli.commands.migrate.firewall import ServerPorts, require_open
-from cli.errors import CliError
+from cli.errors import UserFacingError
 
 HOST = "127.0.0.1"
 
@@ -22,7 +22,7 @@ def closed_port():
 
 
 def test_the_rpc_port_is_always_needed(open_port, closed_port):
-    with pytest.raises(CliError, match=f"{HOST}:{closed_port} .Connection refused"):
+    with pytest.raises(UserFacingError, match=f"{HOST}:{closed_port} .Connection refused"):
         require_open([ServerPorts(HOST, closed_port, open_port)], has_joined=True)
 
 
@@ -31,7 +31,7 @@ def test_the_join_port_is_needed_only_to_join(open_port, closed_port, capsys):
     require_open(servers, has_joined=True)
     require_open([ServerPorts(HOST, open_port, 0)], has_joined=False)
     assert capsys.readouterr().err == ""
-    with pytest.raises(CliError, match=f"{HOST}:{closed_port}"):
+    with pytest.raises(UserFacingError, match=f"{HOST}:{closed_port}"):
         require_open(servers, has_joined=False)
 
 
