@@ -173,7 +173,9 @@ class AppConnection(SocketChannel):
         ending = Ending(by, time.monotonic() - self.started, expects_response, self.sent > 0, waited_s)
         client = source_address(self) if telemetry.changes is not None else ""
         self._has_failed = telemetry.connection_failed(ending, instance.key, instance.name, client)
-        self._is_unanswered = not self.sent and (self._has_failed or by is not EndedBy.CLIENT)
+        if not (self.sent or self._is_unanswered) and (self._has_failed or by is not EndedBy.CLIENT):
+            self._is_unanswered = True  # at once, because a hung app never closes its side
+            instance.owner.shares.record_unanswered_connection(instance.standing, self.started)
 
     def awaits_response(self) -> bool:
         """Whether the client has sent data and has had no response, unlike earlier clients."""
@@ -181,12 +183,6 @@ class AppConnection(SocketChannel):
             return False
         telemetry = self._calls.router.telemetry
         return telemetry.responded_count >= SUCCESSES_MIN and not telemetry.is_stranger(source_address(self))
-
-    def _report_to_balancer(self, instance: Instance) -> None:
-        if self.sent:
-            instance.stats.record_success(self.started)
-        elif self._is_unanswered:
-            instance.owner.shares.record_unanswered_connection(instance.standing, self.started)
 
     def on_closed(self) -> None:
         self._stats.active -= 1
@@ -198,8 +194,8 @@ class AppConnection(SocketChannel):
             changes = telemetry.changes
             if changes is not None and changes.wants_sample:
                 changes.record_client(source_address(self), self.started)
-        if self.call.instance is not None:
-            self._report_to_balancer(self.call.instance)
+        if self.sent and self.call.instance is not None:
+            self.call.instance.stats.record_success(self.started)
         if telemetry.observer is not None:
             instance = self.call.instance.key.instance if self.call.instance is not None else ""
             client = (

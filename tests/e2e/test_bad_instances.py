@@ -75,3 +75,31 @@ async def test_a_tcp_instance_that_closes_without_responding(mesh: Mesh) -> None
     await stage.add("backend", "bad", "", (await mesh.app(close)).port)
     await stage.caller()
     assert "of them fail" in await until_avoided(stage, stage.client.ask)
+
+
+@with_mesh
+async def test_a_tcp_instance_that_hangs_and_never_closes(mesh: Mesh) -> None:
+    resumed = asyncio.Event()
+
+    async def hang(reader, writer):
+        await resumed.wait()
+        writer.close()
+
+    async def call():
+        reader, writer = await stage.client.dial()
+        writer.write(b"hello\n")
+        reply = b""
+        with contextlib.suppress(TimeoutError):
+            reply = await asyncio.wait_for(reader.read(100), 0.3)
+        writer.close()
+        return reply
+
+    stage = Stage(mesh)
+    stage.entries.clear()
+    await stage.add("backend", "good", "", (await mesh.app(naming("good"))).port)
+    await stage.add("backend", "bad", "", (await mesh.app(hang)).port)
+    await stage.caller()
+    try:
+        assert "of them fail" in await until_avoided(stage, call)
+    finally:
+        resumed.set()
