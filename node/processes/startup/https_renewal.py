@@ -61,11 +61,13 @@ def require_plausible(new_pem: str, file: Path, ca_file: Path, now: datetime.dat
 def is_due(file: Path, ca_file: Path, now: datetime.datetime) -> bool:
     """Whether a certificate is past two thirds of its lifetime, or its CA is no longer trusted.
 
-    It is kept during a rotation of the node CA, so that API clients have time to get the new CA.
+    It is kept during a rotation of the node CA, so that API clients have time to get the new CA. They reject a CA
+    that has expired.
     """
     try:
         summary = summary_of(file)
-        is_trusted = any(parse(ca).has_issued(summary) for ca in read_certificates(ca_file))
+        signer, *others = map(parse, read_certificates(ca_file))
+        is_trusted = signer.has_issued(summary) or any(ca.has_issued(summary) and now < ca.not_after for ca in others)
     except PkiError:
         return True
     renew_at = summary.not_before + (summary.not_after - summary.not_before) * RENEWAL_FRACTION

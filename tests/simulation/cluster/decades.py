@@ -52,6 +52,7 @@ def check_decades(world: World) -> None:
         if year in MEASURED_YEARS:
             measurements.append(_sizes(world))
     eventually(Invariant.BOUNDED, partial(_require_level, world, *measurements), 0)
+    _outwait_visitors(world)
     eventually(Invariant.RENEWAL, lambda: require(first_cas.isdisjoint(_cas(world)), "a first CA is still trusted"))
 
 
@@ -62,6 +63,14 @@ def _require_level(world: World, first: Counter, second: Counter, third: Counter
     leaks = [name for name, count in growth.items() if count > GROWTH_MAX and name != BACKUPS]
     require(not leaks, f"these keep growing: {leaks}")
     require(third[BACKUPS] <= BACKUPS_PER_SERVER * len(world.servers), "old backups are not deleted")
+
+
+def _outwait_visitors(world: World) -> None:
+    """A jump may cause an election, and the new leader counts their downtime again."""
+    for _ in range(10):
+        if len(world.insist(partial(world.servers[0].get, "catalog/nodes"))) == len(world.hosts):
+            return
+        _skip(world, YEAR_S / 52)
 
 
 def _idle_server(world: World) -> Host:

@@ -140,6 +140,7 @@ async def collect_mesh(collector: Collector, no_leader: str = "", *, probe: bool
         consensus=consensus,
         node=collector.agent.options.node,
         probed_servers=probed_servers,
+        now=time.time(),
     )
     census = Census()
     try:

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from node.errors import PkiError
+from node.processes.startup.https_renewal import is_due
 from node.security.ca.schedule import rotation_time
 from node.security.tls.certificates import create_csr, create_node_ca, install
 from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context, server_context
@@ -135,3 +136,14 @@ def test_a_certificate_from_another_time_replaces_only_an_expired_one(
     with pytest.raises(PkiError, match="keeping the current one"):
         require_better(issued, file, utc_now())
     require_better(issued, file, utc_now() + 5 * YEAR)
+
+
+def test_an_https_certificate_from_an_expired_ca_is_replaced_after_the_rotation(
+    first: NodeCa, tmp_path: Path
+) -> None:
+    now = utc_now() + 12 * YEAR
+    file, ca_file = tmp_path / "https.pem", tmp_path / "ca.pem"
+    file.write_text(first.issue_https(create_csr("node")[1], ["node"], now))
+    for ca, expected in ((first, False), (first.renewed(now), True)):
+        ca_file.write_text(ca.bundle)
+        assert is_due(file, ca_file, now) == expected
