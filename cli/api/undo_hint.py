@@ -21,7 +21,8 @@ LOOKUP_S = 5.0
 def undoable(args: Args, api: Api, *, is_series: bool = False) -> Iterator[Api]:
     """Yield a client whose writes are undone together, and then print the command for that.
 
-    Set ``is_series`` if there is more than one write.
+    Set ``is_series`` if there is more than one write. Print the result after the block, because scripts that merge
+    both outputs take it from the last line.
     """
     operation = os.urandom(16).hex()
     writer = api.copy_with()

@@ -153,12 +153,14 @@ class ObjectType(Generic[T]):
 
     def delete_row(self, args: Args) -> None:
         """Delete an object."""
-        with reporting(args), undoable(args, Api.of(args)) as api:
-            self._delete(args, api)
+        with reporting(args):
+            self._delete(args)
 
-    def _delete(self, args: Args, api: Api) -> None:
+    def _delete(self, args: Args) -> None:
+        api = Api.of(args)
         row = self._lookup_by_id_or_name(api, args)
-        self.objects(api).delete(self._key(row))
+        with undoable(args, api) as writer:
+            self.objects(writer).delete(self._key(row))
         id = row.get("ID")
         name = row.get("Name")
         label = f"{name} ({id})" if id and name else id or name

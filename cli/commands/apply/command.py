@@ -76,8 +76,8 @@ def apply(args: Args) -> int:
             _check(api, changes)  # so that an invalid last part does not leave the others written
         with undoable(args, api, is_series=is_series) as writer:
             write(writer, changes)
-            if not args.boolean("json"):
-                echo("Applied.")
+        if not args.boolean("json"):
+            echo("Applied.")
     if args.boolean("json"):
         is_applied = not args.boolean("dry-run")
         rows = [_json(change) for change in changes]

@@ -317,17 +317,19 @@ def _lookup(api: Api, args: Args, command: str) -> tuple[IntentionRow, str]:
 )
 def delete(args: Args) -> None:
     """Delete an intention."""
-    with reporting(args), undoable(args, Api.of(args)) as api:
+    api = Api.of(args)
+    with reporting(args):
         try:
             row, label = _lookup(api, args, "delete")
         except AlreadyAbsent as absence:
             if args.boolean("json"):
                 _require_not_hidden(api, args, absence)
             raise
-        if row.get("ID"):
-            api.intentions.delete(row["ID"])
-        else:  # in Consul, the intentions of a configuration entry have no ID
-            api.intentions.delete_exact(*_source_and_destination(args, "delete"))
+        with undoable(args, api) as writer:
+            if row.get("ID"):
+                writer.intentions.delete(row["ID"])
+            else:  # in Consul, the intentions of a configuration entry have no ID
+                writer.intentions.delete_exact(*_source_and_destination(args, "delete"))
         echo(f"Intention deleted: {label}")
 
 

@@ -180,8 +180,9 @@ def delete(args: Args) -> None:
     key = args.positional[0] if args.positional else ""
     params = cas_params(args) | ({"recurse": ""} if args.boolean("recurse") else {})
     api = Api.of(args)
-    with _reporting(args, api, key), undoable(args, api) as writer:
-        require_cas_success(args, writer.kv.delete(key, params), key, "deleted")
+    with _reporting(args, api, key):
+        with undoable(args, api) as writer:
+            require_cas_success(args, writer.kv.delete(key, params), key, "deleted")
         echo(f"Success! Deleted key{'s with prefix' if args.boolean('recurse') else ''}: {key}")
 
 
@@ -207,11 +208,14 @@ def import_(args: Args) -> None:
     ]
     _warn_duplicates(entries)
     prefix = args.text("prefix")
+    last_line = ""  # it follows the hint
     with undoable(args, Api.of(args), is_series=True) as api:
         for key, flags, value in entries:
+            echo(last_line, end="")
             target = f"{prefix.rstrip('/')}/{key.lstrip('/')}" if prefix else key
             api.kv.put(target, value, {"flags": str(flags)})
-            echo(f"Imported: {one_line(target)}")
+            last_line = f"Imported: {one_line(target)}\n"
+    echo(last_line, end="")
 
 
 def _warn_duplicates(entries: list[tuple[str, int, bytes]]) -> None:

@@ -118,8 +118,9 @@ def delete(args: Args) -> None:
         name = _required(args, "name")
     api = Api.of(args)
     change = {"Verb": "delete", "ConfigEntry": {"Kind": kind, "Name": name}}
-    with _reporting(args, api, kind, name), warning_of(api, change), undoable(args, api) as writer:
-        succeeded = writer.config.delete(kind, name, cas_params(args))
+    with _reporting(args, api, kind, name), warning_of(api, change):
+        with undoable(args, api) as writer:
+            succeeded = writer.config.delete(kind, name, cas_params(args))
         require_cas_success(args, succeeded or not args.boolean("cas"), f"{kind}/{name}", "deleted")
         echo(f"Config entry deleted: {kind}/{name}")
 
