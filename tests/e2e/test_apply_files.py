@@ -63,7 +63,8 @@ async def test_apply_is_idempotent_and_an_export_reproduces_the_state_elsewhere(
         code, text = await shell.type("apply", "-f", str(mesh), "--dry-run", "-detailed-exitcode")
         assert (code, "7 to add, 0 to change, 0 to delete." in text) == (2, True), text
         code, text = await shell.type("apply", "-f", str(mesh))
-        assert (code, text.splitlines()[-1]) == (0, "Applied."), text
+        output, _ = text.split("To undo it: ")  # the shell appends standard error
+        assert (code, output.splitlines()[-1]) == (0, "Applied."), text
         assert await shell.type("apply", "-f", str(mesh)) == (0, "Nothing to do: the cluster matches the files.\n")
 
         code, text = await shell.type("export", "-o", str(copy))
@@ -79,7 +80,8 @@ async def test_apply_is_idempotent_and_an_export_reproduces_the_state_elsewhere(
 
         mesh.write_text('KV { "app/timeout" = "5s" }')
         code, text = await shell.type("apply", "-f", str(mesh), "--prune")
-        assert text.splitlines() == [
+        output, _ = text.split("To undo it: ")
+        assert output.splitlines() == [
             "~ key app/timeout",
             '    Value: "12:30" -> "5s"',
             "- key app/bytes",
