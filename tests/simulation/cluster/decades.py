@@ -6,7 +6,7 @@ from collections import Counter
 from functools import partial
 from pathlib import Path
 
-from tests.simulation.cluster import checks, sizes
+from tests.simulation.cluster import checks, program, sizes
 from tests.simulation.cluster.hosts import Host
 from tests.simulation.cluster.verdict import Invariant, eventually, require
 from tests.simulation.cluster.world import World
@@ -29,6 +29,7 @@ AWAKE_S = 15.0
 
 def check_decades(world: World) -> None:
     """Run for 25 years, in each of which an ephemeral host joins with the first day's token, and vanishes."""
+    program.deregister_after(AWAKE_S)  # each jump causes an election, after which the count starts again
     token = Path(KERNEL.directory, "pool.token")
     token.write_text(world.a_server().run("join-token create -ephemeral -services api -ttl never"))
     absences = {_join(world, token=None): AGENT_OFF, _idle_server(world): SERVER_OFF}
@@ -52,7 +53,6 @@ def check_decades(world: World) -> None:
         if year in MEASURED_YEARS:
             measurements.append(_sizes(world))
     eventually(Invariant.BOUNDED, partial(_require_level, world, *measurements), 0)
-    _outwait_visitors(world)
     eventually(Invariant.RENEWAL, lambda: require(first_cas.isdisjoint(_cas(world)), "a first CA is still trusted"))
 
 
@@ -63,14 +63,6 @@ def _require_level(world: World, first: Counter, second: Counter, third: Counter
     leaks = [name for name, count in growth.items() if count > GROWTH_MAX and name != BACKUPS]
     require(not leaks, f"these keep growing: {leaks}")
     require(third[BACKUPS] <= BACKUPS_PER_SERVER * len(world.servers), "old backups are not deleted")
-
-
-def _outwait_visitors(world: World) -> None:
-    """A jump may cause an election, and the new leader counts their downtime again."""
-    for _ in range(10):
-        if len(world.insist(partial(world.servers[0].get, "catalog/nodes"))) == len(world.hosts):
-            return
-        _skip(world, YEAR_S / 52)
 
 
 def _idle_server(world: World) -> Host:

@@ -74,6 +74,13 @@ def scale_raft(batch_entries: int, snapshot_entries: int, heartbeat_s: float) ->
     Replica.__init__ = partialmethod(Replica.__init__, snapshot_entries=snapshot_entries)
 
 
+def deregister_after(seconds: float) -> None:
+    """Make the leaders, also those that already run, deregister dead nodes sooner than any setting allows."""
+    from node.config.settings import Liveness
+
+    Liveness.deregister_after_s = seconds
+
+
 def hold_feature_level() -> None:
     """Make a new cluster start like one whose servers have just been upgraded: one level behind, until finalized."""
     from node.server.backend import feature_level
