@@ -1,4 +1,4 @@
-"""Records a server that has not joined under its current name: it was renamed, or has bootstrapped the cluster."""
+"""Records a server that has not joined under its current name: it was renamed, or got its certificate otherwise."""
 
 from __future__ import annotations
 
@@ -23,8 +23,7 @@ async def record_own_name(backend: ServerBackend) -> None:
 
     def is_needed() -> bool:
         store = replica.machine.store
-        has_tokens = backend.host_id in store.tokens.by_host_id
-        is_unknown = has_tokens and backend.host_id not in store.of(Hosts).rows
+        is_unknown = backend.host_id not in store.of(Hosts).rows
         return bool(new_name or is_unknown) and level_of(store) >= RecordHost.since_level
 
     await replica.watches.until(is_needed)
