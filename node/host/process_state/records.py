@@ -21,7 +21,7 @@ from raftstate.clock import boot_clock
 RUNS_MAX = 20
 ERROR_CHARS_MAX = 600
 RECORD_BYTES_MAX = 16384
-_SECRET = re.compile(r"(?i)[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|[a-z0-9+/]{22,}={1,2}")
+_SECRET = re.compile(r"(?i)[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|[a-z0-9+/]{22,}={1,2}|lictor-join-\w{22,}")
 """Looks like a token or a key."""
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 

@@ -16,6 +16,7 @@ from node.host.process_state.records import RUNS_MAX, Recorder, Run, read_runs
 from node.host.process_state.status import CRASH_WINDOW_S, PROCESSES_MAX
 from node.host.process_state.survey import prune, status_of, survey
 from node.host.process_state.unit_states import UnitState
+from node.security.tls.join_tokens import create_token
 
 
 def start(directory, *, ready=True, name="lictor-agent"):
@@ -159,7 +160,11 @@ def test_a_unit_can_fail_before_its_process_records_anything():
     assert status_of("a", [], unit(ActiveState="activating"), "it exited with status 1", 0).start_failed
 
 
-@pytest.mark.parametrize("secret", ["6a1253d2-1785-24fd-91c2-f8e78c745511", "pUqJrVyVRj5jsiYEkM/tFQ=="])
+@pytest.mark.parametrize(
+    "secret",
+    ["6a1253d2-1785-24fd-91c2-f8e78c745511", "pUqJrVyVRj5jsiYEkM/tFQ==", create_token(bytes(32), "client", 1).text()],
+    ids=["ACL token", "key", "join token"],
+)
 def test_a_misplaced_secret_is_not_recorded(tmp_path, secret):
     start(tmp_path).end(f"unexpected argument {secret}")
     assert survey(tmp_path)[0].error == "unexpected argument <hidden>"
