@@ -226,15 +226,24 @@ def _is_agent_token(token: Token, names: set[str]) -> bool:
 def _ban(step: Step, host: Host, *, has_leaves: bool = True) -> None:
     if not host.expelled_at:
         step.put(step.store.of(Hosts), replace(host, expelled_at=step.at or _UNKNOWN_TIME), BANS)
-        _revoke_credentials(step, [host], has_leaves=has_leaves)
+        if has_leaves:
+            _revoke_leaves(step, [host])
+        _delete_tokens(step, [host])
 
 
-def _revoke_credentials(step: Step, hosts: Iterable[Host], *, has_leaves: bool = True) -> None:
-    hosts = [host for host in hosts if _is_host_id(host.id)]
-    for host in hosts if has_leaves else ():
-        reason = expulsion_reason("".join(host.names[-1:]))
-        certificate_authority.revoke(step, c.Revoke("serial", host_pattern(host.id), reason=reason))
-    ids = {host.id for host in hosts}
+def _revoke_leaves(step: Step, hosts: Iterable[Host]) -> None:
+    for host in hosts:
+        if _is_host_id(host.id):
+            reason = expulsion_reason("".join(host.names[-1:]))
+            certificate_authority.revoke(step, c.Revoke("serial", host_pattern(host.id), reason=reason))
+
+
+def _is_revoked(store: Store, host: Host) -> bool:
+    return _is_host_id(host.id) and ("serial", "", host_pattern(host.id)) in store.revocations.rows
+
+
+def _delete_tokens(step: Step, hosts: Iterable[Host]) -> None:
+    ids = {host.id for host in hosts if _is_host_id(host.id)}
     for accessor_id in sorted(accessor for id in ids for accessor in step.store.tokens.by_host_id.get(id, ())):
         acl.delete(step, c.DeleteToken(accessor_id))
 
@@ -252,7 +261,10 @@ def keep_hosts(step: Step, replaced: Store, saved_level: int) -> None:
     for host in current:
         step.put(hosts, host, BANS)
     expelled = [host for host in current if host.expelled_at]
-    _revoke_credentials(step, expelled)
+    # Every proxy gets the revocations, and a pool may have had thousands of hosts.
+    needs_revocation = [host for host in expelled if not host.ephemeral or _is_revoked(replaced, host)]
+    _revoke_leaves(step, needs_revocation)
+    _delete_tokens(step, expelled)
     for name in sorted({name for host in expelled for name in host.names} - replaced.nodes.rows.keys()):
         if all(host.expelled_at for host in hosts.named(name)):
             catalog.deregister_node(step, c.DeregisterNode(name))
@@ -318,9 +330,8 @@ def latest_expulsion(store: Store) -> datetime.datetime:
 
 def revocations_before(store: Store, time: datetime.datetime) -> list[str]:
     """Return the revoked serial patterns of the hosts that were expelled before a time."""
-    expelled = (host for host in store.of(Hosts).rows.values() if host.expelled_at and _is_host_id(host.id))
-    patterns = (host_pattern(host.id) for host in expelled if expired(host.expelled_at, time))
-    return [pattern for pattern in patterns if ("serial", "", pattern) in store.revocations.rows]
+    revoked = (host for host in store.of(Hosts).rows.values() if host.expelled_at and _is_revoked(store, host))
+    return [host_pattern(host.id) for host in revoked if expired(host.expelled_at, time)]
 
 
 def ephemeral_hosts_before(store: Store, time: datetime.datetime) -> list[Host]:

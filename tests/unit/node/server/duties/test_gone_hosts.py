@@ -7,7 +7,8 @@ import pytest
 from node.server.duties.gone_hosts import cleanup, removal
 from raftstate.model.rows.hosts import Host, StoredJoinToken
 from raftstate.state import commands as c
-from raftstate.state.hosts import Hosts, is_banned, latest_expulsion
+from raftstate.state.hosts import Hosts, is_banned, keep_hosts, latest_expulsion
+from raftstate.state.step import Step
 from tests.support.state_log import Log
 
 HOST_ID = "ab" * 8
@@ -44,3 +45,12 @@ def test_a_later_expulsion_deletes_what_has_expired(log, expel, days, revocation
         log.do(command)
     assert len(store.revocations.rows) == revocations
     assert is_banned(store, HOST_ID, "n1") == stays_banned
+
+
+@pytest.mark.parametrize("has_leaves", [True, False])
+def test_a_restore_revokes_only_the_ephemeral_hosts_whose_leaves_may_be_valid(log, has_leaves):
+    log.do(c.ExpelEphemeralHost("n1", has_leaves))
+    restored = Log().machine.store
+    keep_hosts(Step(restored, 10, ""), log.machine.store, 6)
+    assert is_banned(restored, HOST_ID, "n1")
+    assert bool(restored.revocations.rows) == has_leaves
