@@ -14,6 +14,8 @@ from node.api.http.server.front.heads import HEAD_BYTES_MAX
 from node.backend.fairness.fair_queue import FairQueue, Path
 
 REQUESTS_PER_ITERATION = 32
+_REFILL_AT = 24
+"""Refilling only at zero would defer requests even under a light load, and split their Raft batch."""
 _TOKEN = re.compile(rb"(?:[?&]token=|\nx-consul-token: *|\nauthorization: *bearer +)([^&\s]*)", re.IGNORECASE)
 
 
@@ -40,7 +42,7 @@ class Intake:
                 self._queue.push(self._waiting[retry], 0, retry)
             return False
         self._left -= 1
-        if not self._left:
+        if self._left == _REFILL_AT:
             asyncio.get_running_loop().call_soon(self._refill)
         return True
 

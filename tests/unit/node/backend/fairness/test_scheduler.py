@@ -249,3 +249,10 @@ async def test_a_listener_does_not_keep_a_caller_behind_anothers_burst(address: 
     connect("other", address, head)
     await asyncio.sleep(0)
     assert "other" in started
+
+
+async def test_intake_defers_nothing_under_a_steady_light_load():
+    intake = Intake()
+    for _ in range(REQUESTS_PER_ITERATION):
+        assert all(intake.admits(lambda: None, "local", b"") for _ in range(7))
+        await asyncio.sleep(0)
