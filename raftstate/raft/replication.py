@@ -293,10 +293,10 @@ class Replication(FollowerReplication):
         now = self.activate_clock()
         if not self.is_leader or self.commit < self.noop_index or self._lease_revoked:
             return False
-        if self.members.voters == (self.id,):
-            return True
         start = self._reads.lease_start() if self._reads else None
-        return start is not None and now < start + self.config.lease_s
+        if start is not None and now < start + self.config.lease_s:
+            return True
+        return self.members.voters == (self.id,)
 
     def _confirm_round(self) -> None:
         reads = self._reads

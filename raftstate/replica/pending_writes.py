@@ -9,12 +9,14 @@ from typing import Any
 from raftstate.errors import UnknownOutcome
 from raftstate.metrics import counter, timing
 
-_PROPOSALS = counter("lictor_raft_proposals_total", "Writes that this server proposed.", consul="consul.raft.apply")
+_PROPOSALS = counter(
+    "lictor_raft_proposals_total", "Writes that this server proposed.", consul="consul.raft.apply"
+).labels()
 _COMMIT = timing(
     "lictor_raft_commit_seconds",
     "Time from proposing a write until it was committed and applied here, or failed.",
     consul="consul.raft.commitTime",
-)
+).labels()
 EXPIRY_INTERVAL_S = 0.05
 """The interval between checks for overdue writes."""
 
@@ -44,8 +46,8 @@ class PendingWrites:
         entry = self._deadlines.pop(write, None)
         if entry is not None:
             deadline, timeout_s = entry
-            _COMMIT.labels().observe(self._clock() - (deadline - timeout_s))
-            _PROPOSALS.labels().add()
+            _COMMIT.observe(self._clock() - (deadline - timeout_s))
+            _PROPOSALS.add()
 
     def fail_all(self, text: str) -> None:
         """Fail every pending write with UnknownOutcome."""

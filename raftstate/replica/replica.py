@@ -158,10 +158,11 @@ class Replica:
         self._core.timeout_multiplier = self.timeout_multiplier
         self._core.stall_notice_sent_at = lambda: self._stall_notifier.sent_at
         self._syncs.open()
+        self._loop = asyncio.get_running_loop()  # cached: each lookup costs a system call
         self._driver = Driver(
             self._core,
             self._journal,
-            asyncio.get_running_loop(),
+            self._loop,
             clock=self._clock,
             run_sync=self._syncs.run,
             send=self._send,
@@ -206,12 +207,12 @@ class Replica:
 
     # -- writes ----------------------------------------------------------------------------------------------------
 
-    async def apply(self, envelope: bytes, timeout_s: float = 10.0, *, any_size: bool = False) -> Any:
+    def apply(self, envelope: bytes, timeout_s: float = 10.0, *, any_size: bool = False) -> Coroutine[Any, Any, Any]:
         """Replicate a command; return the Applied once it is committed and applied here.
 
         Raises NotLeader, TooBusy, CommandTooLarge (nothing was proposed), UnknownOutcome, Stopped.
         """
-        return await self._propose(lambda core, done: core.propose(envelope, done, any_size=any_size), timeout_s)
+        return self._propose(lambda core, done: core.propose(envelope, done, any_size=any_size), timeout_s)
 
     async def _propose(
         self, propose: Callable[[RaftCore, Callable[[Any, Any], None]], object], timeout_s: float
@@ -221,7 +222,7 @@ class Replica:
         if core.transferring:
             await self._conditions.until(lambda: not core.transferring, timeout_s)
             core = self._running_core()
-        result: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        result: asyncio.Future[Any] = self._loop.create_future()
 
         def done(value: Any, error: Any) -> None:
             if result.done():

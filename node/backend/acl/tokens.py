@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from functools import lru_cache
 from itertools import accumulate
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -114,9 +115,15 @@ def hash_secret(secret: str) -> str:
     return hashlib.sha256(secret.encode()).hexdigest()
 
 
+_cached_hash = lru_cache(maxsize=256)(hash_secret)
+"""A request's secret is looked up several times, and clients repeat theirs."""
+
+
 def lookup_key(secret: str) -> str:
     """Return the lookup key of a secret: its hash, or "" for the anonymous token, even if it is given by name."""
-    return "" if secret in ("", ANONYMOUS_NAME) else hash_secret(secret)
+    if secret in ("", ANONYMOUS_NAME):
+        return ""
+    return _cached_hash(secret) if len(secret) <= SECRET_CHARS_MAX else hash_secret(secret)
 
 
 @contextmanager

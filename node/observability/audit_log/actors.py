@@ -65,9 +65,10 @@ class Actors:
     def of_task(self, command: str) -> Caller:
         """Return the caller of a write that the current task makes."""
         caller = current_caller()
-        return (
-            self._own if caller is None else replace(caller, token=self._token(caller, caller_token.get(), command))
-        )
+        if caller is None:
+            return self._own
+        token = self._token(caller, caller_token.get(), command)
+        return caller if token == caller.token else replace(caller, token=token)
 
     def of_call(self, peer: Peer, claimed: Caller | None, token: str, command: str = "") -> Caller:
         """Return the caller of an RPC that was authorized with ``token``. Only servers are believed."""

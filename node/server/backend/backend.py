@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -92,11 +92,11 @@ class ServerBackend:
         """See Backend.peer."""
         return self._remote().peer(name)
 
-    async def apply(
+    def apply(
         self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
-    ) -> Applied:
+    ) -> Coroutine[Any, Any, Applied]:
         """See Backend.apply."""
-        return await self.writes.apply(command, request_id=request_id, timeout_s=timeout_s)
+        return self.writes.apply(command, request_id=request_id, timeout_s=timeout_s)
 
     # -- reads -----------------------------------------------------------------------------------------------------
 

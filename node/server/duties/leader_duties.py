@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -43,7 +44,6 @@ from raftstate.metrics import counter
 from raftstate.model.rows.acl import Token, expired
 from raftstate.model.rows.catalog import CRITICAL, PASSING, SERF_HEALTH, Check
 from raftstate.model.rows.hosts import host_id_in
-from raftstate.model.rows.kv import Session
 from raftstate.model.values.durations import parse_duration_s
 from raftstate.model.wire import to_msgpack
 from raftstate.replica.replica import Replica
@@ -349,7 +349,7 @@ class LeaderDuties:
         if not self.leading or session is None:
             return
         row = self._store.sessions.rows.get(session["ID"] if isinstance(session, dict) else session)
-        if row is not None and (ttl_s := _ttl_s(row)) > 0:
+        if row is not None and (ttl_s := _ttl_s(row.ttl)) > 0:
             now = self._session_clock.read(asyncio.get_running_loop().time())
             self.session_deadlines.renew(row.id, now, SESSION_TTL_MULTIPLIER * ttl_s)
 
@@ -360,7 +360,7 @@ class LeaderDuties:
             if (
                 row.id not in self.session_deadlines
                 and row.id not in self._status_pending
-                and (ttl_s := _ttl_s(row)) > 0
+                and (ttl_s := _ttl_s(row.ttl)) > 0
             ):
                 self.session_deadlines.renew(row.id, now, SESSION_TTL_MULTIPLIER * ttl_s)
         for session in self.session_deadlines.expired(now - delay_s):
@@ -410,8 +410,9 @@ class LeaderDuties:
             log.warning("leader: cannot write %s (%s); will retry", type(command).__name__, error)
 
 
-def _ttl_s(session: Session) -> float:
+@lru_cache(maxsize=256)
+def _ttl_s(ttl: str) -> float:
     try:
-        return parse_duration_s(session.ttl)
+        return parse_duration_s(ttl)
     except ValueError:
         return 0.0

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any
 
 from aiohttp import web
+from multidict import istr
 
 from node.api.http.acl.anonymous import mask_filtering
 from node.api.http.acl.filtered_context import FilteredContext
@@ -24,6 +25,7 @@ from node.api.http.requests.permit import (
     TOKEN_WATCHED,
     require_permissions,
 )
+from node.api.http.responses.respond import INDEX_HEADER
 from node.backend.acl.permissions import denial_message, first_missing
 from node.backend.acl.reading import UNPRIVILEGED, Reader
 from node.backend.acl.tokens import AccessControl, Principal, bearer_token, caller_token, is_anonymous
@@ -32,7 +34,7 @@ from raftstate.acl import DENY
 
 log = logging.getLogger("lictor.acl")
 
-DEFAULT_POLICY_HEADER = "X-Consul-Default-ACL-Policy"
+DEFAULT_POLICY_HEADER = istr("X-Consul-Default-ACL-Policy")
 _NO_ACCESS_RULE = "this endpoint declares no required permissions; please report this bug"
 
 
@@ -78,7 +80,7 @@ async def enforce(
             raise Refused(denial_message(principal, missing), http_status=403)
     if is_anonymous(principal):
         mask_filtering(request, response, principal.authorizer)
-    if "X-Consul-Index" in (headers := response.headers):
+    if INDEX_HEADER in (headers := response.headers):
         headers[DEFAULT_POLICY_HEADER] = "deny" if control.tokens.default == DENY else "allow"
     content: Any = request.content
     if isinstance(content, Body) and content.recorded_query is not None:

@@ -5,13 +5,18 @@ from __future__ import annotations
 from typing import Any
 
 from aiohttp import web
-from multidict import CIMultiDict
+from multidict import CIMultiDict, istr
 
 from node.api.http.responses.common import FreshnessRow
 from node.backend.interface import Contact
 from raftstate.model.wire import to_json
 
 JSON_TYPE = "application/json"
+# A plain string would be converted for each response.
+INDEX_HEADER = istr("X-Consul-Index")
+_KNOWN_LEADER_HEADER = istr("X-Consul-KnownLeader")
+_LAST_CONTACT_HEADER = istr("X-Consul-LastContact")
+_CONSISTENCY_HEADER = istr("X-Consul-Effective-Consistency")
 
 
 def json_response(value: Any, *, status: int = 200, headers: dict[str, str] | None = None) -> web.Response:
@@ -52,8 +57,8 @@ def freshness(contact: Contact, consistency: str, *, index: int = 0, filtered: b
 def query_headers(index: int, known_leader: bool, last_contact_ms: int, consistency: str) -> dict[str, str]:
     """Return a query's response headers. The index is at least 1, because a client that sends 0 does not block."""
     return {
-        "X-Consul-Index": str(max(index, 1)),
-        "X-Consul-KnownLeader": "true" if known_leader else "false",
-        "X-Consul-LastContact": str(last_contact_ms),
-        "X-Consul-Effective-Consistency": consistency,
+        INDEX_HEADER: str(max(index, 1)),
+        _KNOWN_LEADER_HEADER: "true" if known_leader else "false",
+        _LAST_CONTACT_HEADER: str(last_contact_ms),
+        _CONSISTENCY_HEADER: consistency,
     }

@@ -7,7 +7,7 @@ import gzip
 from functools import lru_cache
 
 import msgspec
-from aiohttp import web
+from aiohttp import hdrs, web
 
 from node.api.http.reads.lists import StreamedList
 
@@ -21,7 +21,7 @@ _GZIP_HEADERS = {"Content-Encoding": "gzip", "Vary": "Accept-Encoding"}
 async def apply_format(request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
     """Return the response in the form that the request asks for."""
     is_pretty = "pretty" in request.query
-    accepted = request.headers.get("Accept-Encoding", "")
+    accepted = request.headers.get(hdrs.ACCEPT_ENCODING, "")
     if not (is_pretty or accepted):
         return response
     if type(response) is StreamedList:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import re
 import zlib
-from functools import partial
 from typing import Any, TypeVar
 
 from aiohttp import web
@@ -68,12 +67,13 @@ async def write(ctx: Context, request: web.Request, command: Any, *, step: str =
         await validate_protocols(ctx, command)
         command = await with_sealed_keys(ctx.backend, command)
     id = request_id(request)
-    apply = partial(ctx.unfiltered.apply, command, request_id=f"{id}/{step}" if id and step else id)
+    if id and step:
+        id = f"{id}/{step}"
     size = request.pop(_UNWRITTEN_BYTES, 0)
     if size > SMALL_BYTES_MAX and (work := scheduler().current) is not None:
         async with ctx.home.large_writes.turn(work.party, size):
-            return (await apply()).unwrap()
-    return (await apply()).unwrap()
+            return (await ctx.unfiltered.apply(command, request_id=id)).unwrap()
+    return (await ctx.unfiltered.apply(command, request_id=id)).unwrap()
 
 
 async def read_body(request: web.Request, limit: int) -> bytes:

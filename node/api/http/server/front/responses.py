@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from aiohttp import web
+from aiohttp import hdrs, web
 from aiohttp.helpers import rfc822_formatted_time
 from aiohttp.http import SERVER_SOFTWARE
 
@@ -40,18 +40,18 @@ def encode(response: web.StreamResponse, *, closing: bool) -> tuple[bytes, bool]
     status = response.status
     if status in _BODILESS:
         body = None
-        headers.popall("Content-Length", None)
+        headers.popall(hdrs.CONTENT_LENGTH, None)
     elif type(response) is StreamedList:
-        headers["Transfer-Encoding"] = "chunked"
-    elif "Content-Length" not in headers:
-        headers["Content-Length"] = str(len(body) if body else 0)
+        headers[hdrs.TRANSFER_ENCODING] = "chunked"
+    elif hdrs.CONTENT_LENGTH not in headers:
+        headers[hdrs.CONTENT_LENGTH] = str(len(body) if body else 0)
     if body:
-        headers.setdefault("Content-Type", "application/octet-stream")
-    headers.setdefault("Date", rfc822_formatted_time())
-    headers.setdefault("Server", SERVER_SOFTWARE)
+        headers.setdefault(hdrs.CONTENT_TYPE, "application/octet-stream")
+    headers.setdefault(hdrs.DATE, rfc822_formatted_time())
+    headers.setdefault(hdrs.SERVER, SERVER_SOFTWARE)
     if closing:
-        headers.setdefault("Connection", "close")
-    closes = headers.get("Connection", "").lower() == "close"
+        headers.setdefault(hdrs.CONNECTION, "close")
+    closes = headers.get(hdrs.CONNECTION, "").lower() == "close"
     head = head_bytes(status, response.reason, headers)
     if type(response) is StreamedList:
         head = StreamHead(head)
