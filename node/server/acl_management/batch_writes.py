@@ -17,20 +17,24 @@ from node.backend.interface import Applied, Backend
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import Outcome, WriteBatch
 from node.errors import BadRequest, Refused
+from node.observability.history import purge
 from node.server.acl_management.acl_writes import to_outcome, unwrap_outcome
 from raftstate.model.rows.cluster_keys import NODE_CA_KEY
+from raftstate.model.rows.kv import INTERNAL_PREFIX
 from raftstate.state import commands as c
 
 _ACL_CHANGES = (c.UpsertPolicy, c.DeletePolicy, c.UpsertRole, c.DeleteRole)
 _decoder = msgspec.msgpack.Decoder(c.Batch)
 _encoder = msgspec.msgpack.Encoder()
 _kv_decoder = msgspec.msgpack.Decoder(c.KVSet | c.KVCas | c.KVLock | c.KVUnlock | c.KVDelete | c.Txn | c.Batch)
-_NODE_CA_BYTES = NODE_CA_KEY.encode()
+_INTERNAL_BYTES = INTERNAL_PREFIX.encode()
+_RESERVED_KEYS = (NODE_CA_KEY, purge.KEY)
+"""Any key of the ring could seal a forged CA, and a purge that cannot be opened discards the whole history."""
 
 
-def writes_node_ca(encoded: bytes | msgspec.Raw) -> bool:
-    """Whether a command names the node CA's KV key. Any key of the ring could seal a forged CA."""
-    if _NODE_CA_BYTES not in bytes(encoded):
+def writes_reserved_key(encoded: bytes | msgspec.Raw) -> bool:
+    """Whether a command names a KV key that only servers may write."""
+    if _INTERNAL_BYTES not in bytes(encoded):
         return False
     try:
         command = _kv_decoder.decode(encoded)
@@ -38,7 +42,7 @@ def writes_node_ca(encoded: bytes | msgspec.Raw) -> bool:
         return False  # it is not a KV write
     parts = command.ops if isinstance(command, c.Txn) else [command]
     parts = [change.command for change in command.changes] if isinstance(command, c.Batch) else parts
-    return any(getattr(part, "key", "") == NODE_CA_KEY for part in parts)
+    return any(getattr(part, "key", "") in _RESERVED_KEYS for part in parts)
 
 
 def decode_batch(request: WriteBatch) -> c.Batch:
@@ -62,8 +66,8 @@ class BatchWrites:
     async def run(self, request: WriteBatch) -> Outcome:
         """Authorize and apply the batch. Raises Refused (403), BadRequest."""
         command = decode_batch(request)
-        if writes_node_ca(request.command):
-            raise Refused("writing the node CA is for servers only", http_status=403)
+        if writes_reserved_key(request.command):
+            raise Refused("writing this internal key is for servers only", http_status=403)
         if self._tokens is not None:
             principal = await self._tokens.resolve(request.token)
             if missing := first_missing(principal, await required_permissions(command, self._run_query)):

@@ -43,7 +43,7 @@ from node.errors import BadRequest, NodeError, Refused
 from node.jobs import ServerJob
 from node.observability.audit_log.events import Events
 from node.security.tls.contexts import Peer
-from node.server.acl_management.batch_writes import writes_node_ca
+from node.server.acl_management.batch_writes import writes_reserved_key
 from node.server.backend.backend import ServerBackend
 from node.server.backend.leader_route import translate
 from node.server.backend.operator_handlers import OperatorHandlers
@@ -438,5 +438,5 @@ def _body(call: Call, kind: type[T]) -> T:
 def _check_command(call: Call, name: str, command: msgspec.Raw) -> None:
     if name in SERVERS_ONLY:
         check_caller(call, name, Callers.SERVERS)
-    elif writes_node_ca(command):
-        check_caller(call, "writing the node CA", Callers.SERVERS)
+    elif writes_reserved_key(command):
+        check_caller(call, "writing this internal key", Callers.SERVERS)
