@@ -19,7 +19,7 @@ Some wheels link further libraries statically: for example, `cryptography` has a
 | Name | Version | License | Origin |
 |---|---|---|---|
 """
-LICENSE_FILE = re.compile(r"LICEN[CS]E|COPYING|NOTICE", re.IGNORECASE)
+LICENSE_FILE = re.compile(r"(LICEN[CS]E|COPYING|NOTICE)(?!.*\.py$)", re.IGNORECASE)
 
 
 class Component(NamedTuple):
