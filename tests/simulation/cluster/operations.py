@@ -295,7 +295,7 @@ def damage_disk(world: World, host: Host) -> None:
     if not host.is_server or len(world.servers) < 3:
         return
     _prepare_data_loss(world, host)
-    (directory,) = (host.directory / "data").glob("*/raft")
+    (directory,) = host.directory.glob("**/raft")
     if directory.with_name("raft.damaged").exists():  # a second damage within a day needs an operator
         return
     harm = world.random.choice((lambda data: data[: len(data) // 2], lambda data: bytes(len(data))))
