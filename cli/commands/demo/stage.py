@@ -25,7 +25,7 @@ from node.host.installation import LICTOR
 from node.processes.sidecar.ready_line import ready_lines
 from node.waiting import wait_until
 
-COMMAND_TIMEOUT_S = 60.0
+COMMAND_TIMEOUT_S = 150.0
 POLL_S = 0.02
 _WIDTH = 110
 _APPS = Path(__file__).parent / "apps"
@@ -130,16 +130,21 @@ class DemoRunner:
     def _run(
         self, command: Sequence[str], variables: Mapping[str, str] | None = None
     ) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(
-            command,
-            check=False,
-            capture_output=True,
-            text=True,
-            timeout=COMMAND_TIMEOUT_S,
-            env=self.environment(variables),
-            cwd=self.directory,
-            stdin=subprocess.DEVNULL,
-        )
+        try:
+            return subprocess.run(
+                command,
+                check=False,
+                capture_output=True,
+                text=True,
+                timeout=COMMAND_TIMEOUT_S,
+                env=self.environment(variables),
+                cwd=self.directory,
+                stdin=subprocess.DEVNULL,
+            )
+        except subprocess.TimeoutExpired:
+            raise StepFailed(
+                f"the command did not end within {COMMAND_TIMEOUT_S:g} s: is this machine overloaded?"
+            ) from None
 
     def lictor(
         self, *arguments: str, host: int | None = None, may_fail: bool = False, quiet: bool = False
