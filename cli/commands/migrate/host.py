@@ -255,7 +255,8 @@ class HostMove:
                 self.agent.agent.set_maintenance(enable=True, reason=DRAIN_REASON)
             self._wait_for_catalogs(state, in_maintenance=True)
         except UserFacingError as error:
-            if target is Side.LICTOR:
+            # After an interrupted move, Consul may have been about to exit.
+            if target is Side.LICTOR and self._side() is Side.CONSUL:
                 raise
             note(f"Warning: the host may still receive calls: {error}")  # going back must work without Lictor
         time.sleep(self.drain_s)
