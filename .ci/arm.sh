@@ -16,22 +16,24 @@ main() {
     cross_compile
     python -m compileall -q cli node proxy raftstate  # far quicker than under emulation
     export PYTHONPATH=$PWD
-    "$arm/bin/emulated" -c 'import proxy.mux.frames as m; assert "aarch64" in m.__file__, m.__file__'
+    arm_python -c 'import proxy.mux.frames as m; assert "aarch64" in m.__file__, m.__file__'
     # qemu-user lacks Linux's asynchronous I/O, so the journal is synced by a thread.
-    "$arm/bin/emulated" -m pytest -q -n 0 tests/unit/raftstate/storage/test_journal{,_damage,_restarts}.py
-    "$arm/bin/emulated" -m cli demo
+    arm_python -m pytest -q -n 0 tests/unit/raftstate/storage/test_journal{,_damage,_restarts}.py
+    arm_python -m cli demo
 }
 
-# The script is also sys.executable, so child processes need no binfmt_misc.
 install_arm_python() {
     apt_install gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user-static
     CONDA_OVERRIDE_GLIBC=2.28 micromamba create -y -q --no-pyc -p "$arm" -c conda-forge --platform linux-aarch64 \
         "python=$version" libstdcxx
-    cat >"$arm/bin/emulated" <<END
-#!/bin/sh
-exec qemu-aarch64-static -cpu cortex-a72 -L /usr/aarch64-linux-gnu -0 "\$0" "$arm/bin/python$version" "\$@"
-END
-    chmod +x "$arm/bin/emulated"
+}
+
+# Runs that Python. The emulator is registered only in a new user namespace, which needs Linux 6.7.
+arm_python() {
+    QEMU_LD_PREFIX=/usr/aarch64-linux-gnu QEMU_CPU=cortex-a72 unshare --map-root-user --mount sh -ec '
+        mount -t binfmt_misc none /proc/sys/fs/binfmt_misc
+        grep ^: /usr/lib/binfmt.d/qemu-aarch64.conf >/proc/sys/fs/binfmt_misc/register
+        exec "$@"' sh "$arm/bin/python" "$@"
 }
 
 install_arm_wheels() {

@@ -223,7 +223,8 @@ class Demo:
 
     def _start_server(self, instance: str, host: int, port: int) -> None:
         self._sidecar(instance, host, "--", sys.executable, "-I", app("echo_server"), PORT=str(port))
-        self.runner.require(wait_until(lambda: is_listening(port), CHANGE_TIMEOUT_S), f"{instance} does not listen")
+        listens = wait_until(lambda: is_listening(port), self.runner.ready_timeout_s)
+        self.runner.require(listens, f"{instance} does not listen")
 
     def _sidecar(self, instance: str, host: int, *arguments: str, **variables: str) -> None:
         (self.runner.directory / instance).mkdir()
