@@ -24,7 +24,6 @@ from node.backend.rpc.join import join
 from node.errors import PkiError, Refused
 from node.host.files import write_private
 from node.multicluster.federation.wan_join import shared_key
-from node.observability.history import purge
 from node.security.ca.key_ring import KeyRing, key_id
 from node.security.tls.certificates import issue_node_cert
 from node.security.tls.contexts import TlsFiles
@@ -45,6 +44,7 @@ from raftstate.model.rows.cluster_keys import (
     VAULT_NAME,
     auth_method_secret_name,
 )
+from raftstate.model.rows.kv import HISTORY_PURGE_KEY
 from raftstate.model.rows.migration import ConsulServers, Phase
 from raftstate.state import commands as c
 from raftstate.state.sealed import SEALED_FIELDS, sealed_values
@@ -178,7 +178,7 @@ async def test_a_client_agent_cannot_write_the_node_ca(tmp_path: Path) -> None:
     """A key that only decrypts, such as the one that derives from ``encrypt``, would open what it writes."""
     async with federation(tmp_path, datacenters=1, clients=1) as fed:
         backend, write = fed["dc1"].backend("client-1"), c.KVSet(NODE_CA_KEY, b"x")
-        for command in (write, c.KVSet(purge.KEY, b"x"), c.Txn((c.TxnKV("set", NODE_CA_KEY, b"x"),))):
+        for command in (write, c.KVSet(HISTORY_PURGE_KEY, b"x"), c.Txn((c.TxnKV("set", NODE_CA_KEY, b"x"),))):
             with pytest.raises(Refused, match="servers only"):
                 await backend.apply(command)
         with pytest.raises(Refused, match="servers only"):

@@ -11,21 +11,19 @@ from node.observability.history.archive import Archive
 from node.observability.history.selection import needles_of, selects
 from node.security.ca.key_ring import KeyRing, SealError
 from node.security.ca.sealing import seal, unseal
-from raftstate.model.rows.kv import INTERNAL_PREFIX, KVEntry
+from raftstate.model.rows.kv import HISTORY_PURGE_KEY, KVEntry
 from raftstate.state.commands import KVSet
-
-KEY = INTERNAL_PREFIX + "history-purge"
 
 
 def purge_command(selector: Selector, ring: KeyRing) -> KVSet:
     """Return the write for a purge. It is sealed, because a key's name may be a secret too."""
-    return KVSet(KEY, seal(msgspec.msgpack.encode(selector), ring, KEY))
+    return KVSet(HISTORY_PURGE_KEY, seal(msgspec.msgpack.encode(selector), ring, HISTORY_PURGE_KEY))
 
 
 def apply_purge(archive: Archive, row: KVEntry, ring: KeyRing) -> None:
-    """Carry out the purge in a row of `KEY`."""
+    """Carry out the purge in a row of `HISTORY_PURGE_KEY`."""
     try:
-        selector = msgspec.msgpack.decode(unseal(row.value or b"", ring, KEY), type=Selector)
+        selector = msgspec.msgpack.decode(unseal(row.value or b"", ring, HISTORY_PURGE_KEY), type=Selector)
     except SealError:
         archive.discard(row.modify_index)
     else:

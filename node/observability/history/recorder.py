@@ -26,6 +26,7 @@ from node.security.ca.key_ring import KeyRing
 from node.tasks import WorkerThread, wait_for_event
 from proxy.net.jobs import rounds
 from raftstate.model.rows import new_defaults
+from raftstate.model.rows.kv import HISTORY_PURGE_KEY
 from raftstate.model.values import operations
 from raftstate.state.envelope import Envelope
 from raftstate.state.machine import Backup
@@ -117,7 +118,7 @@ class Recorder:
 
     def _reached(self, gap_reason: str = "") -> _Reached:
         store = self._store()
-        row = store.kv.rows.get(purge.KEY)
+        row = store.kv.rows.get(HISTORY_PURGE_KEY)
         return _Reached(store.index, store.clock_us / 1e6, row.modify_index if row else 0, gap_reason)
 
     async def run(self) -> None:
@@ -195,7 +196,7 @@ class _Writer:
                 if record.has_next_part:
                     self._flush(archive, None)
                     archive.evict()
-            if purge.KEY in item.keys and (row := item.keys[purge.KEY][1]) is not None:
+            if HISTORY_PURGE_KEY in item.keys and (row := item.keys[HISTORY_PURGE_KEY][1]) is not None:
                 self._flush(archive, item)
                 purge.apply_purge(archive, row, self._ring)
         self._flush(archive, last)

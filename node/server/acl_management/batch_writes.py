@@ -17,10 +17,9 @@ from node.backend.interface import Applied, Backend
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import Outcome, WriteBatch
 from node.errors import BadRequest, Refused
-from node.observability.history import purge
 from node.server.acl_management.acl_writes import to_outcome, unwrap_outcome
 from raftstate.model.rows.cluster_keys import NODE_CA_KEY
-from raftstate.model.rows.kv import INTERNAL_PREFIX
+from raftstate.model.rows.kv import HISTORY_PURGE_KEY, INTERNAL_PREFIX
 from raftstate.state import commands as c
 
 _ACL_CHANGES = (c.UpsertPolicy, c.DeletePolicy, c.UpsertRole, c.DeleteRole)
@@ -28,7 +27,7 @@ _decoder = msgspec.msgpack.Decoder(c.Batch)
 _encoder = msgspec.msgpack.Encoder()
 _kv_decoder = msgspec.msgpack.Decoder(c.KVSet | c.KVCas | c.KVLock | c.KVUnlock | c.KVDelete | c.Txn | c.Batch)
 _INTERNAL_BYTES = INTERNAL_PREFIX.encode()
-_RESERVED_KEYS = (NODE_CA_KEY, purge.KEY)
+_RESERVED_KEYS = (NODE_CA_KEY, HISTORY_PURGE_KEY)
 """Any key of the ring could seal a forged CA, and a purge that cannot be opened discards the whole history."""
 
 

@@ -14,9 +14,10 @@ from node.observability.history import streams
 from node.observability.history.archive import DAY_S
 from node.observability.history.backfill import fill_gaps
 from node.observability.history.listing import list_history
-from node.observability.history.purge import KEY, purge_command
+from node.observability.history.purge import purge_command
 from node.security.ca.key_ring import split_keys
 from raftstate.model.rows.catalog import Check, Node
+from raftstate.model.rows.kv import HISTORY_PURGE_KEY
 from raftstate.model.values.operations import request_ids
 from raftstate.state import commands as c
 from tests.support.history import EVERYTHING, Recorded
@@ -157,7 +158,7 @@ async def test_a_purge_reaches_a_server_that_catches_up_from_a_snapshot(pair, is
     assert await values(server) == [None, b"10"]
     assert not any(path.exists() for path in files)
     if not is_in_state:  # as after a restore
-        server.write(c.KVDelete(KEY))
+        server.write(c.KVDelete(HISTORY_PURGE_KEY))
     absent.install_snapshot_of(server)
     assert (b"hunter2" in await values(absent)) != is_in_state
     for _ in range(2):
