@@ -253,6 +253,8 @@ if "agent" in sys.orig_argv:
 
     def __init__(self, directory: Path) -> None:
         (directory.parent / "sitecustomize.py").write_text(self.patch)
+        # Lictor searches PYTHONPATH last, unless an entry has this package.
+        (directory.parent / "raftstate").symlink_to(Path(__file__).parents[2] / "raftstate")
         with mock.patch.dict(os.environ, PYTHONPATH=str(directory.parent)):
             super().__init__(directory, 2500)
 
