@@ -60,7 +60,7 @@ def ca_status(args: Args) -> None:
         echo("One CA signs the nodes' certificates. No rotation is in progress.")
         if until := status["OldTrustedUntil"]:
             echo(f"It was rotated automatically. Nodes trust the old CA until {until}.")
-            echo("HTTPS clients need the current ca.pem once the old CA expires, which may be sooner.")
+            echo("HTTPS clients need the current ca.pem a week before the old CA expires, which may be sooner.")
     else:
         step = (
             "1 of 2: distributing the new CA certificate to all nodes"

@@ -9,7 +9,7 @@ In a routine rotation, the old CA cross-signs the new one, so a node that has mi
 and renew its certificate. A leaked CA vouches for nothing.
 
 An automatic rotation relies on that cross-signature alone. It has one step, and so waits for no node. The old CA
-stays trusted for years, without its key.
+stays trusted for years, and keeps signing HTTPS certificates.
 """
 
 from __future__ import annotations
@@ -43,6 +43,9 @@ from node.security.tls.contexts import TlsFiles
 from node.security.tls.expiry import trust_version
 from raftstate.model.rows.cluster_keys import NODE_CA_NAME
 
+HTTPS_HANDOVER = datetime.timedelta(days=7)
+"""How long before its expiry a replaced CA stops signing HTTPS certificates, which would expire with it."""
+
 
 class NeedsJoinKey(PkiError):
     """The node CA belongs to a cluster whose servers have a join key."""
@@ -73,6 +76,8 @@ class NodeCa(msgspec.Struct, frozen=True):
     """The fingerprints of the trusted CAs whose keys have leaked."""
     previous: str = ""
     """The certificate of the CA that an automatic rotation has replaced, while it is still trusted. PEM."""
+    previous_key: str = ""
+    """Its private key, until a manual rotation starts."""
 
     @property
     def signer(self) -> x509.Certificate:
@@ -144,8 +149,15 @@ class NodeCa(msgspec.Struct, frozen=True):
         return certificate_pem(certificate).decode() + self.cross_signed
 
     def issue_https(self, csr_pem: str, names: Sequence[str], now: datetime.datetime) -> str:
-        """Return a certificate for the HTTPS API, as PEM. Raises PkiError."""
+        """Return a certificate for the HTTPS API, as PEM. Raises PkiError.
+
+        After an automatic rotation, the old CA signs it. Go clients with only that CA would reject the
+        cross-signature, because Go counts it against the path length.
+        """
         public = _public_key(csr_pem)
+        old = self.previous_certificate
+        if old and self.previous_key and now < old.not_valid_after_utc - HTTPS_HANDOVER:
+            return certificate_pem(sign_https(old, _private_key(self.previous_key), public, names, now)).decode()
         certificate = sign_https(self.signer, _private_key(self.key), public, names, now)
         return certificate_pem(certificate).decode() + self.cross_signed
 
@@ -166,7 +178,9 @@ class NodeCa(msgspec.Struct, frozen=True):
             raise PkiError("a rotation of the node CA is in progress: wait until it has finished")
         certificate, key = generate_ca(now) if self.leaked else generate_successor(self.signer, now)
         trusted = (*self.trusted, certificate_pem(certificate).decode())
-        return replace(self, trusted=trusted, next_key=key_pem(key).decode(), rotation_id=rotation_id)
+        return replace(
+            self, trusted=trusted, next_key=key_pem(key).decode(), rotation_id=rotation_id, previous_key=""
+        )
 
     def after_leak(self, now: datetime.datetime, rotation_id: str = "") -> NodeCa:
         """Return the state in which all trusted CAs are to be replaced. A rotation in progress finishes first."""
@@ -202,7 +216,7 @@ class NodeCa(msgspec.Struct, frozen=True):
         """Return the result of an automatic rotation. Raises PkiError if a manual one is in progress."""
         signing = self.without_previous().start_rotation(now).advance_rotation(now)
         new, old = signing.trusted
-        return replace(signing, trusted=(new,), previous=old, retired=signing._replaced)
+        return replace(signing, trusted=(new,), previous=old, previous_key=self.key, retired=signing._replaced)
 
     @property
     def previous_certificate(self) -> x509.Certificate | None:
@@ -220,7 +234,7 @@ class NodeCa(msgspec.Struct, frozen=True):
         return datetime.datetime.fromisoformat(self.signs_since) + overlap(previous)
 
     def without_previous(self) -> NodeCa:
-        return replace(self, previous="", cross_signed="")
+        return replace(self, previous="", previous_key="", cross_signed="")
 
     @property
     def _replaced(self) -> tuple[str, ...]:

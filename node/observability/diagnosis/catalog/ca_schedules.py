@@ -29,7 +29,7 @@ OLD_CA_EXPIRES = Code(
     "certificate",
     NOTE,
     "the {name} CA was rotated automatically, and the old one expires on {date}. Clients with a copy of it need "
-    "{source} by then",
+    "{source} a week before that",
 )
 CLOCK_BEFORE_CA = Code(
     "clock-before-ca",

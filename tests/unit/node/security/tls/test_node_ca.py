@@ -15,8 +15,8 @@ from node.processes.startup.https_renewal import is_due
 from node.security.ca.schedule import rotation_time
 from node.security.tls.certificates import create_csr, create_node_ca, install
 from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context, server_context
-from node.security.tls.expiry import adopted_trust_version, require_better, summary_of
-from node.security.tls.node_ca import NodeCa
+from node.security.tls.expiry import adopted_trust_version, parse, require_better, summary_of
+from node.security.tls.node_ca import HTTPS_HANDOVER, NodeCa
 from raftstate.clock import utc_now
 
 YEAR = datetime.timedelta(days=365)
@@ -147,3 +147,25 @@ def test_an_https_certificate_from_an_expired_ca_is_replaced_after_the_rotation(
     for ca, expected in ((first, False), (first.renewed(now), True)):
         ca_file.write_text(ca.bundle)
         assert is_due(file, ca_file, now) == expected
+
+
+def test_the_old_ca_signs_https_certificates_until_its_last_week(first: NodeCa, tmp_path: Path) -> None:
+    now = rotation_time(first.signer)
+    end = first.signer.not_valid_after_utc
+    ca = first.renewed(now)
+    new, old = map(parse, ca.certificates)
+    file, ca_file = tmp_path / "https.pem", tmp_path / "ca.pem"
+    ca_file.write_text(ca.bundle)
+    _, csr = create_csr("node")
+    while now < end:
+        if is_due(file, ca_file, now):
+            file.write_text(ca.issue_https(csr, ["node"], now))
+            assert (old if now < end - HTTPS_HANDOVER else new).has_issued(summary_of(file))
+        now += max(datetime.timedelta(days=1), (end - now) / 10)
+        assert now < summary_of(file).not_after
+
+
+def test_the_old_key_is_deleted_with_its_ca_and_by_a_manual_rotation(first: NodeCa) -> None:
+    ca = first.renewed(utc_now())
+    for later in (ca.without_previous(), ca.start_rotation(utc_now()), ca.after_leak(utc_now())):
+        assert not later.previous_key
