@@ -91,7 +91,7 @@ class ReadBarriers:
         core = self._running_core()
         if mode == "stale":
             return self.stale_stamp() or await self._catch_up(core)
-        if not (mode == "default" and core.lease_valid() and core.applied >= core.commit):
+        if not (mode == "default" and self.has_lease()):
             await self._confirm(core, lease=mode == "default", timeout_s=timeout_s)
         return self._stamp(core)
 
