@@ -40,17 +40,20 @@ def _check_of(problem: Problem) -> str:
 def diagnosed(name: str, measured: Iterable[Finding], problems: Sequence[Problem]) -> Iterator[Finding]:
     """Yield a check's lines: what it has measured, and then its problems with their remedies.
 
-    A measurement may be stricter than ``status``: one dead agent fails its check, and is only a warning there.
+    Only a measurement fails a check, so a new rule of ``status`` changes no exit code. It may be the stricter one:
+    one dead agent fails its check, and is only a warning there.
     """
     own = {problem["Text"]: problem for problem in problems if _check_of(problem) == name}
     statuses = {}
     for finding in measured:
+        statuses[finding.text] = finding.status
         if finding.text in own:
-            statuses[finding.text] = finding.status
-        elif finding.status != OK:
+            continue
+        if finding.status != OK:
             yield finding if finding.hint or own else replace(finding, hint=SEE_STATUS)
         elif not (own and finding.name == name):
             yield finding
+    has_failed = FAILED in statuses.values()
     for text, problem in own.items():
-        status = FAILED if problem["Level"] < Severity.WARNING else WARNING
+        status = FAILED if has_failed and problem["Level"] < Severity.WARNING else WARNING
         yield Finding(name, statuses.get(text, status), text, problem["Remedy"])

@@ -115,3 +115,10 @@ def test_a_finding_names_what_is_wrong(found: Iterable[Finding], status: str, wo
 
 def test_long_lists_are_truncated() -> None:
     assert name_list([str(number) for number in range(7)]) == "0, 1, 2, 3, 4 and 2 more"
+
+
+@pytest.mark.parametrize(("measured", "expected"), [(OK, [WARNING]), (FAILED, [FAILED, FAILED])])
+def test_a_problem_of_status_does_not_change_the_exit_code(measured: str, expected: list[str]) -> None:
+    problem = {"Cause": "sidecar", "Level": 0, "Service": "web", "Node": "a", "Text": "crashes", "Remedy": "fix"}
+    rows = diagnosed("sidecars", [Finding("sidecars", measured, "1 sidecar")], [problem])
+    assert [row.status for row in rows] == expected
