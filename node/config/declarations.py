@@ -13,7 +13,7 @@ from node.errors import BadRequest
 from raftstate.model.values.durations import format_duration
 from raftstate.model.values.suggestions import most_similar
 
-_NOT_KEYS = ("path", "name", "nodes", "renamed", "workloads")
+_NOT_KEYS = ("path", "host_directory", "name", "nodes", "renamed", "workloads")
 """The fields of `ClusterConfig` and `NodeConfig` that are not settings."""
 
 

@@ -86,6 +86,7 @@ def read_tables(
     nodes: dict[str, NodeConfig] = {}
     preset: dict[str, Any] = {
         "path": path.absolute(),
+        "host_directory": path.absolute().parent,
         "nodes": nodes,
         "renamed": dict(renamed),
         "workloads": Workloads(),

@@ -66,13 +66,13 @@ def _replaced(value: Any, last: Placement) -> Any:
 
 def _last_placement(configured: Configuration) -> Placement | None:
     """Return the placement, unless the operator has since configured another address."""
-    last = read_json_file(HostDirectory(configured.cluster.path.parent).placement, Placement)
+    last = read_json_file(HostDirectory(configured.cluster.host_directory).placement, Placement)
     return last if last is not None and last.address == configured.node.advertise_address else None
 
 
 def detect_address(current: Configuration) -> bool:
     """Record where the node runs, and return whether its address has changed. Raises ClonedHost, NodeError."""
-    directory = HostDirectory(current.cluster.path.parent)
+    directory = HostDirectory(current.cluster.host_directory)
     is_joined = current.cluster.path == directory.config and directory.author() is Author.JOIN
     if not (directory.is_set_up() or (is_joined and os.access(directory.path, os.W_OK))):
         return False

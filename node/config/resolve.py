@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from node.config.declarations import SETTINGS
 from node.config.file import read_tables
@@ -60,7 +61,12 @@ class Configuration(msgspec.Struct, frozen=True):
 
     def with_sources(self, *sources: Source) -> Configuration:
         """Return the configuration with further sources. Raises ConfigErrors."""
-        return resolve((*self.sources, *sources), self.node.name, self.cluster.path, self.cluster.renamed)
+        resolved = resolve((*self.sources, *sources), self.node.name, self.cluster.path, self.cluster.renamed)
+        return resolved.with_host_directory(self.cluster.host_directory)
+
+    def with_host_directory(self, directory: Path) -> Configuration:
+        """Return the configuration with another `ClusterConfig.host_directory`."""
+        return replace(self, cluster=replace(self.cluster, host_directory=directory))
 
 
 def resolve(sources: Iterable[Source], name: str, path: Path, renamed: Mapping[str, str] = {}) -> Configuration:

@@ -399,6 +399,8 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The whole file. The keys of ``[cluster]`` are fields of this struct."""
 
     path: Path
+    host_directory: Path
+    """Has the agent's socket and tokens. It is the file's directory, unless a local cluster runs a copy elsewhere."""
     datacenter: Annotated[str, Setting(consul="datacenter")] = "dc1"
     """Appears in certificates, SPIFFE IDs and DNS names."""
     primary_datacenter: Annotated[str, Setting(consul="primary_datacenter")] = ""

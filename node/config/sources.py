@@ -38,7 +38,8 @@ def read_cluster_file(
     chosen = {key: value for key, value in values.items() if key not in learned}
     copies = frozenset(SHARED if Author.of(text) is Author.JOIN and not copied else ())
     sources = Source(Rank.LEARNED, JOIN, learned), Source(Rank.CHOSEN, str(path.absolute()), chosen, copies=copies)
-    return resolve((*sources, Source(Rank.CHOSEN, PLACEMENT, placed)), name, path, renamed)
+    resolved = resolve((*sources, Source(Rank.CHOSEN, PLACEMENT, placed)), name, path, renamed)
+    return resolved.with_host_directory(placement.absolute().parent) if placement and placed else resolved
 
 
 def _values(tables: dict[str, Any], name: str, renamed: Mapping[str, str]) -> dict[str, Any]:

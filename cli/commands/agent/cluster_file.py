@@ -83,8 +83,9 @@ def _run(file: Path, name: str, additions: _Additions, overrides: list[Source], 
     renamed = {} if placement else load_config_of(file, name).renamed
     installation = ClusterFile(file, name, renamed, overrides, additions.read, placement)
     config = installation.local.cluster
+    host = HostDirectory(config.host_directory)
     with json_log(enabled=config.log.json), ExitStack() as stack:
-        if config.is_local and not config.tls_dir.exists() and HostDirectory(file.parent).author() is not Author.JOIN:
+        if config.is_local and not config.tls_dir.exists() and host.author() is not Author.JOIN:
             from node.security.tls.certificates import create_first_pki  # cryptography needs much memory
 
             create_first_pki(config)

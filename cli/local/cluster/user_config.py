@@ -19,7 +19,6 @@ from cli.local.cluster.record import Record, write_record
 from cli.local.cluster.workloads import workloads_of
 from cli.terminal.output import note
 from node.config.local_cluster import Placement
-from node.host.directory import HostDirectory
 from node.host.files import write_private
 from node.host.free_ports import bind_error
 from node.host.pipes import base_directory, is_pipe
@@ -94,8 +93,6 @@ def adopt(layout: Layout, file: Path, placement: Placement | None = None, *, has
         )
     if problems := list(_problems(config, has_token=has_token)):
         raise CliError("\n  ".join([f"{file} cannot be started on this machine:", *problems]))
-    if placement.is_copy and HostDirectory(file.parent).is_set_up():
-        raise CliError(f"a copy would take over the socket of this host's agent. Copy {file} to another directory")
     names = [workload.name for workload in workloads_of(config, placement)]  # this also validates the upstreams
     claim(layout, [layout.record_file, *node_paths(layout, config), *process_paths(layout, names)])
     if piped_text:

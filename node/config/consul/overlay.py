@@ -68,7 +68,7 @@ def _context(base: Configuration) -> dict[str, Any]:
     return {
         "node_name": base.node.name,
         "server": base.node.is_server,
-        "data_dir": str(cluster.path.parent),
+        "data_dir": str(cluster.host_directory),
         "datacenter": cluster.datacenter,
         "primary_datacenter": cluster.primary_datacenter,
         "acl": {"enabled": cluster.acl_enabled, "default_policy": cluster.acl_default_policy},

@@ -249,8 +249,8 @@ class HostServices:
         self._tasks.start_job(AgentJob.KEY_READ_REPORTS, agent.key_reads.run)
         migration = MigrationSwitch(agent, *_certificate_for_consul(config, node))
         self._cleanups.append(migration.close)
-        host_socket = open_host_socket(config.path.parent)
-        host_token = await asyncio.to_thread(read_token, config.path.parent, DNS) if host_socket else ""
+        host_socket = open_host_socket(config.host_directory)
+        host_token = await asyncio.to_thread(read_token, config.host_directory, DNS) if host_socket else ""
         options = HttpOptions(
             host_socket=host_socket.getsockname() if host_socket else "",
             host_token_hash=lookup_key(host_token),

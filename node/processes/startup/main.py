@@ -74,7 +74,7 @@ def run_agent(installation: Installation, hooks: Hooks) -> int:
 
 
 def _records_directory(config: ClusterConfig, node: NodeConfig) -> Path:
-    host = HostDirectory(config.path.parent)
+    host = HostDirectory(config.host_directory)
     return host.process_records if host.is_set_up() else StateDirectory(node.data_dir).process_records
 
 

@@ -38,7 +38,7 @@ def survey_host(
         statuses = {status.name: status for status in survey(RECORDER.directory, check_command)}
         agent = statuses.get(AGENT, ProcessStatus(AGENT))
         error = agent.next_start_error or next_start_error(installation, config, node)
-    host = HostDirectory(config.path.parent)
+    host = HostDirectory(config.host_directory)
     lost_socket = str(host.socket) if host.is_set_up() and not os.path.exists(host.socket) else ""
     statuses[AGENT] = replace(
         agent, is_running=True, start_failed=False, next_start_error=error, lost_socket=lost_socket

@@ -358,7 +358,7 @@ def _read_agent_tokens(config: ClusterConfig, node: NodeConfig) -> AgentTokens |
     if not config.acl_enabled:
         return None
     tokens = AgentTokens(StateDirectory(node.data_dir).agent_tokens)
-    if DNS not in tokens.in_use() and (secret := read_token(config.path.parent, DNS)):
+    if DNS not in tokens.in_use() and (secret := read_token(config.host_directory, DNS)):
         tokens.set(DNS, secret)
     return tokens
 

@@ -35,7 +35,7 @@ class ServerSearch:
 
     def __init__(self, node: Searcher, config: ClusterConfig, installation: Installation) -> None:
         self._node = node
-        self._directory = config.path.parent
+        self._directory = config.host_directory
         self._installation = installation
         self._retry_join = None
         if config.join.retry_join:

@@ -64,6 +64,13 @@ def test_nodes_read_the_same_settings_as_the_supervisor():
     assert (theirs.nodes, theirs.federation, theirs.tls_dir) == (ours.nodes, ours.federation, ours.tls_dir)
 
 
+def test_a_copy_of_a_host_that_was_set_up_does_not_use_its_directory(tmp_path):
+    HostDirectory(tmp_path).api_address.touch()
+    layout = place("a", '[nodes.s]\nrole = "server"', 100)
+    assert ClusterFile(FILE, "s").load().cluster.host_directory == tmp_path
+    assert ClusterFile(FILE, "s", placement=layout.record_file).load().cluster.host_directory == tmp_path / "a"
+
+
 def test_a_reload_reads_the_edited_file_and_keeps_the_placement(tmp_path):
     layout = place("a", SERVICES, 100)
     installation = ClusterFile(FILE, "client-1", placement=layout.record_file)
