@@ -240,7 +240,7 @@ def _finish_with_shell_command(args: Args) -> None:
         )
     finishing.require_ready(consul, lictor, status)
     stop = finishing.ShellStop(consul, _hook(args, "stop-consul"))
-    with finishing.reported_pause(lictor):
+    with finishing.reported_pause(status, lictor):
         finishing.finish(consul.distinct(), lictor, status, stop)
     echo("The migration is finished: Lictor owns all data. Do not start Consul again.")
     if status.is_delegated and migration.root_ids:

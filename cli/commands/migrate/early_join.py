@@ -10,8 +10,10 @@ from pathlib import Path
 
 from cli.errors import CliError, UsageError
 from cli.terminal.output import note
+from node.host.directory import HostDirectory
 from node.host.installation import LICTOR
 from node.host.users import User
+from node.security.tls.contexts import TlsFiles
 
 
 def parse_flags(text: str) -> list[str]:
@@ -20,6 +22,11 @@ def parse_flags(text: str) -> list[str]:
         return shlex.split(text)
     except ValueError as error:
         raise UsageError(f"-agent-flags: {str(error).lower()}") from None
+
+
+def has_joined(files: HostDirectory, node: str) -> bool:
+    """Whether this host has its node certificate."""
+    return TlsFiles(files.tls).cert(node).exists()
 
 
 def join_early(agent_flags: Sequence[str], owned: Path, timeout_s: float) -> None:

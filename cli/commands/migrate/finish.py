@@ -96,21 +96,29 @@ def finish(servers: Consul, lictor: Lictor, status: MigrationStatus, stop_consul
 
 
 @contextmanager
-def reported_pause(*servers: StatusSource) -> Iterator[None]:
+def reported_pause(before: MigrationStatus, *servers: StatusSource) -> Iterator[None]:
     """Print the longest time in the block in which a client agent could get keys from none of these servers."""
     with Outage(*(partial(_serves_keys, server) for server in servers)) as outage:
         yield
-    echo(f"Requests were paused for {outage.duration(EXIT_WAIT_S)}.")
+    duration = outage.duration(EXIT_WAIT_S)
+    if is_paused(before):
+        echo("Requests were already paused when this command began, so it cannot tell for how long.")
+    else:
+        echo(f"Requests were paused for {duration}.")
 
 
 def _serves_keys(server: StatusSource) -> bool:
     try:
-        migration = server.status().migration
+        return not is_paused(server.status())
     except Rejected as error:
         return error.status == 403  # the migration's token is deleted at its end
     except (UserFacingError, NodeError):
         return False
-    return migration is None or migration.phase is Phase.RUNNING
+
+
+def is_paused(status: MigrationStatus) -> bool:
+    """Whether a handover is holding requests."""
+    return status.migration is not None and status.migration.phase is not Phase.RUNNING
 
 
 def _finish_on_leader(servers: Consul, lictor: Lictor, stop_consul: Stop) -> None:

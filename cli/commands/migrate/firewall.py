@@ -24,16 +24,16 @@ class ServerPorts(NamedTuple):
     """0 if it has no join port."""
 
 
-def require_open(servers: Sequence[ServerPorts], *, has_joined: bool) -> None:
+def require_open(servers: Sequence[ServerPorts], *, has_joined: bool, may_join_by_token: bool = False) -> None:
     """Raise CliError if no server is reachable at a port that the agent needs. Warn of the others that are not."""
-    groups = [[(server.address, server.rpc) for server in servers]]
-    if not has_joined:
-        groups.append([(server.address, server.join) for server in servers if server.join])
-    addresses = [address for group in groups for address in group]
+    rpc = [(server.address, server.rpc) for server in servers]
+    join = [] if has_joined else [(server.address, server.join) for server in servers if server.join]
+    needed = [rpc] if may_join_by_token else [rpc, join]
+    addresses = rpc + join
     with ThreadPoolExecutor(max(1, len(addresses))) as pool:
         problems = dict(zip(addresses, pool.map(_problem, addresses), strict=True))
     closed = ", ".join(filter(None, problems.values()))
-    if any(group and all(problems[address] for address in group) for group in groups):
+    if any(group and all(problems[address] for address in group) for group in needed):
         raise CliError(
             f"this host cannot reach Lictor's servers at {closed}, so Consul was not stopped. Check that they run, "
             "and open these ports in the firewalls"

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from cli.api.client import Api
 from cli.commands.migrate import firewall
+from cli.commands.migrate.early_join import has_joined
 from cli.commands.migrate.host_state import (
     DRAIN_REASON,
     MAINTENANCE,
@@ -38,7 +39,6 @@ from node.migration.clusters import StatusSource, wait_for
 from node.migration.consul_files import read_consul_registrations
 from node.migration.errors import NotJoined
 from node.migration.units import connection_hold
-from node.security.tls.contexts import TlsFiles
 from node.waiting import wait_until
 from raftstate.model.rows.catalog import PASSING, SERF_HEALTH
 from raftstate.model.rows.migration import Phase
@@ -79,7 +79,8 @@ class HostMove:
             self._report_dry_run(state, target)
             return
         connection_hold.require_permission(self._held_ports(state))
-        is_new_move_to_lictor = target is Side.LICTOR and not file.exists()
+        is_new_move = not file.exists()
+        is_new_move_to_lictor = is_new_move and target is Side.LICTOR
         if is_new_move_to_lictor:
             self.programs.join()
         self._require_open_ports(state, target)
@@ -88,14 +89,14 @@ class HostMove:
             forget_registrations(self.programs.lictor_dir, state.node)  # the host may have been moved back by hand
         write_private(file, msgspec.json.encode(state))
         try:
-            self._move(state, target, is_mirrored=is_mirrored)
+            self._move(state, target, is_mirrored=is_mirrored, is_new_move=is_new_move)
         except (UserFacingError, NodeError) as error:
             if target is Side.CONSUL or not self._can_go_back():
                 raise CliError(
                     f"{error}. The host stays in maintenance mode until you correct that, and run this command again"
                 ) from None
             note(f"Going back to Consul: {error}")
-            self._move(state, Side.CONSUL, is_mirrored=True)
+            self._move(state, Side.CONSUL, is_mirrored=True, is_new_move=False)
             remove(file)
             raise CliError(f"{state.node} still runs Consul: {error}") from None
         finally:
@@ -111,8 +112,11 @@ class HostMove:
     def _require_open_ports(self, state: HostState, target: Side) -> None:
         if target is Side.CONSUL or self._side() is not Side.CONSUL:
             return
-        has_joined = TlsFiles(HostDirectory(self.programs.lictor_dir).tls).cert(state.node).exists()
-        firewall.require_open(self.programs.server_ports(), has_joined=has_joined)
+        firewall.require_open(
+            self.programs.server_ports(),
+            has_joined=has_joined(HostDirectory(self.programs.lictor_dir), state.node),
+            may_join_by_token=self.programs.may_join_by_token,
+        )
 
     def _side(self) -> Side | None:
         try:
@@ -195,7 +199,8 @@ class HostMove:
             return f"Lictor's catalog lacks these services, so check their tokens: {', '.join(sorted(missing))}"
         return ""
 
-    def _move(self, state: HostState, target: Side, *, is_mirrored: bool) -> None:
+    def _move(self, state: HostState, target: Side, *, is_mirrored: bool, is_new_move: bool) -> None:
+        """Only a new move reports its outages. After another attempt, they may have begun earlier."""
         side = self._side()
         if side is target.other and is_mirrored:
             note(f"Draining {state.node}")
@@ -218,9 +223,10 @@ class HostMove:
                 self._wait_for_catalogs(state, in_maintenance=state.in_maintenance)
         except UserFacingError as error:
             note(f"Warning: check this host before you move the next, because it may not get calls yet: {error}")
-        if side is target.other:
-            note(f"The agent's API was down for {api_outage.duration(self.timeout_s)}")
-        if side is target.other and state.upstream_ports:
+        if not is_new_move or side is not target.other:
+            return
+        note(f"The agent's API was down for {api_outage.duration(self.timeout_s)}")
+        if state.upstream_ports:
             note(f"Outgoing calls were interrupted for {call_outage.duration(self.timeout_s)}")
 
     def _call_outage(self, state: HostState) -> Outage:

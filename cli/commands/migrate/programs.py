@@ -51,6 +51,10 @@ class Programs(Protocol):
     def state_file(self) -> Path:
         """The file that exists during a move."""
 
+    @property
+    def may_join_by_token(self) -> bool:
+        """Whether Lictor's agent may be started with a join token, which needs only the RPC port."""
+
     def describe(self) -> Iterable[str]:
         """Return what a move to Lictor changes on this host."""
 
@@ -76,6 +80,8 @@ class Programs(Protocol):
 @dataclass(frozen=True)
 class ShellCommands:
     """Implements `Programs`. Both agents use the same data directory."""
+
+    may_join_by_token = True
 
     agent: Api
     server: Api

@@ -24,6 +24,7 @@ from cli.terminal.flags import Args, Commands, Flag, port
 from cli.terminal.input.files import read_text
 from cli.terminal.output import echo, note, print_json
 from node.api.client.issued_tokens import create_host_token
+from node.api.client.liveness import is_alive
 from node.backend.rpc.join import server_addresses
 from node.config.auto_join.lookup import look_up
 from node.config.auto_join.sources import describe, is_source, parse_source
@@ -433,12 +434,12 @@ def _start_agent(
         lockout.reject_copy(directory)
         try:
             name = _catalog_name(api, directory, node) if has_run else node.name
-            checks = api.health.node_checks(name).fetch()
+            is_listed = is_alive(api, name)
         except Rejected as error:
             if has_joined and error.reason == TOKEN_NOT_FOUND:
                 raise LockedOut(lockout.TOKEN_DELETED) from None
             raise
-        if not any(check["CheckID"] == "serfHealth" and check["Status"] == "passing" for check in checks):
+        if not is_listed:
             return "the cluster does not list it as alive"
         is_member = not node.is_server or node.rpc_endpoint in api.raft.voters().fetch()
         return "" if is_member else "it is not a voter yet"

@@ -8,10 +8,10 @@ from __future__ import annotations
 from functools import partial
 
 from node.api.client.client import ApiClient
+from node.api.client.liveness import is_alive
 from node.migration.clusters import Lictor, wait_for
 from node.migration.units.record import Record
 from proxy.logs.console import note, one_line
-from raftstate.model.rows.catalog import PASSING, SERF_HEALTH
 from raftstate.model.values.address import split_host_port
 from raftstate.user_errors import UserFacingError
 
@@ -33,14 +33,9 @@ def await_turn(own: ApiClient, record: Record) -> None:
             note(f"Warning: continuing without {name}: {one_line(error)}")
 
 
-def is_alive(api: ApiClient, name: str) -> bool:
-    """Whether a server passes its liveness check. Raises UserFacingError."""
-    checks = api.health.node_checks(name).fetch()
-    return any(check["CheckID"] == SERF_HEALTH and check["Status"] == PASSING for check in checks)
-
-
 def _earlier_servers(own: ApiClient, record: Record) -> dict[str, ApiClient]:
-    names = [name for name in Lictor(own).status().awaited_servers if name < record.node and is_alive(own, name)]
+    awaited = Lictor(own).status().awaited_servers
+    names = [name for name in awaited if name < record.node and is_alive(own, name)]
     hosts = {row["Node"]: split_host_port(row["Address"])[0] for row in own.raft.configuration().fetch()["Servers"]}
     apis = [endpoint.api(token="").copy_with(wait_s=0) for endpoint in record.consul_servers]
     return {name: api for name in names for api in apis if api.endpoint.host == hosts.get(name)}

@@ -39,3 +39,8 @@ def test_one_server_that_is_down_only_causes_a_warning(open_port, closed_port, c
     servers = [ServerPorts(HOST, open_port, open_port), ServerPorts(HOST, closed_port, closed_port)]
     require_open(servers, has_joined=False)
     assert f"{HOST}:{closed_port}" in capsys.readouterr().err
+
+
+def test_a_host_that_may_join_by_token_is_only_warned_of_the_join_port(open_port, closed_port, capsys):
+    require_open([ServerPorts(HOST, open_port, closed_port)], has_joined=False, may_join_by_token=True)
+    assert f"{HOST}:{closed_port}" in capsys.readouterr().err

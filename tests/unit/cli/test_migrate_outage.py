@@ -4,6 +4,8 @@ from types import SimpleNamespace
 import pytest
 
 from cli.commands.migrate import outage
+from cli.commands.migrate.finish import reported_pause
+from raftstate.model.rows.migration import Phase
 from tests.support.promises import PATIENCE_S
 
 
@@ -55,3 +57,10 @@ def test_an_outage_that_has_not_ended_is_a_lower_bound(client):
     measured = measure(client, [(1, True), (9, False)])
     assert measured.duration(0) == "at least 8.0 s"
     client.end_attempt(10, succeeded=False)
+
+
+@pytest.mark.parametrize("phase", Phase)
+def test_a_resumed_handover_reports_no_length_of_the_pause(phase, capsys):
+    with reported_pause(SimpleNamespace(migration=SimpleNamespace(phase=phase))):
+        pass
+    assert ("0.0 s" in capsys.readouterr().out) == (phase is Phase.RUNNING)

@@ -49,6 +49,7 @@ class ClientUnits:
 
     lictor_dir = DATA_DIR
     state_file = ETC / "move.json"
+    may_join_by_token = False
 
     def __init__(self, token: str, timeout_s: float) -> None:
         require_package()

@@ -17,6 +17,7 @@ from cli.commands.migrate.units.server import PROBE_S, Peer, missing_peers, star
 from cli.commands.setup.backups import ensure_recovery
 from cli.errors import CliError, Rejected, UserFacingError
 from cli.terminal.output import echo, note
+from node.api.client.liveness import is_alive
 from node.backend.protocol.migration_rpcs import MigrationStatus, Part
 from node.host.directory import DATA_DIR
 from node.host.units import AGENT_UNIT
@@ -26,9 +27,9 @@ from node.migration.conclusion import EXIT_WAIT_S
 from node.migration.units import lictor_units, shared_token
 from node.migration.units.lictor_units import BESIDE_FILE, FILES, FOLLOWER_UNIT, own_api, shared_secret
 from node.migration.units.record import Record, read_record
-from node.migration.units.restart_order import TURN_S_MAX, is_alive
+from node.migration.units.restart_order import TURN_S_MAX
 from raftstate.model.rows.catalog import PASSING, SERF_HEALTH
-from raftstate.model.rows.migration import Phase, copy_name
+from raftstate.model.rows.migration import copy_name
 
 CLUSTER_WAIT_S = 90.0
 FIRST_COPY_WAIT_S = 600.0
@@ -101,7 +102,7 @@ def finish(record: Record, recovery_file: Path, timeout_s: float) -> None:
     else:
         finishing.require_ready(consul, lictor, status)
         ensure_recovery(own_api(), recovery_file)
-        _hand_over(record, status, timeout_s)
+        _hand_over(consul, lictor, record.node, status, timeout_s)
     echo("The migration is finished. Each server saves an encrypted backup to /var/lib/lictor-backup every hour.")
     _warn_of_shared_token(secret)
     if status.migration is not None and status.migration.root_ids:
@@ -109,19 +110,18 @@ def finish(record: Record, recovery_file: Path, timeout_s: float) -> None:
     echo(f"Next step, to replace the keys that Consul's secrets reveal: lictor secure -recovery-file {recovery_file}")
 
 
-def _hand_over(record: Record, status: MigrationStatus, timeout_s: float) -> None:
-    consul, lictor = clusters_of(record)
+def _hand_over(consul: Consul, lictor: Lictor, node: str, status: MigrationStatus, timeout_s: float) -> None:
     outages = {server.endpoint.host: Outage(server.is_reachable) for server in consul.running()}
     with ExitStack() as measurements:
-        servers = RpcStatus(FILES, record.node, lictor.api.token).by_server()
-        measurements.enter_context(finishing.reported_pause(*servers))
+        servers = RpcStatus(FILES, node, lictor.api.token).by_server()
+        measurements.enter_context(finishing.reported_pause(status, *servers))
         for outage in outages.values():
             measurements.enter_context(outage)
         finishing.finish(consul, lictor, status, _Followers(consul, timeout_s))
         note("Waiting for Lictor's servers to restart with Consul's ports and services, one at a time")
         _await_takeover()
     for host, outage in outages.items():
-        echo(f"The API at {host} was down for {outage.duration(PROBE_S)}.")
+        echo(f"Seen from this host, the API at {host} was down for {outage.duration(PROBE_S)}.")
 
 
 def _await_takeover() -> None:
@@ -133,8 +133,8 @@ def _await_takeover() -> None:
 
 def _other_handover() -> str:
     """While one is in progress, this host keeps root from reaching its Consul."""
-    migration = Lictor(own_api()).status().migration
-    return "an earlier handover has not ended" if migration and migration.phase is not Phase.RUNNING else ""
+    status = Lictor(own_api()).status()
+    return "an earlier handover has not ended" if finishing.is_paused(status) else ""
 
 
 def _awaited_servers(alive_at: dict[str, float]) -> str:

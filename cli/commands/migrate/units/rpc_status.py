@@ -10,6 +10,7 @@ from contextlib import closing
 
 import msgspec
 
+from cli.commands.migrate.early_join import has_joined
 from cli.errors import CliError, Rejected
 from node.backend.interface import QUERY_TIMEOUT_S
 from node.backend.protocol import wire
@@ -38,7 +39,7 @@ class RpcStatus(StatusSource):
         return [RpcStatus(self._files, self._node, self._token, server.name) for server in servers]
 
     def status(self) -> MigrationStatus:
-        if not TlsFiles(self._files.tls).cert(self._node).exists():
+        if not has_joined(self._files, self._node):
             raise NotJoined("this host has not joined Lictor's cluster")
         return asyncio.run(self._ask_any())
 
