@@ -8,6 +8,8 @@ from pathlib import Path
 
 DATA_DIR = Path("/var/lib/lictor")
 """The one that the package's units use."""
+SERVICE_USER = "lictor"
+"""The user and the group of the package's units."""
 RECORDS_NAME = "lictor-processes"
 UNIT_RECORDS = Path("/run", RECORDS_NAME)
 """Where those units record their runs. It is in memory, and so works when the disk is the cause of a failure."""

@@ -8,6 +8,7 @@ A process that cannot write its record runs without one.
 from __future__ import annotations
 
 import fcntl
+import grp
 import json
 import os
 import re
@@ -15,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from node.host.directory import RECORD_VARIABLE, UNIT_RECORDS
+from node.host.directory import RECORD_VARIABLE, SERVICE_USER, UNIT_RECORDS
 from raftstate.clock import boot_clock
 
 RUNS_MAX = 20
@@ -107,6 +108,13 @@ def forget(folder: Path, *, keep: int = 0) -> None:
         folder.rmdir()
 
 
+def _share_with_agent(descriptor: int) -> None:
+    """Let the agent's group read a record, because a unit may run as another user."""
+    with suppress(OSError, KeyError):
+        os.fchown(descriptor, -1, grp.getgrnam(SERVICE_USER).gr_gid)
+        os.fchmod(descriptor, 0o640)
+
+
 class Recorder:
     """Records this process's run. It does nothing until it is enabled, as in a program that embeds Lictor."""
 
@@ -138,8 +146,10 @@ class Recorder:
             if existing.stat().st_uid != os.geteuid():  # its owner could not delete the records
                 return
             folder.mkdir(parents=True, exist_ok=True)
-            self._descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644)
+            self._descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
             fcntl.flock(self._descriptor, fcntl.LOCK_EX)
+            if path.is_relative_to(UNIT_RECORDS):
+                _share_with_agent(self._descriptor)
             self._path = path
             self._write(boot=_BOOT_ID.read_text(), started=boot_clock(), ready=self._is_ready)
             forget(folder, keep=RUNS_MAX)

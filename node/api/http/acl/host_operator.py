@@ -20,10 +20,10 @@ from aiohttp import web
 from node.api.http.requests.context import Context
 from node.backend.acl.tokens import AccessControl, Principal, lookup_key, principal_of
 from node.errors import Refused
+from node.host.directory import SERVICE_USER
 from raftstate.model.reason_codes import TOKEN_UNVERIFIED
 from raftstate.model.rows.acl import Grants, NodeIdentity
 
-SERVICE_USER = "lictor"
 _PEER_CREDENTIALS = struct.Struct("iII")
 _MESH_RULE = 'mesh = "read"'
 """For ``lictor status``. The node's certificate can read this anyway."""

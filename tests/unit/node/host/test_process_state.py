@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import grp
 import os
 from pathlib import Path
 
@@ -168,3 +169,12 @@ def test_a_unit_can_fail_before_its_process_records_anything():
 def test_a_misplaced_secret_is_not_recorded(tmp_path, secret):
     start(tmp_path).end(f"unexpected argument {secret}")
     assert survey(tmp_path)[0].error == "unexpected argument <hidden>"
+
+
+@pytest.mark.parametrize(("directory", "mode"), [("units", 0o640), ("others", 0o600)])
+def test_other_users_cannot_read_a_record(tmp_path, monkeypatch, directory, mode):
+    monkeypatch.setattr("node.host.process_state.records.UNIT_RECORDS", tmp_path / "units")
+    monkeypatch.setattr("node.host.process_state.records.SERVICE_USER", grp.getgrgid(os.getegid()).gr_name)
+    start(tmp_path / directory).end("password = hunter2")
+    (record,) = tmp_path.rglob("*.run")
+    assert record.stat().st_mode & 0o777 == mode
