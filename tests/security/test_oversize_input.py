@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -126,3 +127,10 @@ def test_no_numeric_field_of_a_file_fails_on_a_large_number() -> None:
         for holed in with_holes(document, (int, float)):
             for text in LARGE:
                 assert all(file_problems("a.json", filled(holed, text), []))
+
+
+async def test_an_overflow_without_a_large_number_is_a_bug(tmp_path: Path, monkeypatch, caplog) -> None:
+    monkeypatch.setattr("node.api.http.server.middleware._handle", Mock(side_effect=OverflowError))
+    async with guarded(tmp_path) as node:
+        assert (await ask(node, "PUT", "/v1/session/create", ROOT, data="{}"))[0] == 500
+    assert "OverflowError" in caplog.text

@@ -41,6 +41,7 @@ log = logging.getLogger("lictor.http")
 
 Next = Callable[[web.Request], Awaitable[web.StreamResponse]]
 _parser_loaded = False
+_LONG_NUMBER = re.compile(rb"\d{19}")
 _CONTROLS = re.compile(r"[\x00-\x1f\x7f]")
 METHODS = ("GET", "PUT", "POST", "DELETE")
 """In the order of Consul's ``Allow`` header."""
@@ -141,7 +142,7 @@ def _error_response(request: web.Request, error: Exception) -> web.Response:
             return plain_text(error.status, UNKNOWN_PATH if error.status == 404 else error.text or error.reason)
         case BadDefinition():
             return plain_text(400, str(error))
-        case OverflowError():
+        case OverflowError() if _LONG_NUMBER.search(request.get(REQUEST_BODY, b"")):
             # A body may have integers beyond 64 bits, which fail wherever they are first encoded for a server.
             return plain_text(400, f"a number in the request is too large: {error}")
         case NodeError():
