@@ -14,21 +14,24 @@ from node.backend.protocol import history_rpcs as h
 from node.backend.protocol.declarations import call_operator
 from node.errors import NodeError
 from node.observability.diagnosis.collector import Collector
+from node.observability.diagnosis.routing import CHAIN_KINDS
 from node.observability.diagnosis.rules import duration
+from raftstate.entries.gateway_routes import ROUTE_KINDS
 from raftstate.model.values.times import parse_time
 
 RECENT_S = 24 * 3600.0
 ENTRIES_MAX = 200
 CHANGES_MAX = 3
 TIMEOUT_S = 4.0
+_ROUTING_CAUSES = ("route", "not-registered", "errors")
 
 
 class RecentChanges(NamedTuple):
-    """Descriptions of changes, the newest first."""
+    """Descriptions of changes: first those that can explain the failure, and the newest first."""
 
     texts: list[str]
     undo_index: int
-    """The write of the first one; 0 if it cannot be undone."""
+    """The write of the first one; 0 if it cannot explain the failure, or cannot be undone."""
 
 
 async def recent_entries(collector: Collector, selector: h.Selector) -> list[h.Entry]:
@@ -44,10 +47,20 @@ async def recent_entries(collector: Collector, selector: h.Selector) -> list[h.E
 async def recent_changes(collector: Collector, objects: tuple[str, ...], cause: str) -> RecentChanges:
     """Describe the last change of each object that a diagnosis with this cause blames."""
     entries = await recent_entries(collector, h.Selector(objects, is_exact=True)) if objects else []
-    suspects = list(_suspects(entries, objects, cause))[:CHANGES_MAX]
-    texts = [_describe(entry, change) for entry, change in suspects]
-    can_undo = bool(suspects) and suspects[0][0].can_undo
-    return RecentChanges(texts, suspects[0][0].index if can_undo else 0)
+    return _blame(list(_suspects(entries, objects, cause)), cause)
+
+
+def _blame(suspects: list[tuple[h.Entry, h.RowChange]], cause: str) -> RecentChanges:
+    likely = [(entry, change) for entry, change in suspects if _can_explain(change, cause)]
+    ordered = likely + [item for item in suspects if item not in likely]
+    texts = [_describe(entry, change) for entry, change in ordered[:CHANGES_MAX]]
+    can_undo = bool(likely) and likely[0][0].can_undo
+    return RecentChanges(texts, likely[0][0].index if can_undo else 0)
+
+
+def _can_explain(change: h.RowChange, cause: str) -> bool:
+    """A route only leads calls to a denial or to an instance that is down, so undoing it is not the fix for those."""
+    return cause in _ROUTING_CAUSES or change.kind not in (*CHAIN_KINDS, *ROUTE_KINDS)
 
 
 def _suspects(
