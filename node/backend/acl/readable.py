@@ -124,12 +124,16 @@ def _node_and_services(token: Authorizer, params: Mapping[str, Any], value: Any)
     return value | {"Services": services} if isinstance(value, dict) else replace(value, services=services)
 
 
+def can_read_intentions(token: Authorizer, service: str) -> bool:
+    """Whether a token may read the intentions that name a service. For ``*``, any service is enough."""
+    return token.allows_any(INTENTION, READ) if service == "*" else token.allows(INTENTION, service, READ)
+
+
 def _intentions(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
     """An intention is visible to a token that may read the intentions of its local source or its destination."""
 
     def is_readable(service: str | None, name: str) -> bool:
-        name = service or name
-        return token.allows_any(INTENTION, READ) if name == "*" else token.allows(INTENTION, name, READ)
+        return can_read_intentions(token, service or name)
 
     return lambda row: (
         (not _field(row, "source_peer") and is_readable(_field(row, "source_service"), _field(row, "source_name")))

@@ -5,14 +5,19 @@ from __future__ import annotations
 from functools import partial
 
 import msgspec
+from msgspec.structs import replace
 
-from node.backend.protocol.history_rpcs import CHECK, PURGED, Selector, WriteRecord
+from node.backend.protocol.history_rpcs import CHECK, POLICY, PURGED, ROLE, RowChange, Selector, WriteRecord
 from node.observability.history.archive import Archive
+from node.observability.history.reversal import row_of
 from node.observability.history.selection import needles_of, selects
 from node.security.ca.key_ring import KeyRing, SealError
 from node.security.ca.sealing import seal, unseal
+from raftstate.model.rows.acl import Policy, Role
 from raftstate.model.rows.kv import HISTORY_PURGE_KEY, KVEntry
 from raftstate.state.commands import KVSet
+
+_RENAMABLE = (POLICY, ROLE)
 
 
 def purge_command(selector: Selector, ring: KeyRing) -> KVSet:
@@ -27,15 +32,39 @@ def apply_purge(archive: Archive, row: KVEntry, ring: KeyRing) -> None:
     except SealError:
         archive.discard(row.modify_index)
     else:
-        archive.purge(row.modify_index, needles_of(selector), partial(_erase, selector))
+        ids = _selected_ids(archive, selector)
+        needles = [*needles_of(selector), *(id.encode() for id in ids)]
+        archive.purge(row.modify_index, needles, partial(_erase, selector, ids))
 
 
-def _erase(selector: Selector, record: WriteRecord) -> bool:
+def _selected_ids(archive: Archive, selector: Selector) -> set[str]:
+    """Return the policies and roles that have ever had a selected name."""
+    needles = [msgspec.msgpack.encode(kind) for kind in _RENAMABLE]
+    records = (record for segment in list(archive.manifest.segments) for record in archive.read(segment, needles))
+    return {
+        row.id
+        for record in records
+        for change in record.changes
+        for row in _renamable_rows(change)
+        if selects(selector, replace(change, name=row.name))
+    }
+
+
+def _renamable_rows(change: RowChange) -> list[Policy | Role]:
+    sides = (change.before, change.after) if change.kind in _RENAMABLE else ()
+    return [row_of(change.kind, side) for side in sides if side]
+
+
+def _erase(selector: Selector, ids: set[str], record: WriteRecord) -> bool:
     """Remove the selected values and outputs of checks; return whether there were any."""
     with_values = (
         item for item in record.changes if item.before or item.after or (item.kind == CHECK and item.detail)
     )
-    changes = [change for change in with_values if selects(selector, change)]
+    changes = [
+        change
+        for change in with_values
+        if selects(selector, change) or any(row.id in ids for row in _renamable_rows(change))
+    ]
     for change in changes:
         change.before = None
         change.after = None

@@ -5,14 +5,13 @@ from __future__ import annotations
 import msgspec
 
 from node.backend.acl.commands import config_permission
-from node.backend.acl.readable import can_read_instance
+from node.backend.acl.readable import can_read_instance, can_read_intentions
 from node.backend.protocol import history_rpcs as h
 from node.backend.protocol.audit_log_rpcs import Actor
 from node.backend.protocol.callers import AGENT, UNKNOWN
 from node.backend.protocol.history_rpcs import RowChange, Selector
 from node.observability.audit_log.objects import entry_of
 from raftstate.acl import LIST, READ, Authorizer
-from raftstate.acl.rules import INTENTION
 
 
 def selects(selector: Selector, change: RowChange) -> bool:
@@ -61,7 +60,7 @@ class Viewer(msgspec.Struct, frozen=True):
             case h.KEY:
                 return token.allows("key", change.name, LIST if self.needs_list else READ)
             case h.INTENTION:
-                return any(map(self._may_read_intentions, change.services))
+                return any(can_read_intentions(token, service) for service in change.services)
             case h.POLICY | h.ROLE:
                 return token.allows("acl", "", READ)
             case h.SERVICE | h.CHECK:
@@ -72,11 +71,6 @@ class Viewer(msgspec.Struct, frozen=True):
                 return token.allows("operator", "", READ)
         permission = config_permission(change.kind, change.name, READ)
         return permission is None or permission.is_granted(token)
-
-    def _may_read_intentions(self, service: str) -> bool:
-        return (
-            self.token.allows_any(INTENTION, READ) if service == "*" else self.token.allows(INTENTION, service, READ)
-        )
 
     def readable_services(self, change: RowChange) -> tuple[str, ...]:
         """Return a change's services. A node's check must not reveal what else runs on that node."""

@@ -84,6 +84,7 @@ async def test_values_are_kept_only_after_opting_in(server):
     server.write(c.SetConfigEntry("mesh", "mesh", {"NewDefaults": {"history-values": True}}))
     server.write(c.KVSet("a", b"2"))
     assert [bool(item.after) for item in await server.changes("key/a")] == [False, True]
+    assert [entry.can_undo for entry in (await server.listing("key/a")).entries] == [True, False]
     assert await server.undo(first) == ["the cluster did not keep old values at that time"]
 
 

@@ -16,6 +16,7 @@ from node.observability.history.backfill import fill_gaps
 from node.observability.history.listing import list_history
 from node.observability.history.purge import purge_command
 from node.security.ca.key_ring import split_keys
+from raftstate.model.rows.acl import Policy
 from raftstate.model.rows.catalog import Check, Node
 from raftstate.model.rows.kv import HISTORY_PURGE_KEY
 from raftstate.model.values.operations import request_ids
@@ -178,3 +179,12 @@ async def test_a_copy_does_not_bring_back_what_is_purged_meanwhile(pair, tmp_pat
     await fill_gaps(server.recorder, serve)
     assert await values(server) == []
     assert len(await gaps(server)) == 1
+
+
+@pytest.mark.parametrize("purged", ["old", "new"])
+async def test_a_purge_follows_a_renamed_policy(tmp_path, purged):
+    server = Recorded(tmp_path)
+    for id, name in (("id-1", "old"), ("id-1", "new"), ("id-2", "other")):
+        server.write(c.UpsertPolicy(Policy(id, name, description="hunter2")))
+    server.write(purge_command(Selector((f"policy/{purged}",)), server.ring))
+    assert [change.name for change in await server.changes() if "hunter2" in repr(change)] == ["other"]
