@@ -197,7 +197,7 @@ class Faults:
             return
         actions: dict[str, NodeAction] = {
             "pause": self.cluster.resume,
-            "stall": lambda node: None,  # it ends by itself
+            "stall": lambda node: None,  # it ends automatically
             "disk-full": self._free_disk,
             "skew": self._restart,
         }

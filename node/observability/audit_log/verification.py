@@ -1,6 +1,6 @@
 """Checks a server's hash chains, and compares the writes of several servers.
 
-A chain reveals a careless edit. Whoever can write the files can also recompute it, which only the other servers
+A chain reveals a careless edit. Anyone who can write the files can also recompute it, which only the other servers
 reveal. They first compare one digest for each *bucket* of indexes, and then the writes in the buckets that differ.
 """
 

@@ -92,7 +92,7 @@ _KINDS: dict[str, _Kind] = {
     "acl-roles": _Kind(lambda row: f"role/{row.name}"),
     "acl-auth-methods": _Kind(lambda row: f"auth-method/{row.name}"),
     "acl-binding-rules": _Kind(lambda row: f"binding-rule/{row.id}"),
-    # Whoever knows a query's ID may run it with its token.
+    # Anyone who knows a query's ID may run it with its token.
     "prepared-queries": _Kind(lambda row: f"prepared-query/{row.name or row.id[:8]}", hidden=frozenset({"ID"})),
     "kubernetes-services": _Kind(lambda row: f"service/{row.mesh_name}", frozenset({"HasPlainPods"})),
     "kubernetes-pods": _Kind(lambda row: f"pod/{row.namespace}/{row.id}"),

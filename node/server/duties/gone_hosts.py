@@ -29,7 +29,7 @@ def removal(store: Store, node: str, servers: Collection[str], *, has_leaves: bo
 def cleanup(store: Store, now: datetime.datetime, leaf_ttl_s: float) -> list[Command]:
     """Return the commands that delete the revocations and the bans whose certificates have all expired.
 
-    Ages count up to the latest expulsion, so a clock that runs ahead for a while lifts none by itself.
+    Ages count up to the latest expulsion, so a clock that runs ahead for a while is not enough to lift one.
     """
     now = min(now, hosts.latest_expulsion(store))
     kept = datetime.timedelta(seconds=max(REVOCATION_KEPT_S_MIN, 2 * leaf_ttl_s))
