@@ -27,11 +27,14 @@ import aiohttp
 from cli.local.cluster.supervisor import Supervisor
 from tests.chaos import planted_server
 from tests.chaos.support_chaos import REQUEST_ID_HEADER, SETTLE_S, kill_and_restart_all, server_processes
+from tests.support.rpc import eventually
 
 PREFIX = "kill-all"
 CLIENTS = 8
 LOAD_S = (0.3, 1.2)
 """Bounds of the time between a start and the next kill."""
+WRITES_MIN = 40
+"""On a busy machine, the kill waits until this many more writes are acknowledged."""
 PAUSE_S = 0.05
 
 
@@ -113,7 +116,9 @@ async def play_round(supervisor: Supervisor, ledger: Ledger, number: int, load_s
         writers = [
             asyncio.create_task(_writer(http, addresses, ledger, f"{number}-{n}", stop)) for n in range(CLIENTS)
         ]
+        writes_min = len(ledger.acknowledged) + WRITES_MIN
         await asyncio.sleep(load_s)
+        await eventually(lambda: len(ledger.acknowledged) >= writes_min)
 
         def killed() -> None:
             loop.call_soon_threadsafe(stop.set)

@@ -11,9 +11,10 @@ import aiohttp
 from node.backend.interface import Contact, QueryResult
 from node.errors import NoLeader
 from node.processes.startup.process import NodeProcess
-from tests.e2e.test_node_process import config_of, leader_of
+from tests.e2e.test_node_process import config_of
 from tests.support.http_api import SigningBackend, TestCa, serving
 from tests.support.promises import PATIENCE_S
+from tests.support.rpc import eventually
 
 
 async def test_a_disconnected_agent_reports_stale_cached_responses(tmp_path: Path) -> None:
@@ -30,8 +31,7 @@ async def test_a_disconnected_agent_reports_stale_cached_responses(tmp_path: Pat
 
     try:
         async with asyncio.timeout(PATIENCE_S), aiohttp.ClientSession() as http:
-            while await leader_of(client.node.http_port) != config.node("server-1").rpc_endpoint:  # noqa: ASYNC110
-                await asyncio.sleep(0.05)
+            await eventually(client.member.has_leader)  # an agent learns it from a heartbeat
             register = url.replace("/health/service/web", "/agent/service/register")
             async with http.put(register, json={"Name": "web", "Port": 80}) as answer:
                 assert answer.status == 200, await answer.text()

@@ -46,7 +46,7 @@ async def test_client_that_vanishes_frees_everything(mesh: Mesh) -> None:
         writer.write(b"hello\n")
         writer.transport.abort()
     await until(lambda: client.sidecar.live_calls() == server.sidecar.live_calls() == 0)
-    assert all(not session.core.streams for session in server.sidecar._mesh.sessions)  # type: ignore[union-attr]
+    await until(lambda: not any(session.core.streams for session in server.sidecar._mesh.sessions))
 
 
 @with_mesh

@@ -55,6 +55,9 @@ class Read(NamedTuple):
     async def ports(self):
         return ports_of(await self.get())
 
+    async def known_leader(self):
+        return (await self.get()).headers["X-Consul-KnownLeader"]
+
     async def set_port(self, port):
         service = {"Service": self.service, "Port": port}
         await self.owner.put("/v1/catalog/register", {"Node": self.service, "Address": "::1", "Service": service})
@@ -87,8 +90,9 @@ async def prepare(fed, source, mode) -> Read:
 async def test_a_read_reports_its_consistency_and_keeps_it(fed, source, mode):
     read = await prepare(fed, source, mode)
     expected = "stale" if (source, mode) == ("peer", "") else CONSISTENCY[mode]
+    await wait_until(read.known_leader, "true")  # an agent learns it from a heartbeat
     headers = (await read.get()).headers
-    assert (headers["X-Consul-Effective-Consistency"], headers["X-Consul-KnownLeader"]) == (expected, "true")
+    assert headers["X-Consul-Effective-Consistency"] == expected
     assert headers.get("X-Cache") == ("HIT" if mode == "cached" else None)
     await read.set_port(2)
     if expected == "stale":

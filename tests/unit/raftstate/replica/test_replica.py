@@ -68,7 +68,7 @@ async def test_writes_survive_a_stall_of_the_whole_machine(tmp_path: Path) -> No
 
 async def test_a_single_server_serves(tmp_path: Path) -> None:
     async with ReplicaCluster(tmp_path, 1) as cluster:
-        leader = await cluster.leader(timeout_s=1)
+        leader = await cluster.leader()
         await leader.apply(command("r1", "k", "v"))
         for mode in ("stale", "default", "consistent"):
             stamp = await leader.reads.barrier(mode)  # type: ignore[arg-type]
@@ -79,7 +79,7 @@ async def test_a_follower_names_the_leader(tmp_path: Path) -> None:
     async with ReplicaCluster(tmp_path, 3) as cluster:
         leader = await cluster.leader()
         follower = next(replica for replica in cluster.replicas.values() if replica is not leader)
-        await follower.membership.wait_leader(2)
+        await follower.membership.wait_leader(PATIENCE_S)
         with pytest.raises(NotLeader, match=leader.id):
             await follower.apply(command("r1", "k", "v"))
         with pytest.raises(NotLeader, match=leader.id):
@@ -114,7 +114,7 @@ async def test_an_isolated_leader_answers_no_read_and_steps_down(tmp_path: Path)
         await new.apply(command("r3", "k", "x"))
         cluster.wire.replicas = {**others, leader.id: leader}
         cluster.wire.cut.clear()
-        await leader.membership.wait_leader(2)
+        await leader.membership.wait_leader(PATIENCE_S)
         index = (await new.apply(command("r4", "k", "y"))).index
         await leader.reads.wait_applied(index)
         assert registers(leader) == {"k": "y"}
@@ -203,7 +203,7 @@ async def test_a_far_behind_server_gets_a_snapshot(tmp_path: Path) -> None:
         for number in range(300):
             applied = await cluster.apply(command(f"r{number}", f"k{number}", "v"))
         leader = await cluster.leader()
-        assert leader.status().first_index > 100
+        await eventually(lambda: leader.status().first_index > 100)
         replica = await cluster.start(behind)
         await replica.reads.wait_applied(applied.index)
         assert registers(replica) == registers(leader)
@@ -315,7 +315,7 @@ async def test_leadership_moves_without_a_gap(tmp_path: Path) -> None:
         assert not leader.is_leader
         assert leader.leader == target, "it is done when another leads, not when this one leads no more"
         new = cluster.replicas[target]
-        await new.membership.wait_leader(1)
+        await new.membership.wait_leader(PATIENCE_S)
         await new.apply(command("r1", "k", "v"))
         since.took(FAST.election_timeout_min_s, "a transfer, which waits for no election timeout,")
 

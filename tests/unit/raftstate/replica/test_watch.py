@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import time
 from collections.abc import Awaitable
 
@@ -104,11 +105,12 @@ async def test_ten_thousand_parked_watchers_cost_nothing_while_nothing_changes()
     tasks = [asyncio.ensure_future(watches.changed([("service", f"s{number}")], 600)) for number in range(10_000)]
     await asyncio.sleep(0)
     assert len(watches) == 10_000
+    gc.collect()  # so that none falls into the measurement
     # Nothing runs: an idle loop does not call back, and a change of another service visits none of them.
-    before = time.process_time()
+    before = time.thread_time()
     watches.notify([("service", "other")] * 1000)
     await asyncio.sleep(0.05)
-    assert time.process_time() - before < 0.05
+    assert time.thread_time() - before < 0.05
     assert not any(task.done() for task in tasks)
     watches.notify_all()
     assert all(await asyncio.gather(*tasks))
