@@ -78,11 +78,21 @@ async def test_a_rotation_by_a_clock_that_is_decades_ahead_does_no_harm(leader, 
     assert leader.certificates.ca().vouches_for(node_ca)
 
 
-async def test_nothing_is_rotated_while_the_clocks_differ(leader, monkeypatch):
+async def run_with_disputed_clock(day, leader, monkeypatch):
     questions = []
     monkeypatch.setattr(leader.clocks, "all_agree", lambda: questions.append(None))
-    set_day(monkeypatch, 3000)
+    set_day(monkeypatch, day)
     await eventually(lambda: len(questions) > 10)
+
+
+async def test_the_old_node_ca_stays_while_the_clocks_differ(leader, monkeypatch):
+    await rotated_on(2500, leader, monkeypatch)
+    await run_with_disputed_clock(3651, leader, monkeypatch)
+    assert leader.certificates.ca().previous
+
+
+async def test_nothing_is_rotated_while_the_clocks_differ(leader, monkeypatch):
+    await run_with_disputed_clock(3000, leader, monkeypatch)
     for schedule in await call_operator(leader.backend, GetCaSchedules()):
         assert schedule["RotatesAt"] < schedule["Now"]
         assert "clocks" in schedule["Obstacle"]

@@ -145,6 +145,18 @@ def test_a_stalling_leader_that_commits_nothing_is_replaced() -> None:
     assert UNCOMMITTED_S_MAX < stuck_leader_s() < UNCOMMITTED_S_MAX + 1.0 + ELECTION_S
 
 
+def test_a_leader_that_commits_nothing_stops_waiting_for_stalled_followers() -> None:
+    cluster = Cluster(0)
+    cluster.drops = lambda source, target, message: type(message) is AppendEntries
+    cluster.wait(UNCOMMITTED_S_MAX - 2.0)
+    for name in cluster.followers:
+        stall(cluster.world, cluster.servers[name], STALL_S_MAX)
+    cluster.wait(1.5)
+    assert cluster.leader.core.is_leader
+    cluster.wait(3.0)
+    assert not cluster.leader.core.is_leader
+
+
 def test_a_notice_confirms_no_read_and_extends_no_lease() -> None:
     cluster = Cluster(0)
     for name in cluster.followers:

@@ -142,6 +142,16 @@ def test_an_app_that_never_reconnects_has_not_recovered_even_if_the_test_accepts
     assert "reset (the application did not recover)\n    AssertionError: clean runs no longer make" in message
 
 
+def test_an_upstream_that_only_one_of_the_first_runs_calls_need_not_be_called_again():
+    runs = itertools.count()
+
+    def test(call):
+        if next(runs) in (1, 2):  # the second clean run, and the first one with a fault
+            call("telemetry")
+
+    assert Exploration(test).search.trials[0].verdict is Verdict.PASSED
+
+
 def test_calls_whose_names_change_are_not_counted_as_passed():
     runs = itertools.count()
     done = Exploration(lambda call: call("api", f"GET /{next(runs)}"))

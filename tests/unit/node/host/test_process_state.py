@@ -49,6 +49,13 @@ def test_crashes_count_until_a_clean_exit(tmp_path):
     assert survey(tmp_path) == []
 
 
+def test_a_crash_after_a_long_run_is_dated_by_the_next_start():
+    now = 2 * CRASH_WINDOW_S
+    runs = [Run(Path(), 0, is_alive=False, was_ready=True), Run(Path(), now - 1, is_alive=True, was_ready=True)]
+    status = status_of("a", runs, None, "", now)
+    assert (status.crashes, status.crashed_recently) == (1, True)
+
+
 def test_a_failed_start_is_reported_until_one_succeeds(tmp_path):
     for _ in range(RUNS_MAX + 5):
         start(tmp_path, ready=False).end("port in use")

@@ -5,11 +5,13 @@ from __future__ import annotations
 import json
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from node.api.http.server.front.heads import BODY_BYTES_MAX
 from node.backend.acl.tokens import hash_secret
+from node.backend.interface import QueryResult
 from raftstate.model.rows.acl import Policy, Token
 from raftstate.state.commands import DeleteToken, UpsertPolicy
 from tests.support.acl import ROOT, guarded, token_with
@@ -160,6 +162,18 @@ async def test_a_repeated_read_is_answered_without_its_handler_until_its_rows_ch
             assert int(changed.header("X-Consul-Index")) > int(first.header("X-Consul-Index"))
             await node.put("/v1/catalog/deregister", {"Node": "n2"})
             assert json.loads((await read()).body) == []
+
+
+async def test_a_repeated_read_obeys_max_stale(tmp_path: Path) -> None:
+    def a_minute_old(index, known_leader, _, *rest):
+        return QueryResult(index, known_leader, 60_000, *rest)
+
+    async with both(tmp_path) as (_, fast, _):
+        request = get("/v1/health/service/web?max_stale=10s")
+        (fresh,) = await ask(fast, request)
+        with patch("tests.support.local_backend.QueryResult", a_minute_old):
+            (aged,) = await ask(fast, request)
+        assert [answer.header("X-Consul-Effective-Consistency") for answer in (fresh, aged)] == ["stale", "leader"]
 
 
 async def test_a_cached_response_is_reused_only_while_its_token_has_permission(
