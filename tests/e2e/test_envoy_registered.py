@@ -44,7 +44,9 @@ def test_a_registered_sidecar_outlives_its_envoy(tmp_path: Path) -> None:
     pages = tmp_path / "pages"
     pages.mkdir()
     (pages / "health").write_text("well")
+    (tmp_path / "mesh.json").write_text(json.dumps({"Kind": "mesh", "NewDefaults": {"wait-for-app": False}}))
     with dev_agent(tmp_path) as agent:
+        typed(agent, LICTOR, "config", "write", str(tmp_path / "mesh.json"))  # nothing listens on the app's port
         typed(agent, LICTOR, "services", "register", str(tmp_path / "web.json"))
 
         def asked(path: str) -> Any:

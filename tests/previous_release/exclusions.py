@@ -4,10 +4,12 @@ A test of changed behavior belongs here only if the upgrade notes describe the c
 """
 
 _IN_PROCESS = "it runs an older release beside the code in pytest's process, and never the current program"
+_NO_APP = "it expects a healthy sidecar without an application, but its new cluster has the default wait-for-app"
 
 EXCLUSIONS = {
     "test_advice_cluster.py::test_check_examines_a_host_that_has_a_warning": "status now prints the fix itself",
     "test_demo.py::test_readmes_first_command_from_a_fresh_clone_as_a_plain_user": "it installs its own release",
+    "test_envoy_registered.py::test_a_registered_sidecar_outlives_its_envoy": _NO_APP,
     "test_federation_processes.py::test_a_cluster_without_links_loads_no_link_code": "it names internal modules",
     "test_join_released.py": _IN_PROCESS,
     "test_mixed_releases.py": _IN_PROCESS,
