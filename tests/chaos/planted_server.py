@@ -80,7 +80,7 @@ def ack_before_quorum() -> None:
 def stale_leader_reads() -> None:
     """Whoever believes that it leads answers default reads, and nothing makes it doubt that."""
     RaftCore.lease_valid = lambda self: self.is_leader  # type: ignore[method-assign]
-    RaftCore._last_quorum_contact = lambda self, now: now  # type: ignore[method-assign]
+    RaftCore._last_quorum_contact = lambda self, now, with_notices=False: now  # type: ignore[method-assign]
 
 
 def apply_a_retry_twice() -> None:

@@ -98,7 +98,7 @@ async def test_a_reload_rejects_and_closes_no_call(agent: str, tmp_path: Path) -
         for sidecar in mesh.sidecars.values():
             await until(lambda pid=sidecar.mains[0]: not runs(pid))  # type: ignore[misc]
         assert mesh.calls.lost == []
-        statuses = await asyncio.to_thread(Api(agent).rows, "/v1/agent/checks")
+        statuses = await asyncio.to_thread(Api(agent).agent.checks().fetch)
         assert {one["Status"] for one in statuses.values()} == {"passing"}
 
 
@@ -143,16 +143,17 @@ async def test_an_app_keeps_running_while_its_sidecar_is_replaced(agent: str, tm
             process.send_signal(signal.SIGUSR2)
             await until(lambda times=times: log.read_text().count("is the sidecar now") == times, 2 * PATIENCE_S)  # type: ignore[misc]
             assert process.poll() is None
-        registered = await asyncio.to_thread(Api(agent).rows, "/v1/agent/services")
+        registered = await asyncio.to_thread(Api(agent).agent.services().fetch)
         assert "job-sidecar-proxy" in registered
         process.terminate()
         assert await asyncio.to_thread(process.wait, 30) == 7, log.read_text()
         assert log.read_text().count("\napp ") == 1
-        registered = await asyncio.to_thread(Api(agent).rows, "/v1/agent/services")
+        registered = await asyncio.to_thread(Api(agent).agent.services().fetch)
         assert "job" not in registered
     finally:
         if process.poll() is None:
             process.kill()
+            await asyncio.to_thread(process.wait)
         print(log.read_text())
 
 
