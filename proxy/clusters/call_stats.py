@@ -15,6 +15,8 @@ LATENCY_SAMPLES_MAX: Final = 20.0
 SERVED_SAMPLES_MAX: Final = 8.0
 OUTCOME_SAMPLES_MAX: Final = 50.0
 FAILURE_SAMPLES: Final = 300.0
+RATE_NOISE: Final = 0.1
+"""Instances whose rates of an outcome differ by less are alike."""
 LATENCY_OFFSET_S: Final = 0.01
 """Added to every latency, so that scheduling noise does not distinguish fast instances."""
 PROBATION_SAMPLES: Final = 3.0
@@ -94,7 +96,7 @@ class CallStats:
         """Whether the instance has left all requests unanswered for unusually long."""
         if self._unanswered < UNANSWERED_MIN:
             return False
-        usual_s = latency_s(self.level.value) if self._last else 0.0
+        usual_s = latency_s(self.level.value) if self.level.samples else 0.0
         return now - self._silent_since > max(SILENCE_S_MIN, SILENCE_LATENCIES * usual_s)
 
     def is_long_lived(self, started: float) -> bool:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from proxy.clusters.call_stats import FAILURE_SAMPLES
+from proxy.clusters.call_stats import FAILURE_SAMPLES, RATE_NOISE
 
 ALLOWED_RATE: Final = 0.01
 """The fraction of the calls that may fail because calls are moved."""
@@ -23,21 +23,21 @@ class FailureBudget:
     def __init__(self) -> None:
         self._debt = 0.0
         self._usual_rate = 0.0
-        """The failure rate of the unsuspected instances. It rises only while no calls are moved to them."""
+        """The failure rate that most unsuspected instances share. It rises only while no calls are moved to them."""
         self._is_moving = False
         self.failure_rate = 0.0
-        """Their current failure rate."""
+        """Their current average."""
 
     @property
     def used(self) -> float:
         """The part of the budget that is used up, from 0 to 1."""
         return min(1.0, self._debt / BUDGET)
 
-    def update(self, failure_rate: float, *, is_moving: bool) -> None:
-        """Record the current failure rate of the unsuspected instances, and whether calls are moved to them."""
+    def update(self, failure_rates: list[float], *, is_moving: bool) -> None:
+        """Record the failure rate of each unsuspected instance, and whether calls are moved to them."""
         self._is_moving = is_moving
-        self.failure_rate = failure_rate
-        self._usual_rate = min(self._usual_rate, failure_rate)
+        self.failure_rate = sum(failure_rates) / len(failure_rates)
+        self._usual_rate = min(self._usual_rate, _shared_rate(failure_rates))
 
     def record_call(self, *, failed: bool) -> None:
         """Record the outcome of a call to an unsuspected instance."""
@@ -62,3 +62,10 @@ class FailureBudget:
 
     def _add(self, failures: float) -> None:
         self._debt = min(DEBT_MAX, max(0.0, self._debt + failures))
+
+
+def _shared_rate(rates: list[float]) -> float:
+    """Return the average without the outliers, or one instance's failures would excuse those of all others."""
+    lower_median = sorted(rates)[(len(rates) - 1) // 2]
+    shared = [rate for rate in rates if rate <= lower_median + RATE_NOISE]
+    return sum(shared) / len(shared)

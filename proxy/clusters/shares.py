@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from proxy.clusters.call_stats import FADE_S, CallStats, latency_s
+from proxy.clusters.call_stats import FADE_S, RATE_NOISE, CallStats, latency_s
 from proxy.clusters.failure_budget import FailureBudget
 
 STANDARD_ERRORS: Final = 3.0
@@ -22,7 +22,6 @@ SATURATED_LEVEL: Final = 0.4
 BROKEN_RATE: Final = 0.5
 """An instance that fails more of its calls is no standard for the others."""
 DEAD_RATE: Final = 0.8
-RATE_NOISE: Final = 0.1
 DEVIATION_MIN: Final = 0.2
 ERROR_PENALTY: Final = 20.0
 LATENCY_PENALTY: Final = 6.0
@@ -66,6 +65,13 @@ class Standing:
         """The fraction of its calls that fail. A silent instance fails all."""
         return 1.0 if self.is_silent else self.stats.errors.value
 
+    @property
+    def is_broken(self) -> bool:
+        """Whether it fails most of its calls, by more than a standard error."""
+        rate = self.error_rate
+        chance = math.sqrt(rate * (1.0 - rate) / max(1.0, self.stats.errors.samples))
+        return rate - chance > BROKEN_RATE
+
     def takes_turn(self) -> bool:
         """Count a turn, and return whether the instance takes it."""
         self._turns += self.pace
@@ -80,7 +86,7 @@ class Reference:
     instance."""
 
     def __init__(self, group: list[Standing]) -> None:
-        working = [item for item in group if item.error_rate <= BROKEN_RATE]
+        working = [item for item in group if not item.is_broken]
         peers = [item.stats for item in working or group]
         self.has_working_instance = bool(working)
         self.error_rate = 0.0
@@ -194,8 +200,12 @@ class Shares:
             self.spill = 0.0
 
     def _update_baseline(self, near: list[Standing], elapsed_s: float) -> None:
-        """Failing instances count too: if they are overloaded, they are the ones that do the real work."""
+        """Failing instances count too: if they are overloaded, they are the ones that do the real work.
+
+        One that has yet to respond counts as the slowest, or the first responses would set the standard.
+        """
         levels = [item.stats.level.value for item in near if item.stats.level.samples > 1.0]
+        levels += [math.inf for item in near if item.stats.errors.samples <= 1.0 and not item.is_broken]
         if 2 * len(levels) > len(near):
             self._baseline = min(_upper_median(levels), self._baseline + elapsed_s / BASELINE_FADE_S)
 
@@ -222,7 +232,7 @@ class Shares:
 
     def _update_budget(self, group: list[Standing]) -> None:
         rates = [item.stats.failures.value for item in group if not item.is_suspect]
-        self.budget.update(sum(rates) / len(rates) if rates else 0.0, is_moving=not self.are_full)
+        self.budget.update(rates or [0.0], is_moving=not self.are_full)
 
     def _update_spill(self, near: list[Standing], far: list[Standing], elapsed_s: float) -> None:
         """Spill more while most nearby instances do worse than the far ones or, if those are idle, than before."""
