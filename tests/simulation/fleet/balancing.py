@@ -35,6 +35,8 @@ CHECKED_CALLS = 200
 class Result(NamedTuple):
     app: int
     is_right: bool
+    is_rejected_unseen: bool = False
+    """Whether a full app has rejected a TCP connection with a message, which a proxy takes for a response."""
 
 
 def measure(fleet: Fleet, seed: int) -> Measures:
@@ -45,11 +47,19 @@ def measure(fleet: Fleet, seed: int) -> Measures:
     mesh = Mesh(fleet, seed).run(calls)
     direct = round_robin(fleet, calls)
     disturbed = _window(calls, start, end)
-    measures = {(HARM, "during the disturbance"): _failed(mesh[disturbed]) - _failed(direct[disturbed])}
+    measures = {(HARM, "during the disturbance"): _harm(fleet, mesh[disturbed], direct[disturbed])}
     if fleet.recovers:
-        measures[HARM, "in the whole run"] = _failed(mesh) - _failed(direct)
+        measures[HARM, "in the whole run"] = _harm(fleet, mesh, direct)
         measures |= _recovery(fleet, seed, calls, mesh, direct, _window(calls, end + RECOVERY_S, last))
     return measures
+
+
+def _harm(fleet: Fleet, mesh: list[Result], direct: list[Result]) -> float:
+    """Return the added failures, less the unseen rejections of what a partly failing instance would have served."""
+    failing = [(at, app) for at, app in enumerate(fleet.apps) if app.fault == "failing"]
+    at_risk = sum((_share(direct, at) - _share(mesh, at)) * (1 - app.degree) for at, app in failing)
+    unseen = _rejected_unseen(mesh) - _rejected_unseen(direct)
+    return _failed(mesh) - _failed(direct) - max(0.0, min(at_risk, unseen))
 
 
 def _recovery(
@@ -63,7 +73,20 @@ def _recovery(
     calm = Mesh(replace(fleet, disturbance_s=0), seed).run(calls[: surge.start] + calls[surge.stop :])
     skipped = len(calls) - len(calm)
     others = _differences(fleet, mesh[window], calm[window.start - skipped : window.stop - skipped])
-    return {name: min(value, others[name]) for name, value in measures.items()}
+    measures = {name: min(value, others[name]) for name, value in measures.items()}
+    for at, app in enumerate(fleet.apps):
+        name = (RECOVERY_SHARES, f"instance {at}")
+        if app.distance_s and measures[name] > RECOVERY_SHARES.value:
+            deserved = _share(_without_failures(fleet, seed, calls)[window], at)
+            measures[name] = min(measures[name], deserved - _share(mesh[window], at))
+    return measures
+
+
+def _without_failures(fleet: Fleet, seed: int, calls: list[Call]) -> list[Result]:
+    """Run with an unused failure budget, so that a distant instance gets only the share that its latency deserves."""
+    apps = tuple(replace(app, workers=0, fault="") for app in fleet.apps)
+    calls = [call if call.status == 404 else call._replace(status=200) for call in calls]
+    return Mesh(replace(fleet, apps=apps), seed).run(calls)
 
 
 def _differences(fleet: Fleet, results: list[Result], usual: list[Result]) -> Measures:
@@ -81,6 +104,14 @@ def _failed(results: list[Result]) -> float:
     return sum(not result.is_right for result in results) / len(results)
 
 
+def _rejected_unseen(results: list[Result]) -> float:
+    return sum(result.is_rejected_unseen for result in results) / len(results)
+
+
+def _result(fleet: Fleet, app: int, reply: Reply) -> Result:
+    return Result(app, reply.is_right, fleet.is_tcp and reply.status == 503)
+
+
 def _share(results: list[Result], app: int) -> float:
     return sum(result.app == app for result in results) / len(results)
 
@@ -94,7 +125,7 @@ def round_robin(fleet: Fleet, calls: list[Call]) -> list[Result]:
     results = []
     for call in calls:
         app = next(callers[call.caller])
-        results.append(Result(app, servers[app].serve(call, call.at).is_right))
+        results.append(_result(fleet, app, servers[app].serve(call, call.at)))
     return results
 
 
@@ -136,7 +167,7 @@ class Mesh:
     def _send(self, number: int, instance: Instance, on_reply: Callable[..., None], *arguments: object) -> Reply:
         app = instance.key.port
         reply = self._servers[app].serve(self._calls[number], CLOCK.now)
-        self._results[number] = Result(app, reply.is_right)
+        self._results[number] = _result(self._fleet, app, reply)
         heapq.heappush(self._events, (reply.at, next(self._order), on_reply, (number, reply.status, *arguments)))
         return reply
 

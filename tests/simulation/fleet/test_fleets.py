@@ -90,6 +90,16 @@ FOUND: dict[str, Case] = {
         warm_s=4,
         disturbance_s=15,
     ),
+    "wrong instances that respond first": Fleet(
+        (*[App(fault="wrong", status=200), App(0.43)] * 2, App(0.43, 2)), rate=77, callers=4, disturbance_s=10
+    ),
+    "moved connections that are rejected with a message": Fleet(
+        (App(0.23, workers=3, fault="failing", degree=0.28, status=NO_RESPONSE), *[App(0.23, workers=2)] * 2),
+        rate=18,
+        is_tcp=True,
+        is_regular=True,
+        spread=0.5,
+    ),
     "a pause that starts a storm of handshakes": Host(callers=3, instances=2, rate=20),
     "a gRPC canary that is unimplemented": Rollout(rate=20, is_grpc=True, fault="failing", status=12),
     "a good canary that starts slowly": Rollout(rate=60, cold_s=30),
