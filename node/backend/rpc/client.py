@@ -110,8 +110,9 @@ class ClientConnection(FrameConnection):
         Streams that can be resumed on another connection end immediately, with Unreachable.
         """
         self._draining = True
-        for stream in self._streams.values():
+        for call_id, stream in self._streams.items():
             if stream.resumable:
+                self.send(Cancel(call_id))
                 stream.items.put_nowait(Unreachable(f"leaving {self.peer.node}"))
         self._close_if_drained()
 

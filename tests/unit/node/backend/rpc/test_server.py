@@ -333,6 +333,7 @@ async def test_a_retired_connection_closes_after_its_last_call(tmp_path: Path) -
             connection.drain()
             with pytest.raises(Unreachable):
                 await anext(followed)
+        await eventually(lambda: served.cancelled == 1)  # or the server would keep sending the stream
         with pytest.raises(Unreachable):
             await connection.call("echo", b"", 5)
         assert not connection.closed
