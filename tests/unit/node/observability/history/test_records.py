@@ -119,6 +119,14 @@ async def test_an_undo_names_the_later_write_or_the_owner(server):
     assert "the canary rollout of api" in (await server.undo(resolver))[0]
 
 
+async def test_a_change_of_only_the_flags_is_a_conflict_and_can_be_undone(server):
+    first = server.write(c.KVSet("a", b"1", flags=1))
+    second = server.write(c.KVSet("a", b"1", flags=2))
+    assert await server.undo(first) == [f"write {second} has changed it since"]
+    assert await server.undo(second) == []
+    assert server.store.kv.rows["a"].flags == 1
+
+
 async def test_a_conflict_with_an_older_row_names_the_restore(server):
     server.write(c.KVSet("a", b"1"))
     saved = server.store.kv.rows["a"]
