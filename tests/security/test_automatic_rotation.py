@@ -86,7 +86,7 @@ async def run_with_disputed_clock(day, leader, monkeypatch):
 
 
 async def test_the_old_node_ca_stays_while_the_clocks_differ(leader, monkeypatch):
-    await rotated_on(2500, leader, monkeypatch)
+    await rotated_on(2434.1, leader, monkeypatch)
     await run_with_disputed_clock(3651, leader, monkeypatch)
     assert leader.certificates.ca().previous
 
