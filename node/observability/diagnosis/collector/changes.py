@@ -27,11 +27,11 @@ _ROUTING_CAUSES = ("route", "not-registered", "errors")
 
 
 class RecentChanges(NamedTuple):
-    """Descriptions of changes: first those that can explain the failure, and the newest first."""
+    """Descriptions of changes, the newest first."""
 
     texts: list[str]
     undo_index: int
-    """The write of the first one; 0 if it cannot explain the failure, or cannot be undone."""
+    """The write of the first one; 0 if it cannot be undone."""
 
 
 async def recent_entries(collector: Collector, selector: h.Selector) -> list[h.Entry]:
@@ -47,36 +47,31 @@ async def recent_entries(collector: Collector, selector: h.Selector) -> list[h.E
 async def recent_changes(collector: Collector, objects: tuple[str, ...], cause: str) -> RecentChanges:
     """Describe the last change of each object that a diagnosis with this cause blames."""
     entries = await recent_entries(collector, h.Selector(objects, is_exact=True)) if objects else []
-    return _blame(list(_suspects(entries, objects, cause)), cause)
-
-
-def _blame(suspects: list[tuple[h.Entry, h.RowChange]], cause: str) -> RecentChanges:
-    likely = [(entry, change) for entry, change in suspects if _can_explain(change, cause)]
-    ordered = likely + [item for item in suspects if item not in likely]
-    texts = [_describe(entry, change) for entry, change in ordered[:CHANGES_MAX]]
-    can_undo = bool(likely) and likely[0][0].can_undo
-    return RecentChanges(texts, likely[0][0].index if can_undo else 0)
-
-
-def _can_explain(change: h.RowChange, cause: str) -> bool:
-    """A route only leads calls to a denial or to an instance that is down, so undoing it is not the fix for those."""
-    return cause in _ROUTING_CAUSES or change.kind not in (*CHAIN_KINDS, *ROUTE_KINDS)
+    suspects = list(_suspects(entries, objects, cause))[:CHANGES_MAX]
+    texts = [_describe(entry, change) for entry, change in suspects]
+    can_undo = bool(suspects) and suspects[0][0].can_undo
+    return RecentChanges(texts, suspects[0][0].index if can_undo else 0)
 
 
 def _suspects(
     entries: Sequence[h.Entry], objects: tuple[str, ...], cause: str
 ) -> Iterator[tuple[h.Entry, h.RowChange]]:
-    """An instance is a suspect only if its service has none left: the newest one is often the healthy one."""
     remaining = set(objects)
     for entry in entries:
         for change in entry.changes:
             if change.kind == h.SNAPSHOT:  # it may have undone the older changes
                 yield entry, change
                 return
-            is_last_departure = change.action == h.DEREGISTERED and cause == "not-registered"
-            if change.object in remaining and (change.kind != h.SERVICE or is_last_departure):
+            if change.object in remaining and _can_explain(change, cause):
                 remaining.remove(change.object)
                 yield entry, change
+
+
+def _can_explain(change: h.RowChange, cause: str) -> bool:
+    if change.kind == h.SERVICE:  # only if no instance is left: the newest one is often the healthy one
+        return change.action == h.DEREGISTERED and cause == "not-registered"
+    # A route only leads calls to a denial or to an instance that is down, so undoing it is not the fix for those.
+    return cause in _ROUTING_CAUSES or change.kind not in (*CHAIN_KINDS, *ROUTE_KINDS)
 
 
 def _describe(entry: h.Entry, change: h.RowChange) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from node.backend.protocol.audit_log_rpcs import Actor
 from node.backend.protocol.history_rpcs import Entry, RowChange
-from node.observability.diagnosis.collector.changes import _blame, _suspects
+from node.observability.diagnosis.collector.changes import _suspects
 from node.observability.diagnosis.events import finding_events
 from node.observability.diagnosis.findings import Problem
 from node.observability.traffic.merge import time_text
@@ -32,11 +32,7 @@ def test_only_the_departure_of_the_last_instance_is_blamed():
     assert [entry.index for entry, _ in _suspects(history, ("service/api",), "not-registered")] == [1]
 
 
-def test_undo_is_offered_only_for_a_change_that_can_explain_the_failure():
-    route, intention = (
-        (Entry(index, time_text(index), Actor("agent"), [], can_undo=True), RowChange(kind, "api", action))
-        for index, kind, action in ((2, "http-route", "created"), (1, "intention", "deleted"))
-    )
-    assert [_blame([route], cause).undo_index for cause in ("route", "denied", "app")] == [2, 0, 0]
-    texts, index = _blame([route, intention], "denied")
-    assert (index, [text.partition("/")[0] for text in texts]) == (1, ["intention", "http-route"])
+def test_a_route_is_not_blamed_for_a_denial_or_for_an_app_that_is_down():
+    history = entries("http-route", "created")
+    causes = [cause for cause in ("route", "denied", "app") if any(_suspects(history, ("http-route/api",), cause))]
+    assert causes == ["route"]
