@@ -47,5 +47,5 @@ def test_it_refuses_to_test_the_old_program(tree, monkeypatch):
 
 def test_every_exclusion_names_a_test(tree):
     for test in EXCLUSIONS:
-        file, _, function = test.partition("::")
+        file, _, function = test.partition("[")[0].partition("::")
         assert f"def {function}" in (tree / TESTS / file).read_text()
