@@ -212,6 +212,13 @@ def _noop() -> None:
     pass
 
 
+def refresh_pause_s(query: str, rows: int, refresh_s: float) -> float:
+    """Return the pause after a view's refresh, which limits its share of the event loop."""
+    if rows >= query_spec(query).throttled_from_rows:
+        return min(THROTTLED_PAUSE_MAX_S, THROTTLED_PAUSE_FACTOR * refresh_s)
+    return min(REFRESH_PAUSE_MAX_S, 2 * refresh_s)
+
+
 class ViewHub:
     """All views of one node. Their changes are processed in short time slices."""
 
@@ -305,7 +312,7 @@ class ViewHub:
     def _schedule_refresh(self, view: _View) -> None:
         """Schedule the refresh of a changed view, after the subscribers that are still waiting to be served.
 
-        After each refresh, a view pauses for twice as long as the refresh took. Changes meanwhile are coalesced.
+        After each refresh, a view pauses for `refresh_pause_s`. Changes meanwhile are coalesced.
         """
         if view.unserved:
             return  # rescheduled when the last of them has been served
@@ -354,10 +361,7 @@ class ViewHub:
         if changed:
             self._unserved.extend(view.rpc_subscribers)
             view.unserved = len(view.rpc_subscribers)
-        elapsed_s = time.perf_counter() - started_at
-        pause_s = min(REFRESH_PAUSE_MAX_S, 2 * elapsed_s)
-        if query_spec(view.name).per_node:
-            pause_s = min(THROTTLED_PAUSE_MAX_S, THROTTLED_PAUSE_FACTOR * elapsed_s)
+        pause_s = refresh_pause_s(view.name, len(view.rows), time.perf_counter() - started_at)
         view.next_refresh_at = asyncio.get_running_loop().time() + pause_s
 
     def _serve(self, subscriber: _RpcSubscriber) -> None:
