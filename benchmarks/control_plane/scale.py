@@ -24,12 +24,14 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import aclosing, contextmanager
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
 import psutil
 import uvloop
 
+from node.agent.servers import server_link
 from node.agent.servers.backend import RpcBackend
 from node.agent.servers.known_servers import KnownServers
 from node.agent.servers.server_link import ServerLink
@@ -58,13 +60,11 @@ class Link(ServerLink):
 
     places: asyncio.Semaphore
     patience = 4.0
-    """Nor is the time that a handshake takes here among a thousand others."""
+    """Nor is the time that a handshake takes here among hundreds of others."""
 
-    async def _dial(
-        self, name: str, address: str, timeout_s: float, on_reached: Callable[[], None] = lambda: None
-    ) -> ClientConnection:
+    async def _dial_any(self, timeout_factor: float) -> ClientConnection | None:
         async with self.places:
-            return await super()._dial(name, address, timeout_s * self.patience, on_reached)
+            return await super()._dial_any(timeout_factor * self.patience)
 
 
 class Agent:
@@ -151,11 +151,16 @@ async def for_all(agents: list[Agent], at_once: int, work: Callable[[Agent], Any
 async def start(agent: Agent) -> None:
     agent.link.start()
     await agent.link.connection(120.0)
+    await write(agent, islice(agent.registrations(), 1))  # the heartbeat interval grows with the registered nodes
     agent.follow()
 
 
 async def register(agent: Agent) -> None:
-    for command in agent.registrations():
+    await write(agent, islice(agent.registrations(), 1, None))
+
+
+async def write(agent: Agent, registrations: Iterator[commands.CatalogRegister]) -> None:
+    for command in registrations:
         while True:
             try:
                 (await agent.backend.apply(command, timeout_s=60.0)).unwrap()
@@ -213,6 +218,7 @@ class Stopwatch:
         took_s = time.perf_counter() - began
         *servers, simulation = (round(b - a, 2) for a, b in zip(cpu, self._cpu(), strict=True))
         phase = {"s": round(took_s, 2), "cpu_s_servers": servers, "cpu_s_simulation": simulation}
+        phase["rss_mib_servers"] = rss_mib(self._processes[:-1])
         if lost := self._term() - term:
             phase["terms_lost"] = lost
         self._found[name] = phase
@@ -246,7 +252,7 @@ async def measure(stage: Mesh, options: argparse.Namespace) -> dict[str, Any]:
         dead.start()
         with watch.phase("register"):
             await for_all(agents, WRITES_AT_ONCE, register)
-        found["writes_per_s"] = round((instances + count) / found["register"]["s"])
+        found["writes_per_s"] = round(instances / found["register"]["s"])
         await change(agents, 1)
         found["rss_mib_full"] = rss_mib(servers)
         grown = [b - a for a, b in zip(found["rss_mib_empty"], found["rss_mib_full"], strict=True)]
@@ -311,7 +317,7 @@ def main() -> None:
     parser.add_argument("--steady", type=float, default=15.0, help="seconds at rest that are measured")
     parser.add_argument("--settle", type=float, default=5.0, help="seconds at rest before")
     parser.add_argument("--changes", type=int, default=10)
-    parser.add_argument("--dials-at-once", type=int, default=1000, help="of all that were lost at once")
+    parser.add_argument("--dials-at-once", type=int, default=200, help="of all that were lost at once")
     parser.add_argument("--heal-timeout", type=float, default=180.0)
     options = parser.parse_args()
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
@@ -320,7 +326,10 @@ def main() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (needed, needed))
     except (ValueError, PermissionError):
         raise SystemExit(f"{options.agents} agents need more file descriptors than {hard}: ulimit -Hn") from None
-    gc.set_threshold(50_000, 20, 100)  # millions of objects live for as long as the run
+    gc.disable()  # millions of objects live for as long as the run
+    # Otherwise all agents take this process's delays for their server's, and dial the other servers too.
+    server_link.HEARTBEAT_TIMEOUT_S *= Link.patience
+    server_link.RACE_HANDSHAKE_AFTER_S *= Link.patience
     # Thousands of certificates of one CA, which nobody will need after a crash.
     pki._load_ca = functools.cache(pki._load_ca)
     pki.os.fsync = lambda fd: None
