@@ -7,7 +7,7 @@ trap 'rm -rf "$environment"' EXIT
 
 /opt/newest/bin/python -m venv "$environment"
 minimal_requirements >"$environment/requirements.txt"
-"$environment/bin/pip" install -q -c requirements.lock -r "$environment/requirements.txt"
+"$environment/bin/pip" install -q -c requirements.lock -r "$environment/requirements.txt" grpcio
 
 "$environment/bin/pytest" -q -o cache_dir="$environment/cache" -n "$(nproc)" --dist=loadfile \
     tests/unit/node/agent tests/unit/node/api/http/server/front tests/unit/node/backend/rpc tests/unit/node/security/tls \
