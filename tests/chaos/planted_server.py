@@ -16,6 +16,7 @@ import raftstate.storage.disk
 from raftstate.raft.core import RaftCore
 from raftstate.state.machine import Applied, StateMachine
 from raftstate.storage.disk_aio import DiskAio, SyncDone
+from raftstate.storage.journal_writer import Writer
 
 NONE = "none"
 
@@ -58,12 +59,17 @@ class PowerCutFiles:
 
 
 def skip_the_fsync() -> None:
-    """The journal does not wait for the disk."""
+    """The journal does not wait for the disk.
+
+    It also keeps its first segment. Closing that would write it back, and the servers would notice their loss before
+    the checker could.
+    """
 
     def pretend(self: DiskAio, fd: int, done: SyncDone) -> None:
         asyncio.get_running_loop().call_soon(done, None)
 
     raftstate.storage.disk.sync_data = lambda fd: None
+    Writer._needs_segment = lambda self: self._header is None  # type: ignore[method-assign]
     DiskAio.sync = pretend  # type: ignore[method-assign]
 
 
