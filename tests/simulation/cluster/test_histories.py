@@ -61,7 +61,10 @@ PLANTED = {
         "a write is applied once",
     ),
     "ttl_without_timer": ("2 --steps restart:agent:1", "a TTL check without updates turns critical"),
-    "unconfirmed_reads": ("3 --steps power_loss:leader:5", "missing from a later read"),
+    "unconfirmed_reads": (
+        "3 --steps " + "power_loss:leader:5 check_availability:leader:1 " * 6,  # only some elections expose it
+        "missing from a later read",
+    ),
 }
 
 
