@@ -39,8 +39,10 @@ class Site(Mesh):
 
     def install(self, tree: Path) -> None:
         (self.directory / "sitecustomize.py").write_text(LAUNCHER)
-        (self.directory / "installed").unlink(missing_ok=True)
-        (self.directory / "installed").symlink_to(tree)
+        # Lictor searches an entry of PYTHONPATH last, unless it has raftstate.
+        for name, target in (("installed", tree), ("raftstate", tree / "raftstate")):
+            (self.directory / name).unlink(missing_ok=True)
+            (self.directory / name).symlink_to(target)
 
     def environment(self, more: Mapping[str, str] | None = None) -> dict[str, str]:
         return super().environment({"PYTHONPATH": str(self.directory), "PYTHONSAFEPATH": "1", **(more or {})})

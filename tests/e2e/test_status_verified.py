@@ -218,7 +218,8 @@ def test_each_breakage_is_named_and_its_repair_restores_health(lictor: Mesh) -> 
                 partial(shop.misroute, "service-router", "rewrites", Routes=[rewrite]),
                 partial(shop.misroute, "service-resolver", "redirects", Redirect={"Service": "billing"}),
                 partial(shop.signal_app, signal.SIGUSR1, signal.SIGUSR1, "(403 app-regression)"),
-                partial(shop.signal_app, signal.SIGSTOP, signal.SIGCONT, "the application shop-1"),
+                # The process serves both instances, so either may be named first.
+                partial(shop.signal_app, signal.SIGSTOP, signal.SIGCONT, f"its process {shop.app.pid} is stopped"),
                 partial(shop.misspell, "parent", "edge"),
                 partial(shop.misspell, "service", "shop"),
                 partial(shop.misspell, "section", "web"),
