@@ -31,6 +31,10 @@ class SessionGroup:
         """Sessions that accept new streams, the newest last."""
         self.dialing: asyncio.Task[MuxSession | NonMuxChannel | ConnectFailed] | None = None
         """The dial that calls are waiting for."""
+        self.is_busy = False
+        """Whether the last direct dial has timed out, although the peer's kernel had accepted the connection."""
+        self.has_queued_dial = False
+        """Whether the next dial after that is still waiting for the peer."""
         self.no_mux_until = 0.0
         self.small_segments_until = 0.0
         self.connect_timeout_s = CONNECT_TIMEOUT_S

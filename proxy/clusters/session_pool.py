@@ -26,7 +26,7 @@ from proxy.clusters.balancer import Key
 from proxy.clusters.gateway_dialer import SESSION_AGE_MAX_S, GatewayDialer, Via, must_reopen, server_name_of
 from proxy.clusters.reconnector import Reconnector
 from proxy.clusters.session_group import SessionGroup
-from proxy.clusters.session_policy import HandshakeBudget, SessionPolicy
+from proxy.clusters.session_policy import BACKOFF_S, HandshakeBudget, SessionPolicy
 from proxy.config.configuration import GRACE_PERIOD_S
 from proxy.errors import BadCertificate, ConnectFailed, StreamClosed
 from proxy.identity.contexts import HandshakeResult, TlsMaterial, explain_handshake_failure, handshake_result
@@ -348,7 +348,12 @@ class SessionPool:
     def _start_dial(
         self, key: Key, peer: SessionGroup, timeout_s: float, *, http2: bool
     ) -> asyncio.Task[MuxSession | NonMuxChannel | ConnectFailed] | None:
-        """Start a dial; return None if the peer is silent, and has had its ration of handshakes."""
+        """Start a dial to wait for. Return None if the peer is busy or silent, and gets no further handshake now."""
+        if not peer.sessions and (peer.is_busy or peer.has_queued_dial):
+            if not peer.has_queued_dial:
+                peer.has_queued_dial = True
+                self._tasks.spawn(self._dial_busy_peer(key, peer))
+            return None
         silent_sessions = peer.silent_peer_sessions()
         if not silent_sessions:
             return self._tasks.spawn(self._try_dial(key, timeout_s, http2=http2))
@@ -357,6 +362,17 @@ class SessionPool:
         if peer.via is None:
             timeout_s = peer.connect_timeout_s  # no other attempt follows soon
         return self._tasks.spawn(self._dial_silent_peer(key, peer, silent_sessions, timeout_s, http2=http2))
+
+    async def _dial_busy_peer(self, key: Key, peer: SessionGroup) -> None:
+        """Dial for longer than calls wait. If each attempt lost its place in the peer's queue, none might finish."""
+        peer.is_busy = False
+        try:
+            result = await self._try_dial(key, max(peer.connect_timeout_s, BACKOFF_S), http2=False)
+            if isinstance(result, NonMuxChannel):
+                result.abort()
+        finally:
+            peer.has_queued_dial = False
+            peer.wake_calls()
 
     async def _dial_silent_peer(
         self, key: Key, peer: SessionGroup, sessions: list[MuxSession], timeout_s: float, *, http2: bool
@@ -472,7 +488,7 @@ class SessionPool:
         )
         started = time.monotonic()
         transport.connect(addresses, small_segment_socket if self._may_drop_large_packets(key) else None)
-        await transport.handshake()
+        await self._await_handshake(dial, transport)
         try:
             ssl_object = transport.get_extra_info("ssl_object")
             handshake = handshake_result(ssl_object, cached.origin.chain_der if cached is not None else ())
@@ -527,6 +543,18 @@ class SessionPool:
             peer.add(session)
         self._metrics.count("lictor_sessions_opened_total", direction="outbound")
         return session
+
+    async def _await_handshake(self, dial: _Dial, transport: TlsTransport) -> None:
+        """Wait for a handshake, and record whether the peer was too busy for it."""
+        is_busy = False
+        try:
+            await transport.handshake()
+        except asyncio.CancelledError:
+            is_busy = dial.via is None and transport.has_connected
+            raise
+        finally:
+            if (peer := self._peers.get(dial.key)) is not None:
+                peer.is_busy = is_busy
 
     def _may_drop_large_packets(self, key: Key) -> bool:
         """Whether the endpoint is silent, or recently was. A wrong MTU would stall each new session too."""

@@ -61,6 +61,7 @@ class TlsTransport(TransportProtocol):
         "_server",
         "_tcp",
         "_wrote_eof",
+        "has_connected",
     )  # fmt: skip
 
     def __init__(
@@ -97,6 +98,8 @@ class TlsTransport(TransportProtocol):
         self._protocol = protocol
         self._tcp = TcpTransport(poller, self, READ_BYTES)
         self._server = server
+        self.has_connected = False
+        """Whether the TCP connection was established, which needs only the peer's kernel."""
         self._in_handshake = True
         """Whether the handshake is in progress."""
         self._on_handshake_done, self._on_hello = on_handshake_done, on_hello
@@ -176,6 +179,7 @@ class TlsTransport(TransportProtocol):
     # TransportProtocol: called by the TCP connection
 
     def connection_made(self, transport: Any) -> None:
+        self.has_connected = True
         if not self._server:  # a server has nothing to do before the ClientHello
             self._continue_handshake()
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 
 import pytest
 from msgspec.structs import replace
@@ -142,6 +143,33 @@ async def test_a_silent_peer_gets_one_handshake_however_many_calls_wait(mesh: Me
     await waiting
     assert await asyncio.gather(*(client.ask() for _ in range(10))) == [b"near\n"] * 10
     assert near.connections == 2
+
+
+@with_mesh
+async def test_the_second_handshake_with_a_busy_peer_outlasts_the_calls(mesh: Mesh) -> None:
+    near = await backend(mesh, "near")
+    client = await caller(mesh, near)
+    pool, key = client.sidecar.context.pool, key_of(near.endpoint)
+    near.passing.clear()
+    for _ in range(4):
+        with pytest.raises(ConnectFailed, match=r"did not respond in 0\.3 s"):
+            await pool.connect(key, 0.3)
+    near.passing.set()
+    assert await client.ask() == b"near\n"
+    assert near.connections == 2
+
+
+@with_mesh
+async def test_calls_fail_at_once_when_a_busy_peer_has_stopped(mesh: Mesh) -> None:
+    near = await backend(mesh, "near")
+    pool = (await caller(mesh, near)).sidecar.context.pool
+    with socket.create_server(("127.0.0.1", 0)) as never_accepts:
+        key = key_of(replace(near.endpoint, port=never_accepts.getsockname()[1]))
+        for _ in range(2):
+            with pytest.raises(ConnectFailed, match="did not respond"):
+                await pool.connect(key, 0.2)
+    with pytest.raises(ConnectFailed, match="cannot be reached"):
+        await pool.connect(key, LEAVE_S)
 
 
 @with_mesh

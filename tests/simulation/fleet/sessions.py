@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, NamedTuple
 from unittest import mock
 
 from proxy.clusters import session_pool
@@ -36,6 +36,8 @@ CHECKED_S = 8.0
 SWEEP_S = 30.0
 SMALL_READ_CALLS = 0.1
 """The CPU time of a read without a request, such as a ping, as a part of a call's."""
+ACCEPT_CALLS = 2.0
+"""The CPU time to accept a connection and close it again."""
 REQUEST = b"request"
 
 
@@ -51,7 +53,7 @@ async def _run(host: Host, chance: random.Random) -> Measures:
     without_tls = {"TlsTransport": partial(Connection, process), "handshake_result": lambda result, chain: result}
     with mock.patch.multiple(session_pool, **without_tls):
         await callers.call_for(WARM_S)
-        sessions = callers.sessions()
+        sessions = max(1.0, callers.sessions())  # some first handshakes may not have finished
         process.pause()
         await callers.call_for(host.pause_s + RECOVERY_S)
         calls = await callers.call_for(CHECKED_S)
@@ -62,27 +64,36 @@ async def _run(host: Host, chance: random.Random) -> Measures:
     return {(RECOVERY_ERRORS, ""): failed, (RECOVERY_SESSIONS, ""): added}
 
 
+class Work(NamedTuple):
+    calls: Callable[[], float]
+    """Returns its CPU time, as a multiple of a call's."""
+    then: Callable[[], None]
+
+
 class Process:
-    """The called proxy. It does its work in the order of arrival, whether or not anybody still waits for it."""
+    """The called proxy. It does its work in the order of arrival, and knows its cost only when it starts."""
 
     def __init__(self, host: Host) -> None:
         self.host = host
         self._call_s = host.utilization / host.rate
-        self._busy_until = 0.0
-        self._queue: deque[Callable[[], None]] = deque()
+        self._queue: deque[Work] = deque()
 
     def pause(self) -> None:
-        self._busy_until = max(self._busy_until, CLOCK.now) + self.host.pause_s
+        self.add(Work(calls=lambda: self.host.pause_s / self._call_s, then=lambda: None))
 
-    def work(self, calls: float, then: Callable[[], None]) -> None:
-        self._busy_until = max(self._busy_until, CLOCK.now) + calls * self._call_s
-        self._queue.append(then)
-        asyncio.get_running_loop().call_at(self._busy_until, self._finish)
+    def add(self, work: Work) -> None:
+        self._queue.append(work)
+        if len(self._queue) == 1:
+            self._start()
+
+    def _start(self) -> None:
+        asyncio.get_running_loop().call_later(self._queue[0].calls() * self._call_s, self._finish)
 
     def _finish(self) -> None:
-        """Take the oldest work, because timers that are due together run in any order."""
-        then = self._queue.popleft()
-        then()
+        work = self._queue.popleft()
+        if self._queue:
+            self._start()
+        work.then()
 
 
 class Connection:
@@ -94,14 +105,23 @@ class Connection:
         self._loop = asyncio.get_running_loop()
         self._server = MuxCore(acceptor=self._accept)
         self._is_closing = False
+        self.has_connected = True
 
     def connect(self, addresses: object, source: object) -> None:
         self._protocol.connection_made(self)
 
     async def handshake(self) -> None:
         finished = asyncio.Event()
-        self._process.work(self._process.host.handshake_calls, finished.set)
-        await finished.wait()
+        self._process.add(Work(self._handshake_calls, finished.set))
+        try:
+            await finished.wait()
+        except asyncio.CancelledError:
+            self.abort()
+            raise
+
+    def _handshake_calls(self) -> float:
+        """As in `proxy.net.tls`, the ClientHello of a client that has closed its connection is not processed."""
+        return ACCEPT_CALLS if self._is_closing else self._process.host.handshake_calls
 
     def get_extra_info(self, name: str, default: object = None) -> object:
         return HandshakeResult(Identity(service="api"), (), ALPN) if name == "ssl_object" else default
@@ -123,7 +143,8 @@ class Connection:
     abort = close
 
     def write(self, data: bytes) -> None:
-        self._process.work(data.count(REQUEST) or SMALL_READ_CALLS, partial(self._receive, data))
+        calls = data.count(REQUEST) or SMALL_READ_CALLS
+        self._process.add(Work(lambda: calls, partial(self._receive, data)))
 
     def _receive(self, data: bytes) -> None:
         self._server.receive(data)

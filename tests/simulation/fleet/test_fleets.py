@@ -74,6 +74,17 @@ FOUND: dict[str, Case] = {
         disturbance_s=15,
         recovers=True,
     ),
+    "a short fault, and callers that rarely try the instance again": Fleet(
+        (App(0.013, workers=2, fault="hung"), App(0.013, workers=2)),
+        rate=91,
+        callers=4,
+        is_tcp=True,
+        spread=1,
+        timeout_s=8,
+        warm_s=2,
+        disturbance_s=15,
+        recovers=True,
+    ),
     "a restarted instance whose capacity is needed": Fleet(
         (App(2.4, workers=27, fault="starting"), App(2.4, workers=20), App(2.4, workers=25)),
         rate=26,
@@ -101,6 +112,9 @@ FOUND: dict[str, Case] = {
         spread=0.5,
     ),
     "a pause that starts a storm of handshakes": Host(callers=3, instances=2, rate=20),
+    "first handshakes that outlast the connect timeout": Host(
+        callers=3, instances=2, rate=8, utilization=0.6, handshake_calls=24, pause_s=5
+    ),
     "a gRPC canary that is unimplemented": Rollout(rate=20, is_grpc=True, fault="failing", status=12),
     "a good canary that starts slowly": Rollout(rate=60, cold_s=30),
 }
