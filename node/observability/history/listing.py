@@ -6,12 +6,21 @@ import math
 
 import msgspec
 
-from node.backend.protocol.history_rpcs import TOO_LARGE, Entries, Entry, Gap, ListHistory, RowChange, WriteRecord
+from node.backend.protocol.history_rpcs import (
+    KEY,
+    TOO_LARGE,
+    Entries,
+    Entry,
+    Gap,
+    ListHistory,
+    RowChange,
+    WriteRecord,
+)
 from node.observability.history.archive import Archive, seconds_of
 from node.observability.history.recorder import Recorder
 from node.observability.history.scan import scan
 from node.observability.history.segments import Segment
-from node.observability.history.selection import Viewer, may_select_keys, needles_of, selects
+from node.observability.history.selection import Viewer, may_select, needles_of, selects
 from node.observability.history.streams import has_only_keys
 
 CHANGES_SHOWN = 20
@@ -22,7 +31,7 @@ VALUE_BYTES_MAX = 4 * 1024 * 1024
 async def list_history(recorder: Recorder, viewer: Viewer, query: ListHistory) -> Entries:
     """See `ListHistory`. Raises NodeError."""
     until = query.until or math.inf
-    with_keys = may_select_keys(query.selector)
+    with_keys = may_select(query.selector, KEY)
 
     def wants(segment: Segment) -> bool:
         is_in_period = seconds_of(segment.last_time) >= query.since and seconds_of(segment.first_time) <= until

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from node.backend.protocol.history_rpcs import CHECK, POLICY, PURGED, ROLE, RowChange, Selector, WriteRecord
 from node.observability.history.archive import Archive
 from node.observability.history.reversal import row_of
-from node.observability.history.selection import needles_of, selects
+from node.observability.history.selection import may_select, needles_of, selects
 from node.security.ca.key_ring import KeyRing, SealError
 from node.security.ca.sealing import seal, unseal
 from raftstate.model.rows.acl import Policy, Role
@@ -39,7 +39,9 @@ def apply_purge(archive: Archive, row: KVEntry, ring: KeyRing) -> None:
 
 def _selected_ids(archive: Archive, selector: Selector) -> set[str]:
     """Return the policies and roles that have ever had a selected name."""
-    needles = [msgspec.msgpack.encode(kind) for kind in _RENAMABLE]
+    needles = [msgspec.msgpack.encode(kind) for kind in _RENAMABLE if may_select(selector, kind)]
+    if not needles:
+        return set()
     records = (record for segment in list(archive.manifest.segments) for record in archive.read(segment, needles))
     return {
         row.id

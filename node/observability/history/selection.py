@@ -28,11 +28,12 @@ def selects(selector: Selector, change: RowChange) -> bool:
     )
 
 
-def may_select_keys(selector: Selector) -> bool:
-    """Whether any key can match."""
+def may_select(selector: Selector, kind: str) -> bool:
+    """Whether any object of a kind can match. The kind must not belong to services, like keys, policies and roles."""
+    start = f"{kind}/"
     names = selector.objects or (selector.prefix,)
-    has_kind = not selector.kinds or h.KEY in selector.kinds
-    return has_kind and not selector.service and any("key/".startswith(name[:4]) for name in names)
+    has_kind = not selector.kinds or kind in selector.kinds
+    return has_kind and not selector.service and any(start.startswith(name[: len(start)]) for name in names)
 
 
 def needles_of(selector: Selector) -> list[bytes]:
