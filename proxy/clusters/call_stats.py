@@ -70,6 +70,8 @@ class CallStats:
         """Of the steps between levels, so that a trend is not taken for noise. It includes long-lived requests."""
         self.looks_dead = False
         """Whether it fails nearly all calls, unlike the others."""
+        self.unconfirmed = 0.0
+        """The TCP connections that it has accepted since one last ended with a response."""
         self._last = 0.0
         self._second_last = 0.0
         self._third_last = 0.0
@@ -105,6 +107,7 @@ class CallStats:
 
     def record_success(self, started: float) -> None:
         """Record that a call has had a successful response. That outdates the evidence that all calls fail."""
+        self.unconfirmed = 0.0
         if started > self._newest_answered:
             self._newest_answered = started
             if self.looks_dead:
@@ -143,4 +146,5 @@ class CallStats:
         self.served.samples *= factor
         self.level.samples *= factor
         self.variance.samples *= factor
+        self.unconfirmed *= factor
         self._unanswered *= factor

@@ -22,6 +22,8 @@ SATURATED_LEVEL: Final = 0.4
 BROKEN_RATE: Final = 0.5
 """An instance that fails more of its calls is no standard for the others."""
 DEAD_RATE: Final = 0.8
+UNCONFIRMED_FACTOR: Final = 8.0
+"""An instance may hang if it has this many times the others' unconfirmed connections."""
 DEVIATION_MIN: Final = 0.2
 ERROR_PENALTY: Final = 20.0
 LATENCY_PENALTY: Final = 6.0
@@ -95,12 +97,14 @@ class Reference:
         self.error_variance = 0.25
         self.served = 0.0
         """Of the whole group, or a wrong instance would set the standard while the right one is overloaded."""
+        self.unconfirmed = 1.0
         if peers:
             median = sorted(peers, key=_cautious_error_rate)[len(peers) // 2]
             rate = _cautious_error_rate(median)
             self.error_rate = median.errors.value * min(1.0, median.errors.samples)
             self.error_variance = rate * (1.0 - rate)
             self.served = _upper_median([item.stats.served.value for item in group])
+            self.unconfirmed = max(1.0, _upper_median([stats.unconfirmed for stats in peers]))
         measured = [stats for stats in peers if stats.level.samples > 1.0]
         self.level = math.inf
         self.deviation = DEVIATION_MIN
@@ -160,6 +164,7 @@ class Shares:
 
     def record_connection(self, item: Standing) -> None:
         """Record a TCP connection as a success at once, because a successful one may not end for hours."""
+        item.stats.unconfirmed += 1.0
         self._record(item, is_error=False, failed=False)
 
     def record_unanswered_connection(self, item: Standing, started: float) -> None:
@@ -231,7 +236,8 @@ class Shares:
         is_quick = stats.level.samples > 1.0 and stats.level.value + SLOW_LEVEL < self._baseline < math.inf
         serves_few = stats.served.samples > 0.0 and stats.served.value < self._reference.served / 2 - RATE_NOISE
         fails_more = item.error_rate > min(BROKEN_RATE, self._reference.error_rate + RATE_NOISE)
-        return not (fails_more or is_quick or serves_few)
+        may_hang = stats.unconfirmed > UNCONFIRMED_FACTOR * self._reference.unconfirmed
+        return not (fails_more or is_quick or serves_few or may_hang)
 
     def _update_budget(self, group: list[Standing]) -> None:
         rates = [item.stats.failures.value for item in group if not item.is_suspect]

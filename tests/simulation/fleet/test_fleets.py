@@ -85,6 +85,16 @@ FOUND: dict[str, Case] = {
         disturbance_s=15,
         recovers=True,
     ),
+    "connections that move to a hung instance before any client gives up": Fleet(
+        (App(fault="hung"), App(0.019, workers=2), App(0.019, workers=1)),
+        rate=87,
+        callers=2,
+        is_tcp=True,
+        is_regular=True,
+        when_full=NO_RESPONSE,
+        timeout_s=27,
+        disturbance_s=15,
+    ),
     "a restarted instance whose capacity is needed": Fleet(
         (App(2.4, workers=27, fault="starting"), App(2.4, workers=20), App(2.4, workers=25)),
         rate=26,
