@@ -15,6 +15,8 @@ BUDGET: Final = 4.0
 """The failures beyond that rate at which no call is moved any more."""
 DEBT_MAX: Final = 5 * BUDGET
 """Calls in flight can overdraw the budget. Up to this much has to be paid back."""
+AFTEREFFECT_CALLS: Final = 8
+"""This many calls still count after the last moved one, which may have taken their places."""
 
 
 class FailureBudget:
@@ -25,6 +27,7 @@ class FailureBudget:
         self._usual_rate = 0.0
         """The failure rate that most unsuspected instances share. It rises only while no calls are moved to them."""
         self._is_moving = False
+        self._aftereffect_calls = 0
         self.failure_rate = 0.0
         """Their current average."""
 
@@ -42,7 +45,8 @@ class FailureBudget:
     def record_call(self, *, failed: bool) -> None:
         """Record the outcome of a call to an unsuspected instance."""
         excess = (1.0 if failed else 0.0) - self._usual_rate
-        if self._is_moving:
+        if self._is_moving or self._aftereffect_calls:
+            self._aftereffect_calls = max(0, self._aftereffect_calls - 1)
             self._add(excess - ALLOWED_RATE)
             return
         self._usual_rate += excess / FAILURE_SAMPLES
@@ -51,13 +55,14 @@ class FailureBudget:
 
     def correct_call(self) -> None:
         """Record that such a call has failed after all."""
-        if self._is_moving:
+        if self._is_moving or self._aftereffect_calls:
             self._add(1.0)
         else:
             self._usual_rate += 1.0 / FAILURE_SAMPLES
 
     def record_move(self, error_rate: float) -> None:
         """Record that a call was moved away from an instance. Its error rate is an estimate, so only half counts."""
+        self._aftereffect_calls = AFTEREFFECT_CALLS
         self._add(-error_rate / 2)
 
     def _add(self, failures: float) -> None:

@@ -30,7 +30,8 @@ LATENCY_PENALTY: Final = 6.0
 """A share is ``exp(-penalty * excess)``: a tenth for 12% more errors, or for three times the latency."""
 SHARE_MIN: Final = 0.005
 FIRST_SHARE_MIN: Final = 0.03
-"""Below this, a share falls only as fast as evidence fades, so that the end of a short fault is noticed soon."""
+BACKOFF_S: Final = 30.0
+"""Below ``FIRST_SHARE_MIN``, errors lower a share by 1/e in this time, so the end of a short fault shows soon."""
 RECOVERY_PER_S: Final = 0.2
 """How fast a share can grow, so that callers do not rush back to an instance together."""
 SPILL_PER_S: Final = 1.0
@@ -220,7 +221,7 @@ class Shares:
         reference = self._reference
         by_errors = math.exp(-ERROR_PENALTY * reference.excess_errors(item))
         by_latency = math.exp(-LATENCY_PENALTY * reference.excess_level(item.stats))
-        backoff = min(FIRST_SHARE_MIN, item.deserved_share * math.exp(-elapsed_s / FADE_S))
+        backoff = min(FIRST_SHARE_MIN, by_latency, item.deserved_share * math.exp(-elapsed_s / BACKOFF_S))
         target = max(SHARE_MIN, backoff, by_errors * by_latency)
         if target < item.deserved_share:
             item.was_silent = item.is_silent
