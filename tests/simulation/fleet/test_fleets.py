@@ -86,14 +86,13 @@ FOUND: dict[str, Case] = {
         recovers=True,
     ),
     "connections that move to a hung instance before any client gives up": Fleet(
-        (App(fault="hung"), App(0.019, workers=4), App(0.019, workers=1)),
-        rate=110,
-        callers=2,
+        (App(fault="hung"), App(0.019, workers=2), App(0.019, workers=1)),
+        rate=70,
+        callers=3,
         is_tcp=True,
         is_regular=True,
         when_full=NO_RESPONSE,
-        timeout_s=27,
-        disturbance_s=15,
+        timeout_s=40,
     ),
     "a moved call that displaces the next three": Fleet(
         (*[App(0.47, workers=1)] * 3, App(fault="hung")),
