@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import time
 from collections import defaultdict
@@ -24,6 +25,7 @@ from node.observability.history.capture import Captured, capture, records_of
 from node.observability.history.streams import Streams
 from node.security.ca.key_ring import KeyRing
 from node.tasks import WorkerThread, wait_for_event
+from proxy.logs.limited_log import LimitedLog
 from proxy.net.jobs import rounds
 from raftstate.model.rows import new_defaults
 from raftstate.model.rows.kv import HISTORY_PURGE_KEY
@@ -42,7 +44,12 @@ ITEM_BYTES = 1024
 BATCH_S = 0.5
 SAVE_S = 5.0
 STOP_S = 5.0
+WARNING_INTERVAL_S = 60.0
 T = TypeVar("T")
+
+
+class DiskFull(NodeError):
+    """The history has no space. That is no bug, so its jobs keep running, and fill the gap later."""
 
 
 class _Reached(msgspec.Struct, frozen=True):
@@ -123,10 +130,14 @@ class Recorder:
 
     async def run(self) -> None:
         """Store the writes in batches. Runs forever."""
+        warnings = LimitedLog(log, interval_s=WARNING_INTERVAL_S)
         for _ in rounds():
             if await wait_for_event(self._wake, SAVE_S):
                 await asyncio.sleep(BATCH_S)
-            await self.use(Archive.evict)
+            try:
+                await self.use(Archive.evict)
+            except DiskFull as error:
+                warnings.warning("disk", f"history: writes are not recorded: {error}")
 
     async def close(self) -> None:
         """Store what is queued. If that fails, the next start replays the log."""
@@ -178,7 +189,10 @@ class _Writer:
             self._archive = None
             self._pending.clear()
             self._lost = [replace(end, gap_reason="the history could not be written")]
-            return NodeError(f"the history in {self._directory} cannot be used: {error}")
+            text = f"the history in {self._directory} cannot be used: {error}"
+            if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
+                return DiskFull(f"{text}; free some disk space")
+            return NodeError(text)
 
     def _store(self, archive: Archive, items: list[_Item]) -> None:
         manifest = archive.manifest

@@ -14,7 +14,7 @@ from node.observability.history.archive import Archive
 from node.observability.history.backfill import CallServer, fill_gaps
 from node.observability.history.listing import list_history
 from node.observability.history.purge import purge_command
-from node.observability.history.recorder import Recorder
+from node.observability.history.recorder import DiskFull, Recorder
 from node.observability.history.selection import Viewer
 from node.observability.history.undo import plan_undo
 from node.security.ca.key_ring import KeyRing
@@ -107,7 +107,10 @@ class HistoryService:
         retry_at = 0.0
         for _ in rounds():
             await asyncio.sleep(BACKFILL_S)
-            gaps = (await self._recorder.use(Archive.coverage)).gaps
+            try:
+                gaps = (await self._recorder.use(Archive.coverage)).gaps
+            except DiskFull:
+                continue  # the recorder logs it
             if gaps == known and clock() < retry_at:
                 continue
             for name, call in self._other_servers().items():

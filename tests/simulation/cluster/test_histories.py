@@ -38,6 +38,9 @@ FOUND = {
     "after the restore of an old snapshot, status reports that backups are overdue": (
         "2 --steps back_up:agent:1 absence:agent:59 restore:agent:554"
     ),
+    "the history's jobs crash on the full disk of a server that keeps running": (
+        "478510828 --steps full_disk:oldest:436 partial_partition:oldest:471"
+    ),
 }
 """What searches have found, and the arguments of ``replay`` that showed it."""
 PLANTED = {

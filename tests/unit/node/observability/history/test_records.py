@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
+import errno
+import os
+from unittest import mock
+
 import pytest
 from msgspec.structs import replace
 
 from node.api.http.endpoints.history.diff import LINES_MAX, diff
-from node.errors import Refused
+from node.errors import NodeError, Refused
+from node.observability.history import recorder
+from node.observability.history.archive import Archive
 from node.observability.history.selection import Viewer
 from raftstate.acl import DENY, compile_rules, parse_rules
 from raftstate.model.rows import new_defaults
@@ -18,6 +25,7 @@ from raftstate.model.rows.kv import Session
 from raftstate.model.values.operations import request_ids
 from raftstate.state import commands as c
 from tests.support.history import EVERYTHING, Recorded
+from tests.support.rpc import eventually
 
 PEM = b"-----BEGIN EC PRIVATE KEY-----\nabc"
 ROLLOUT = Canary("api", "1", "version=2", "", Schedule((10.0, 100.0), 60.0, 1), state="running", step=1)
@@ -69,6 +77,26 @@ async def test_tokens_locks_and_vault_are_not_recorded_but_a_deleted_tree_is(ser
     assert await server.changes() == []
     assert await server.undo(server.write(c.KVDeleteTree("vault/"))) == []
     assert "vault/core" in server.store.kv.rows
+
+
+def failing_disk(code):
+    return mock.patch.object(Archive, "append", side_effect=OSError(code, os.strerror(code)))
+
+
+async def test_a_full_disk_leaves_a_gap_and_a_warning_but_other_errors_fail_the_job(server, caplog, monkeypatch):
+    monkeypatch.setattr(recorder, "BATCH_S", 0)
+    job = asyncio.create_task(server.recorder.run())
+    with failing_disk(errno.ENOSPC):
+        server.write(c.KVSet("lost"))
+        await eventually(lambda: job.done() or "free some disk space" in caplog.text)
+    assert not job.done()
+    coverage = await server.recorder.use(Archive.coverage)
+    assert [gap.reason for gap in coverage.gaps] == ["the history could not be written"]
+
+    with failing_disk(errno.EACCES):
+        server.write(c.KVSet("denied"))
+        with pytest.raises(NodeError, match="Permission denied"):
+            await job
 
 
 async def test_a_private_key_is_never_kept(server):
