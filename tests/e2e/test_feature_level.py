@@ -77,6 +77,17 @@ async def test_new_level_writes_wait_for_the_last_server_and_name_it(
         await raised(running)
 
 
+async def test_an_older_server_that_responds_is_not_admitted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    older = Older(monkeypatch)
+    async with cluster(tmp_path, servers=2) as running:
+        await raised(running)
+        leader = await running.leader()
+        other = (await running.follower()).node
+        older.names = {other.name}
+        with pytest.raises(Refused, match=f"{other.name} runs an older release of Lictor"):
+            await leader.backend.operator("raft.add_peer", {"id": other.name, "address": other.rpc_endpoint})
+
+
 async def test_an_unresponsive_server_blocks_new_level_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

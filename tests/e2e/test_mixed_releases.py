@@ -209,7 +209,7 @@ async def require_refusal(tree: Path, config: ClusterConfig, name: str) -> None:
     assert files() == before
 
 
-async def no_way_back(running: Cluster, tree: Path, old: dict[str, Agent]) -> None:
+async def no_way_back(running: Cluster, tree: Path, old: dict[str, Agent], caplog: pytest.LogCaptureFixture) -> None:
     """A server of the last release takes no part any more, with its old disk or as a new member."""
     name = (await running.follower()).node.name
     config, data_dir = running.config, running.config.node(name).data_dir
@@ -220,16 +220,21 @@ async def no_way_back(running: Cluster, tree: Path, old: dict[str, Agent]) -> No
     backend = (await running.leader()).backend
     await backend.operator("raft.remove_peer", {"id": name})
     shutil.rmtree(data_dir)
+    caplog.clear()
     again = old[name] = Agent(tree, config.path, name)
     again.log.write_text("")
-    await eventually(lambda: f"{name} runs an older release of Lictor" in again.log.read_text())
+    # If it is slow to tell its level, it is added, and the others then reject its Raft connections.
+    await eventually(lambda: f"{name} runs an older release of Lictor" in again.log.read_text() + caplog.text)
+    assert not any(member.voter for member in (await running.leader()).replica.members() if member.id == name)
     await asyncio.to_thread(old.pop(name).end)
     server = await running.start_server(name)
     await eventually(lambda: server.level.current == LEVEL)
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
-async def test_rolling_upgrade_under_writes(release: Release, tmp_path: Path) -> None:
+async def test_rolling_upgrade_under_writes(
+    release: Release, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     tree = released(release)
     running = Cluster(make_config(tmp_path, 3, 1))
     config = running.config
@@ -283,6 +288,6 @@ async def test_rolling_upgrade_under_writes(release: Release, tmp_path: Path) ->
             await eventually(lambda: all(server.level.current == LEVEL for server in running.servers.values()))
             assert set(acknowledged) <= set((await client.query("kv.keys", {"prefix": ""}, mode="consistent")).value)
 
-            await no_way_back(running, tree, old)
+            await no_way_back(running, tree, old, caplog)
         finally:
             await asyncio.gather(*(node.stop() for node in (*running.clients.values(), *running.servers.values())))
