@@ -10,7 +10,7 @@ from typing import Any, NoReturn
 from raftstate.errors import RaftError, UnknownOutcome
 from raftstate.raft.election import Election
 from raftstate.raft.interfaces import Dependencies
-from raftstate.raft.messages import AppendEntries, AppendReply, Heartbeat, HeartbeatReply
+from raftstate.raft.messages import NO_ROUND, AppendEntries, AppendReply, Heartbeat, HeartbeatReply
 from raftstate.raft.pysyncobj_adapter import REGULAR, RESTORE
 from raftstate.raft.restore import LogRestore
 
@@ -36,7 +36,7 @@ class FollowerReplication(Election):
 
     def _on_heartbeat(self, peer: str, message: Heartbeat, now: float) -> None:
         if not self._follow(peer, message.term, now):
-            self._send_now.append((peer, HeartbeatReply(self.term, message.round)))
+            self._send_now.append((peer, HeartbeatReply(self.term, NO_ROUND)))
             return
         # The leader never sends a commit index beyond what it knows we have.
         self._follow_commit(min(message.commit, self.last_index), leader_commit=message.commit)
@@ -60,7 +60,7 @@ class FollowerReplication(Election):
 
     def _on_append(self, peer: str, message: AppendEntries, now: float) -> None:
         if not self._follow(peer, message.term, now):
-            self._send_now.append((peer, AppendReply(self.term, message.round, False, 0)))
+            self._send_now.append((peer, AppendReply(self.term, NO_ROUND, False, 0)))
             return
         if self._installing:
             return

@@ -15,7 +15,7 @@ import msgspec
 from raftstate.errors import SnapshotDamaged
 from raftstate.raft.interfaces import Dependencies, SnapshotBase
 from raftstate.raft.membership import Member, Members, decode_members, encode_members
-from raftstate.raft.messages import InstallSnapshot, SnapshotReply
+from raftstate.raft.messages import NO_ROUND, InstallSnapshot, SnapshotReply
 from raftstate.raft.progress import Progress, SnapshotSend
 from raftstate.raft.replication import Replication
 
@@ -156,7 +156,7 @@ class SnapshotTransfer(Replication):
 
     def _on_install(self, peer: str, message: InstallSnapshot, now: float) -> None:
         if not self._follow(peer, message.term, now):
-            self._send_now.append((peer, SnapshotReply(self.term, message.index, 0, False, message.round)))
+            self._send_now.append((peer, SnapshotReply(self.term, message.index, 0, False, NO_ROUND)))
             return
         if self._install is not None:
             self._reply(peer, message, self._install.chunks)
@@ -231,7 +231,7 @@ class SnapshotTransfer(Replication):
         self._set_applied(install.index)
         self.backup.reset()
         if self.leader is not None:
-            self._send_after_sync.append((self.leader, SnapshotReply(self.term, install.index, 0, True, 0)))
+            self._send_after_sync.append((self.leader, SnapshotReply(self.term, install.index, 0, True, NO_ROUND)))
 
     # -- compaction ------------------------------------------------------------------------------------------------
 

@@ -17,6 +17,9 @@ from raftstate.errors import RaftError
 
 Count = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 """A term, log index, round or chunk number."""
+NO_ROUND = 0
+"""Confirms nothing. The reply to a message of an older term must have it: rounds restart in each term, and the sender
+may lead again by now, and would take its old round for a new one."""
 
 
 class BadMessage(RaftError):

@@ -17,6 +17,7 @@ from raftstate.raft.messages import (
     BadMessage,
     Heartbeat,
     HeartbeatReply,
+    InstallSnapshot,
     Message,
     PreVote,
     PreVoteReply,
@@ -81,6 +82,32 @@ def test_a_stale_acknowledgement_from_an_older_term_is_ignored() -> None:
     node.lead()
     node.core.receive("b", AppendReply(first_term, 0, True, index))
     assert node.core.commit < index
+
+
+@pytest.mark.parametrize(
+    "late",
+    [Heartbeat(1, 0, 99), AppendEntries(1, 1, 0, 0, 99), InstallSnapshot(1, 5, 1, b"", 0, False, 99, b"")],
+    ids=lambda message: type(message).__name__,
+)
+def test_the_reply_to_a_message_of_the_leaders_older_term_confirms_no_read(late: Message) -> None:
+    leader = Lone()
+    leader.core.receive("c", HeartbeatReply(1, 0))
+    leader.lead()
+    leader.sync()
+    leader.core.receive("b", AppendReply(leader.core.term, 0, True, leader.core.last_index))
+    follower = Lone()
+    follower.core.receive("c", HeartbeatReply(leader.core.term, 0))
+    follower.core.receive("c", late)
+    ((_, reply),) = follower.out()
+
+    reads: list[int | None] = []
+    leader.core.read(lease=False, done=reads.append)
+    heartbeat = next(message for _, message in reversed(leader.out()) if isinstance(message, Heartbeat))
+    leader.core.receive("b", reply)
+    assert not reads
+    assert not leader.core.lease_valid()
+    leader.core.receive("b", HeartbeatReply(heartbeat.term, heartbeat.round))
+    assert reads == [leader.core.commit]
 
 
 def test_a_duplicated_vote_is_one_vote() -> None:
