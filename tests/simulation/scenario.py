@@ -270,7 +270,8 @@ class Scenario:
 
     def _stall(self) -> None:
         server = (self._leader() if self.world.rng.random() < 0.5 else None) or self._some()
-        stall(self.world, server, self.world.rng.choice((0.5, 1.5, 6.0)) * self.world.rng.random())
+        seconds = self.world.rng.choice((0.5, 1.5, 6.0)) * self.world.rng.random()
+        stall(self.world, server, min(seconds, FAULTS_S + SETTLE_S / 2 - self.world.now))
         if self.world.rng.random() < 0.5:
             self.world.after(self.world.rng.random() * 0.3, self._isolate_leader)
 

@@ -17,6 +17,8 @@ FOUND: dict[int, str] = {
     4247: "iterators of a dead server reached its disk when the collector ran: seeds did not repeat (simulation)",
     600048: "a snapshot whose chunks overtook one another took a heartbeat's patience for each of them",
     50527: "an acknowledgement that waited for the disk left after a new leader had its entries replaced",
+    913003819: "the reply to a late message of the leader's older term confirmed later rounds, and so its lease",
+    913004103: "a stall outlived the faults, so the cluster never settled (simulation)",
 }
 """seed -> what it found. Seeds shift when the scenario changes; these stay as samples of that neighbourhood."""
 
