@@ -224,7 +224,7 @@ def test_calls_pass_in_both_directions_and_only_through_gateways(sites: Sites) -
 def test_killing_a_gateway_fails_only_the_calls_on_it(sites: Sites) -> None:
     for site in sites.values():
         site.gateways.pop(1).kill()
-    assert max(failures(sites).values(), default=0) <= 1
+        assert max(failures(sites).values(), default=0) <= 1
 
 
 def test_reloading_the_last_gateways_fails_no_call(sites: Sites) -> None:
