@@ -165,7 +165,8 @@ def _with_faults(chance: random.Random, fleet: Fleet, apps: list[App]) -> list[A
     for at in chance.sample(range(len(apps)), count):
         apps[at] = _with_fault(chance, fleet, apps[at])
     has_other_suspect = len(apps) > 2 and (count > 1 or any(app.distance_s for app in apps))
-    if has_other_suspect or fleet.surge_s:
+    rejects_in_bursts = fleet.when_full != QUEUE and any(app.workers == 1 and not app.fault for app in apps)
+    if has_other_suspect or rejects_in_bursts or fleet.surge_s:
         return [_without_disguise(fleet, app) for app in apps]
     return apps
 
