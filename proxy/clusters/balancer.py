@@ -153,7 +153,7 @@ class Balancer:
         self.shares = Shares()
         self._random = random
         self._turn = -1
-        """Counts the turns of ``peak_ewma``. Negative before the first."""
+        """The place of the last turn of ``peak_ewma``. Negative before the first."""
         self._in_service: list[Instance] = []
         self._healthy: list[Instance] = []
         self._degraded_until = 0.0
@@ -307,10 +307,16 @@ class Balancer:
             total_weight = sum(i.endpoint.weight for i in usable)
             for instance in usable:
                 instance.current_weight = self._random() * total_weight
-        if not self._equal_weights or slow_start_now is not None:
+        has_locality = self.options.prefer_node or self.options.prefer_zone
+        if has_locality or not self._equal_weights or slow_start_now is not None:
             return self._round_robin(usable, slow_start_now)
-        self._turn += 1
-        return usable[self._turn % len(usable)]
+        # Ejected instances keep their places, or each ejection would make the turn jump.
+        order = self._in_service if self.panicking else self._healthy
+        while True:
+            self._turn = (self._turn + 1) % len(order)
+            instance = order[self._turn]
+            if usable is order or instance in usable:
+                return instance
 
     def _update_shares(self, instances: list[Instance], now: float) -> None:
         for instance in instances:

@@ -103,6 +103,9 @@ FOUND: dict[str, Case] = {
         warm_s=22,
         disturbance_s=72,
     ),
+    "turns that jump whenever an ejection begins or ends": Fleet(
+        (App(fault="starting"), *[App(3, workers=1)] * 11), rate=2.5, is_regular=True, disturbance_s=200
+    ),
     "a restarted instance whose capacity is needed": Fleet(
         (App(2.4, workers=27, fault="starting"), App(2.4, workers=20), App(2.4, workers=25)),
         rate=26,
