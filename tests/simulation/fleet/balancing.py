@@ -59,7 +59,14 @@ def _harm(fleet: Fleet, mesh: list[Result], direct: list[Result]) -> float:
     failing = [(at, app) for at, app in enumerate(fleet.apps) if app.fault == "failing"]
     at_risk = sum((_share(direct, at) - _share(mesh, at)) * (1 - app.degree) for at, app in failing)
     unseen = _rejected_unseen(mesh) - _rejected_unseen(direct)
-    return _failed(mesh) - _failed(direct) - max(0.0, min(at_risk, unseen))
+    excused = max(0.0, min(at_risk, unseen)) + _calls_to_notice(fleet) / len(mesh)
+    return _failed(mesh) - _failed(direct) - excused
+
+
+def _calls_to_notice(fleet: Fleet) -> int:
+    """Return one call for each caller if an instance breaks while it already gets a distant one's calls."""
+    has_moved = fleet.warm_s and len(fleet.apps) > 2 and any(app.distance_s for app in fleet.apps)
+    return fleet.callers if has_moved and any(app.fault for app in fleet.apps) else 0
 
 
 def _recovery(
