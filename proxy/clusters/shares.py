@@ -31,7 +31,8 @@ LATENCY_PENALTY: Final = 6.0
 SHARE_MIN: Final = 0.005
 FIRST_SHARE_MIN: Final = 0.03
 BACKOFF_S: Final = 30.0
-"""Below ``FIRST_SHARE_MIN``, errors lower a share by 1/e in this time, so the end of a short fault shows soon."""
+"""Below ``FIRST_SHARE_MIN``, a TCP instance's share falls by 1/e in this time. Its recovery must show soon, because
+the failure budget may not see that the others are full."""
 RECOVERY_PER_S: Final = 0.2
 """How fast a share can grow, so that callers do not rush back to an instance together."""
 SPILL_PER_S: Final = 1.0
@@ -49,6 +50,7 @@ class Standing:
     def __init__(self) -> None:
         self.stats = CallStats()
         self.weight = 1
+        self.is_tcp = False
         self.share = 1.0
         self.deserved_share = 1.0
         """What the evidence alone would give it. The failure budget can make ``share`` higher."""
@@ -165,6 +167,7 @@ class Shares:
 
     def record_connection(self, item: Standing) -> None:
         """Record a TCP connection as a success at once, because a successful one may not end for hours."""
+        item.is_tcp = True
         item.stats.unconfirmed += 1.0
         self._record(item, is_error=False, failed=False)
 
@@ -221,8 +224,10 @@ class Shares:
         reference = self._reference
         by_errors = math.exp(-ERROR_PENALTY * reference.excess_errors(item))
         by_latency = math.exp(-LATENCY_PENALTY * reference.excess_level(item.stats))
-        backoff = min(FIRST_SHARE_MIN, by_latency, item.deserved_share * math.exp(-elapsed_s / BACKOFF_S))
-        target = max(SHARE_MIN, backoff, by_errors * by_latency)
+        target = max(SHARE_MIN, by_errors * by_latency)
+        if item.is_tcp:
+            backoff = min(FIRST_SHARE_MIN, item.deserved_share * math.exp(-elapsed_s / BACKOFF_S))
+            target = max(target, backoff)
         if target < item.deserved_share:
             item.was_silent = item.is_silent
             item.was_failing = by_errors < by_latency
