@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -16,7 +18,9 @@ import pytest
 from node.waiting import wait_until
 from pytest_lictor import Endpoint
 from pytest_lictor.explore.calls import Edge, parse_faults
+from pytest_lictor.explore.connection import Connection
 from pytest_lictor.explore.protocols.http1 import operation_of
+from pytest_lictor.explore.protocols.http2 import Http2
 from pytest_lictor.explore.relay import Relay
 from tests.e2e.test_programs import postgres_as
 from tests.support.promises import PATIENCE_S
@@ -236,9 +240,17 @@ def test_grpc_faults_hit_one_call_of_a_channel(relay, kind, executed):
                 assert second.cancel()
             else:
                 assert second.code() == grpc.StatusCode.UNAVAILABLE
-            assert call(body, PATIENCE_S, [("key", "b")], wait_for_ready=True) == body
+            third = partial(call.future, body, PATIENCE_S, [("key", "b")], wait_for_ready=True)
+            assert wait_until(lambda: not third().exception(), PATIENCE_S)  # gRPC may still use the dead connection
         server.stop(None).wait()
     assert seen == ["a", *["b"] * (executed - 1)]
+
+
+async def test_http2_is_detected_if_the_server_speaks_first():
+    app, upstream = asyncio.StreamReader(), asyncio.StreamReader()
+    upstream.feed_data(b"\0\0\0\4\0\0\0\0\0")  # SETTINGS
+    asyncio.get_running_loop().call_later(0.05, app.feed_data, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+    assert await Connection((app, None), (upstream, None), None, None)._detect() is Http2
 
 
 @pytest.mark.external

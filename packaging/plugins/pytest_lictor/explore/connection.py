@@ -33,6 +33,11 @@ def protocol_of(first_bytes: bytes) -> type[Protocol]:
     return Tcp
 
 
+def _is_http2_settings(greeting: bytes) -> bool:
+    """An HTTP/2 server may send its SETTINGS frame before the client's preface (RFC 9113, section 3.4)."""
+    return greeting[3:9] == b"\x04\x00\x00\x00\x00\x00"  # the type, no flags, and stream 0
+
+
 def reset(writer: asyncio.StreamWriter) -> None:
     """Close a connection with a TCP reset."""
     if not writer.is_closing():
@@ -89,6 +94,8 @@ class Connection:
         greeting = asyncio.create_task(self._replies.peek())
         try:
             await asyncio.wait([request, greeting], return_when=asyncio.FIRST_COMPLETED)
+            if not request.done() and not greeting.exception() and _is_http2_settings(greeting.result()):
+                await asyncio.wait([request])
         finally:
             await _cancel(request, greeting)
         if request.cancelled() or request.exception():
