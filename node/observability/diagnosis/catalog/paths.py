@@ -54,8 +54,7 @@ NO_UPSTREAM = Code(
     "no-upstream", "upstream", STOPPED,
     "the sidecar of {source} has no upstream for {service}",
     "restart it with -upstreams {service!q} in addition to its current upstreams (or add the upstream to its "
-    "registration, or to its `lictor services add` command), and point the application at the address printed by "
-    "`lictor connect env -service-id {id!q}`",
+    "registration), and point the application at the address printed by `lictor connect env -service-id {id!q}`",
     {Case.PORT: "its port {port} needs an upstream of its own: restart the sidecar with {service}:{port} in "
      "-upstreams"},
 )
