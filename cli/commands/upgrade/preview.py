@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from cli.commands.upgrade import changes_0_4, changes_0_5, changes_0_6, changes_0_7, changes_0_8
+from cli.commands.upgrade import changes_0_4, changes_0_5, changes_0_6, changes_0_7, changes_0_8, changes_0_9
 from cli.commands.upgrade.inventory import Inventory
 from cli.errors import NoAgent, Rejected, UserFacingError
 from node.version import LICTOR_VERSION
@@ -17,8 +17,14 @@ RULES = {
     "0.6.0": changes_0_6.RULES,
     "0.7.0": changes_0_7.RULES,
     "0.8.0": changes_0_8.RULES,
+    "0.9.0": changes_0_9.RULES,
 }
-NOTES = {"0.6.0": changes_0_6.NOTES, "0.7.0": changes_0_7.NOTES, "0.8.0": changes_0_8.NOTES}
+NOTES = {
+    "0.6.0": changes_0_6.NOTES,
+    "0.7.0": changes_0_7.NOTES,
+    "0.8.0": changes_0_8.NOTES,
+    "0.9.0": changes_0_9.NOTES,
+}
 
 
 class Change(Wire, frozen=True):
