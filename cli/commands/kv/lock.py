@@ -20,8 +20,6 @@ from node.processes.sidecar.wrapped.relay import IGNORED_SIGNALS, RelayedProcess
 
 TTL_S = 15.0
 TTL_S_MIN = 10.0
-KILL_AFTER_S = 5.0
-"""How long a program has to exit after SIGTERM."""
 CHILD_FAILED = 2
 """The exit code for ``-child-exit-code``, as in Consul."""
 _INTERRUPTING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -53,20 +51,11 @@ def _interruptible(child: list[subprocess.Popen[bytes]]) -> Iterator[None]:
             signal.signal(number, handler)
 
 
-def _terminate(process: subprocess.Popen[bytes]) -> None:
-    process.terminate()
-    try:
-        process.wait(KILL_AFTER_S)
-    except subprocess.TimeoutExpired:
-        process.kill()
-        process.wait()
-
-
 def _run(session_lock: SessionLock, command: list[str], child: list[subprocess.Popen[bytes]], *, stdin: bool) -> int:
     """Run the program until it ends or the lock is lost. Returns its exit code."""
-    variables = {"CONSUL_LOCK_HELD": "true", "LICTOR_LOCK_HELD": "true"}
+    variables = {**os.environ, "CONSUL_LOCK_HELD": "true", "LICTOR_LOCK_HELD": "true"}
     try:
-        relayed = RelayedProcess(command, {**os.environ, **variables}, None if stdin else subprocess.DEVNULL)
+        relayed = RelayedProcess(command, variables, None if stdin else subprocess.DEVNULL, owns_daemons=True)
     except OSError as error:
         raise CliError(f"cannot run {command[0]!r}: {error.strerror}") from None
     child.append(relayed.process)
@@ -76,16 +65,16 @@ def _run(session_lock: SessionLock, command: list[str], child: list[subprocess.P
     def watch() -> None:
         if reason := session_lock.keep_alive(exit_event):
             loss_reasons.append(reason)
-            _terminate(relayed.process)
+            relayed.stop()
 
-    watcher = threading.Thread(target=watch, daemon=True)
-    watcher.start()
+    # The thread is not joined, because it may block on the agent for a quarter of the TTL.
+    threading.Thread(target=watch, daemon=True).start()
     code = relayed.wait()
+    is_lost = bool(loss_reasons)
+    while (is_lost or relayed.was_stopped) and (survivors := relayed.tree.end()):
+        note(f"waiting for processes of {command[0]} that cannot be killed: {', '.join(map(str, survivors))}")
     exit_event.set()
-    # Join the watcher only if the lock was lost. Otherwise it may block on the agent for a quarter of the TTL, and
-    # its result no longer matters.
-    if loss_reasons:
-        watcher.join()
+    if is_lost:
         raise CliError(f"the lock {session_lock.key} was lost, and {command[0]} was terminated: {loss_reasons[0]}")
     return code
 
@@ -142,7 +131,9 @@ def _retries(text: str) -> int:
 def lock(args: Args) -> int:
     """Run CMD while holding the lock PREFIX/.lock.
 
-    If the lock is lost, CMD gets SIGTERM, then SIGKILL after 5 s, and the exit code is 1.
+    If the lock is lost, CMD and every process that it has started get SIGTERM, then SIGKILL after 5 s. The exit code
+    is then 1. If a signal stops CMD, its remaining processes are ended in the same way before the lock is released.
+    SIGKILL leaves the job running without its lock, so stop this command with SIGTERM.
     """
     prefix = args.positional[0].strip("/")
     command = program(args)

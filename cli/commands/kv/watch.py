@@ -139,6 +139,8 @@ def _run_with_signals(command: Sequence[str], variables: dict[str, str], stdin: 
     """Forward signals to the program. One that ends the watch takes effect when the program has exited."""
     relayed = RelayedProcess(command, variables, subprocess.PIPE)
     code = relayed.wait(stdin)
+    if relayed.was_stopped:
+        relayed.tree.end()
     for number in relayed.received & _ENDING_SIGNALS:
         signal.raise_signal(number)
     return code

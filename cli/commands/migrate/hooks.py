@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from cli.errors import CliError
 from cli.terminal.output import note
+from node.host.process_tree import run_with_timeout
 
 
 @dataclass(frozen=True)
@@ -21,8 +22,8 @@ class Hook:
         """Run the command. Raises CliError unless it succeeds in time."""
         note(f"Running -{self.flag}")
         try:
-            subprocess.run(["/bin/sh", "-c", self.command], timeout=self.timeout_s, check=True)
-        except subprocess.CalledProcessError as error:
-            raise CliError(f"-{self.flag} failed with exit code {error.returncode}") from None
+            code = run_with_timeout(["/bin/sh", "-c", self.command], self.timeout_s)
         except subprocess.TimeoutExpired:
             raise CliError(f"-{self.flag} did not exit within {self.timeout_s:g} s") from None
+        if code:
+            raise CliError(f"-{self.flag} failed with exit code {code}")

@@ -28,6 +28,7 @@ from cli.local.cluster.workloads import GATEWAY, PROXY, SERVICE, Workload, workl
 from node.host.files import write_private
 from node.host.free_ports import is_free
 from node.host.host_tokens import service_token
+from node.host.process_tree import run_with_timeout
 from node.processes.sidecar.app_checks import app_check
 from node.processes.sidecar.ready_line import READY, ready_lines
 from node.processes.sidecar.upstreams import environment
@@ -384,18 +385,18 @@ class Mesh:
 
     def _passes_ready_command(self, workload: Workload) -> bool:
         try:
-            done = subprocess.run(
+            code = run_with_timeout(
                 workload.ready,
+                READY_TIMEOUT_S,
                 cwd=workload.directory or self._layout.config.parent,
                 env=_environment(workload.env),
                 stdin=subprocess.DEVNULL,
-                capture_output=True,
-                timeout=READY_TIMEOUT_S,
-                check=False,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
             )
         except (OSError, subprocess.TimeoutExpired) as error:
             raise CliError(f"cannot run the ready command of {workload.name}: {error}") from None
-        return done.returncode == 0
+        return code == 0
 
     def _becomes_healthy(self, gateway: Workload) -> bool:
         """Wait briefly for a gateway's health check, which follows its ready line."""

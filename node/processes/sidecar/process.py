@@ -13,6 +13,7 @@ from dataclasses import replace
 
 import proxy.net.light_aiohttp  # noqa: F401 - before the other modules import aiohttp
 from node.api.client.client import ApiClient
+from node.host.process_tree import ORPHANING_SIGNALS, ProcessTree, was_stopped
 from node.processes.sidecar.errors import SidecarError
 from node.processes.sidecar.hot_restart import WRAPPED_VARIABLE, HotRestart
 from node.processes.sidecar.keeper import Keeper
@@ -36,6 +37,9 @@ from proxy.net.descriptors import lower_limit, raise_limit
 from proxy.net.event_loop import SidecarLoop
 from proxy.net.signals import APP_SIGNALS
 from proxy.transparent.app_namespace import CONTROL_SOCKET, AppNamespace
+
+APP_KILL_AFTER_S = 30.0
+"""How long the programs of a stopped command may take to shut down. It is a pod's default grace period."""
 
 
 class SidecarProcess:
@@ -63,6 +67,9 @@ class SidecarProcess:
             plan, api, sockets=sockets, replaces=self._restart.replaces, backlog=backlog, namespace=namespace
         )
         self._child: asyncio.subprocess.Process | None = None
+        self._child_tree: ProcessTree | None = None
+        """Created by the first signal that may orphan the child's own children."""
+        self._child_signals: set[int] = set()
         self._relay: SignalRelay | None = None
         self._early_app_signals: list[int] = []
         """Signals for the child that arrived while it was starting."""
@@ -139,6 +146,8 @@ class SidecarProcess:
         for number in (*self._early_app_signals, *self._signals):  # received while the child was starting
             self._signal_child(number)
         code = await self._child.wait()
+        if self._child_tree is not None and was_stopped(code, self._child_signals):
+            await asyncio.to_thread(self._child_tree.end, APP_KILL_AFTER_S)
         self._child = None
         return exit_code(code)
 
@@ -199,7 +208,13 @@ class SidecarProcess:
 
     def _signal_child(self, number: int, *, is_for_group: bool = False) -> None:
         child = self._child
-        if child is not None and child.returncode is None and not has_reached(child.pid, is_for_group=is_for_group):
+        if child is None or child.returncode is not None:
+            return
+        self._child_signals.add(number)
+        if number in ORPHANING_SIGNALS:
+            self._child_tree = self._child_tree or ProcessTree(child.pid)
+            self._child_tree.before_signal(number, is_for_group=is_for_group)
+        if not has_reached(child.pid, is_for_group=is_for_group):
             with suppress(ProcessLookupError):
                 os.kill(child.pid, number)  # send_signal() may reap the child, and lose its exit status
 

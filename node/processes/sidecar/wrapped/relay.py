@@ -17,6 +17,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from node.host.process_tree import ORPHANING_SIGNALS, ProcessTree, adopt_orphans, reap_orphans, was_stopped
 from node.host.service_manager import stored_descriptors
 from proxy.net.signals import APP_SIGNALS, CONTROL_SIGNALS, survive
 
@@ -30,6 +31,8 @@ IGNORED_SIGNALS = {number for number in RELAYED_SIGNALS if signal.getsignal(numb
 A shell ignores SIGINT for every background job, and scripts stop their sidecars with it all the same.
 """
 WITNESS_TIMEOUT_S = 5.0
+_STOP = 0
+"""An event that is no signal's number."""
 _PYTHON = "/proc/self/exe" if os.path.exists("/proc/self/exe") else sys.executable
 _WITNESS = (_PYTHON, "-I", "-S", "-", "signal-witness")
 """It names neither Lictor nor Python, so that ``pkill`` of this process does not look like a signal to the group."""
@@ -119,10 +122,13 @@ def exit_code(returncode: int) -> int:
 class RelayedProcess:
     """A command that gets this process's signals until :meth:`wait` returns.
 
-    For a main thread without an event loop. Raises OSError if the command cannot start.
+    For a main thread without an event loop. With ``owns_daemons``, its `tree` also has the processes that detach
+    from the command. Raises OSError if the command cannot start.
     """
 
-    def __init__(self, command: Sequence[str], env: dict[str, str], stdin: int | None) -> None:
+    def __init__(
+        self, command: Sequence[str], env: dict[str, str], stdin: int | None, *, owns_daemons: bool = False
+    ) -> None:
         self.received: set[int] = set()
         """The signals that have arrived."""
         with ExitStack() as cleanup:
@@ -134,6 +140,7 @@ class RelayedProcess:
             cleanup.callback(signal.set_wakeup_fd, signal.set_wakeup_fd(self._wakeup.fileno()))
             for number in RELAYED_SIGNALS:
                 cleanup.callback(signal.signal, number, signal.signal(number, lambda number, frame: None))
+            own_tree = adopt_orphans() if owns_daemons else None
             self.process = subprocess.Popen(
                 command,
                 env=env,
@@ -141,7 +148,20 @@ class RelayedProcess:
                 pass_fds=callers_descriptors(),
                 preexec_fn=self._relay.prepare_child,  # noqa: PLW1509 - no locks
             )
+            self.tree = own_tree or ProcessTree(self.process.pid)
             self._cleanup = cleanup.pop_all()
+        if owns_daemons:
+            threading.Thread(target=reap_orphans, args=(self.process.pid,), daemon=True).start()
+
+    @property
+    def was_stopped(self) -> bool:
+        """Whether the command, which has exited, was stopped. The caller should then end its `tree`."""
+        return was_stopped(self.process.returncode, self.received)
+
+    def stop(self) -> None:
+        """Make `wait` end the command and its descendants. Any thread may call it."""
+        with suppress(OSError):  # the command has exited
+            self._wakeup.send(bytes([_STOP]))
 
     def wait(self, stdin: bytes | None = None) -> int:
         """Write ``stdin`` to the command, forward signals until it exits, and return its exit code."""
@@ -154,7 +174,16 @@ class RelayedProcess:
         with self._cleanup:
             threading.Thread(target=communicate, daemon=True).start()
             while event := self._events.recv(1):
-                self.received.add(number := event[0])
-                if not has_reached(self.process.pid, is_for_group=self._relay.receive(number)):
-                    self.process.send_signal(number)
+                if event[0] == _STOP:
+                    self.tree.end()
+                else:
+                    self._forward(event[0])
         return exit_code(self.process.returncode)
+
+    def _forward(self, number: int) -> None:
+        self.received.add(number)
+        is_for_group = self._relay.receive(number)
+        if number in ORPHANING_SIGNALS:
+            self.tree.before_signal(number, is_for_group=is_for_group)
+        if not has_reached(self.process.pid, is_for_group=is_for_group):
+            self.process.send_signal(number)
