@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import base64
-import binascii
 from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from cli.api.changes import JSON_FLAG, reporting_changes, stored
 from cli.api.check_and_set import cas_flags, cas_params, require_cas_success
-from cli.api.client import API_FLAGS, QUERY_FLAGS, READ_FLAGS, Api
+from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.undo_hint import undoable
+from cli.commands.kv import transfer
+from cli.commands.kv.transfer import decode_base64
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, whole_number
-from cli.terminal.input.files import JSON, lower_keys, parse_text, read_bytes, resolve_text_argument
+from cli.terminal.input.files import read_bytes
 from cli.terminal.output import called_as_consul, echo, note, one_line, print_json, print_value
 from cli.terminal.rows import print_if_json
 from raftstate.model.values.input_warnings import warn
@@ -122,7 +123,7 @@ def put(args: Args) -> None:
     else:
         value = text.encode(errors="surrogateescape")
     if args.boolean("base64"):
-        value = _decoded(value, key)
+        value = decode_base64(value, key)
     params = cas_params(args)
     if args.given("flags"):
         params["flags"] = str(args.number("flags"))
@@ -157,13 +158,6 @@ def _reporting(args: Args, api: Api, key: str) -> AbstractContextManager[None]:
     return reporting_changes(args, lambda: stored(api, lambda api: api.kv.entries(key)))
 
 
-def _decoded(value: bytes | str, key: str) -> bytes:
-    try:
-        return base64.b64decode(value, validate=True)
-    except (binascii.Error, ValueError):
-        raise UsageError(f"the value of {key} is not base64") from None
-
-
 @commands.add(
     "kv delete",
     Flag("recurse", "delete all keys with this prefix, or all keys if there is no prefix", switch=True),
@@ -186,70 +180,4 @@ def delete(args: Args) -> None:
         echo(f"Success! Deleted key{'s with prefix' if args.boolean('recurse') else ''}: {key}")
 
 
-@commands.add("kv export", *QUERY_FLAGS, arguments="[PREFIX]", example="config/ > config.json")
-def export(args: Args) -> None:
-    """Print the keys with this prefix, and their values, as JSON."""
-    prefix = args.positional[0] if args.positional else ""
-    rows = Api.of(args).kv.entries(prefix, recurse=True).rows(allow_404=True)
-    print_json([{"key": row["Key"], "flags": row["Flags"], "value": row["Value"] or ""} for row in rows])
-
-
-@commands.add(
-    "kv import",
-    Flag("prefix", "prefix to add to each key", "PREFIX"),
-    *API_FLAGS,
-    arguments="DATA | @FILE | -",
-    example="@config.json",
-)
-def import_(args: Args) -> None:
-    """Import keys from the output of lictor kv export or consul kv export."""
-    entries = [
-        _entry(entry, position) for position, entry in enumerate(_entries(resolve_text_argument(args.positional[0])))
-    ]
-    _warn_duplicates(entries)
-    prefix = args.text("prefix")
-    last_line = ""  # it follows the hint
-    with undoable(args, Api.of(args), is_series=True) as api:
-        for key, flags, value in entries:
-            echo(last_line, end="")
-            target = f"{prefix.rstrip('/')}/{key.lstrip('/')}" if prefix else key
-            api.kv.put(target, value, {"flags": str(flags)})
-            last_line = f"Imported: {one_line(target)}\n"
-    echo(last_line, end="")
-
-
-def _warn_duplicates(entries: list[tuple[str, int, bytes]]) -> None:
-    seen: dict[str, tuple[int, int, bytes]] = {}
-    for position, (key, flags, value) in enumerate(entries):
-        first_position, *first_value = seen.setdefault(key, (position, flags, value))
-        if first_value != [flags, value]:
-            warn(f"entries {first_position + 1} and {position + 1} give {key} different values; the last one is kept")
-
-
-def _entries(text: str) -> list[Any]:
-    try:
-        entries = parse_text(text, JSON, "the data")
-    except UsageError as error:
-        raise UsageError(f"{error}. Give @FILE to read a file, - to read stdin") from None
-    if not isinstance(entries, list):
-        raise UsageError("the data must be a list, as written by lictor kv export or consul kv export")
-    return entries
-
-
-def _entry(entry: Any, position: int) -> tuple[str, int, bytes]:
-    """Return (key, flags, value) of an exported entry."""
-    where = f"entry {position + 1}"
-    if not isinstance(entry, dict):
-        raise UsageError(f"{where} is not an object with key, flags and value")
-    fields = lower_keys(entry, where)
-    key = fields.pop("key", None)
-    flags = fields.pop("flags", 0)
-    value = fields.pop("value", "")
-    for name in ("namespace", "partition"):
-        if fields.pop(name, "") not in ("", "default"):
-            raise UsageError(f"{where} has a non-default {name}, which Lictor does not support. Remove that field")
-    if fields:
-        raise UsageError(f"{where} has an unknown field: {', '.join(fields)}")
-    if not isinstance(key, str) or not key or not isinstance(flags, int) or not isinstance(value, str | None):
-        raise UsageError(f"{where} needs a key (string), flags (number) and a value (base64)")
-    return key, flags, _decoded(value or "", key)
+commands |= transfer.commands

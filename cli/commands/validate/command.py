@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from cli.commands.apply.formats import parse_documents
+from cli.commands.apply.formats import FILE_BYTES_MAX, parse_documents
 from cli.commands.apply.route_warnings import warn_of_routing_differences
 from cli.commands.catalog.services import service_name
 from cli.errors import EXIT_FAILED, CliError, UsageError, UserFacingError
@@ -182,11 +182,11 @@ def validate(args: Args) -> int:
     problems: list[str] = []
     texts: dict[str, str] = {}
     for path in expand_paths(args.positional, () if args.given("config-format") else SUFFIXES):
-        if Path(path).suffix == ".toml" or (is_pipe(path) and is_cluster_toml(read_text(path))):
+        if Path(path).suffix == ".toml" or (is_pipe(path) and is_cluster_toml(read_text(path, FILE_BYTES_MAX))):
             problems += [f"{path}: {problem}" for problem in _cluster_problems(path)]
             continue
         try:
-            text = read_text(path)
+            text = read_text(path, FILE_BYTES_MAX)
         except UserFacingError as error:
             problems.append(str(error))
             continue

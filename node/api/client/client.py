@@ -14,7 +14,7 @@ import urllib.parse
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cached_property
-from typing import Any, NamedTuple, Self, TypedDict, Unpack
+from typing import IO, Any, NamedTuple, Self, TypedDict, Unpack
 
 from node.api.client.address import DEFAULT_ADDRESS, AgentAddress
 from node.api.client.errors import (
@@ -77,6 +77,8 @@ class Request(NamedTuple):
     """Set for writes."""
     may_be_applied: bool = False
     """Whether an earlier attempt is unconfirmed. The agent then does not forward it to Consul, which ignores ids."""
+    into: IO[bytes] | None = None
+    """The file for the body of a successful response."""
 
 
 class ClientOptions(TypedDict, total=False):
@@ -192,13 +194,16 @@ class ApiClient(Subjects):
         allow_404: bool = False,
         accepted: tuple[int, ...] = (),
         blocking_wait_s: float = 0.0,
+        into: IO[bytes] | None = None,
     ) -> Response[Any]:
         """Send a GET. A status other than 200 is an error unless ``allow_404`` or ``accepted`` permits it.
 
-        ``blocking_wait_s`` is the wait time of a blocking query, which is added to the timeout.
+        ``blocking_wait_s`` is the wait time of a blocking query, which is added to the timeout. With ``into``, the
+        body of a 200 replaces that file's content, and is not returned.
         """
         statuses = (200, *accepted, *([404] if allow_404 else ()))
-        return self._request_with_retries(Request("GET", path, params), statuses, blocking_wait_s=blocking_wait_s)
+        request = Request("GET", path, params, into=into)
+        return self._request_with_retries(request, statuses, blocking_wait_s=blocking_wait_s)
 
     def put(self, path: str, body: Any = None, params: Params = (), *, takes_s: float = 0.0) -> Response[Any]:
         """Write with PUT; ``body`` is sent as JSON unless it is bytes. See `write` for ``takes_s``."""
@@ -280,7 +285,10 @@ class ApiClient(Subjects):
         if request.method != "GET" and self.before_write is not None:
             self.before_write()
         with self._exchange(request, timeout_s=timeout_s) as response:
-            return Response(response.status, response.headers, response.read())
+            if request.into is None or response.status != 200:
+                return Response(response.status, response.headers, response.read())
+            _store(response.blocks(), request.into)
+            return Response(response.status, response.headers, b"")
 
     def _response_error(self, response: Response[Any]) -> ApiError:
         error = error_for(response.status, response.body, response.headers.get(REASON_HEADER))
@@ -554,6 +562,17 @@ def _error(status: int, reason: str, text: str) -> ApiError:
             ". To enable ACLs, set acl_enabled = true in cluster.toml, then restart each agent (docs/tasks/acl.md)"
         )
     return Rejected(text, status)
+
+
+def _store(blocks: Iterator[bytes], file: IO[bytes]) -> None:
+    """Replace a file's content. Its errors are not the connection's, so they are raised as ApiError."""
+    file.seek(0)
+    file.truncate()
+    for block in blocks:
+        try:
+            file.write(block)
+        except OSError as error:
+            raise ApiError(f"cannot store the response: {error.strerror}. Set TMPDIR to a larger disk") from None
 
 
 def _is_lictor_version(status: int, body: bytes) -> bool:

@@ -6,7 +6,7 @@ import socket
 import urllib.parse
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, Generic, TypeVar, cast
+from typing import IO, Any, Generic, TypeVar, cast
 
 from node.api.client.response import Response
 
@@ -36,6 +36,7 @@ class Sender(ABC):
         allow_404: bool = False,
         accepted: tuple[int, ...] = (),
         blocking_wait_s: float = 0.0,
+        into: IO[bytes] | None = None,
     ) -> Response[Any]:
         """Send a GET."""
 
@@ -96,6 +97,10 @@ class Read(Generic[T_co]):
         rows = response.json() if response.status == 200 else cast("T_co", [])
         self._sender.report_filtered(response, is_empty=not rows)
         return rows
+
+    def download(self, file: IO[bytes], *, accepted: tuple[int, ...] = ()) -> Response[T_co]:
+        """Write a result of any size to a file, and return the response without it."""
+        return self._sender.get(self.path, self.params, accepted=accepted, into=file)
 
     def send(self, params: Params = (), *, accepted: tuple[int, ...] = (), takes_s: float = 0.0) -> Response[T_co]:
         """Return the whole response. ``params`` are added, such as those of a blocking query.

@@ -40,9 +40,12 @@ class BadText(ValueError):
     """The text is not valid, unambiguous JSON; the message gives the location."""
 
 
-def parse_json(text: str) -> Any:
-    """Return the value of a JSON text. Raises :class:`BadText`."""
-    value = _parsed(text)
+def parse_json(text: str, lines_before: int = 0, columns_before: int = 0) -> Any:
+    """Return the value of a JSON text. Raises :class:`BadText`.
+
+    If the text is a part of a file, the other arguments give its start, for the location of an error.
+    """
+    value = _parsed(text, lines_before, columns_before)
     _require_bounds(value)
     return value
 
@@ -52,7 +55,7 @@ def _require_bounds(value: Any) -> None:
         raise BadText(problem)
 
 
-def _parsed(text: str) -> Any:
+def _parsed(text: str, lines_before: int = 0, columns_before: int = 0) -> Any:
     try:
         try:
             return json.loads(text, object_pairs_hook=_object, parse_constant=_reject_constant, parse_float=_number)
@@ -61,7 +64,8 @@ def _parsed(text: str) -> Any:
         return _without_duplicates(pairs, "")
     except json.JSONDecodeError as error:
         at = _error_position(text, error)
-        raise BadText(f"line {at.lineno}, column {at.colno}: {_cause(text, at)}") from None
+        column = at.colno + columns_before if at.lineno == 1 else at.colno
+        raise BadText(f"line {at.lineno + lines_before}, column {column}: {_cause(text, at)}") from None
     except BadText:
         raise
     except ValueError:  # Python limits the digits of an integer
