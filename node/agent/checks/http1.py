@@ -65,15 +65,21 @@ async def request(
         response = await _exchange(method, target, request_headers, body, context, server_name, body_max, resolve)
         if not (redirects and response.location and response.status in (301, 302, 303, 307, 308)):
             return response
-        base = f"{'https' if target.tls else 'http'}://{host_port(target.host, target.port)}{target.path}"
         previous = target
-        target = parse_url(urljoin(base, response.location))
+        target = _redirected(target, response.location)
         if target.host != previous.host:
             request_headers = {key: value for key, value in request_headers.items() if key not in _SAME_HOST_HEADERS}
         if response.status < 304 and method != "HEAD":
             method = "GET"
             body = b""
     raise ConnectionError(f"stopped after {REDIRECTS_MAX} redirects")
+
+
+def _redirected(target: Target, location: str) -> Target:
+    """Resolve a redirect. As in Go, only a location without a host keeps the URL's credentials."""
+    user = f"{target.user}@" if target.user else ""
+    base = f"{'https' if target.tls else 'http'}://{user}{host_port(target.host, target.port)}{target.path}"
+    return parse_url(urljoin(base, location))
 
 
 async def _exchange(

@@ -157,6 +157,24 @@ async def test_a_redirect_is_followed_and_its_certificate_is_checked(tmp_path: P
             assert " 302 " in (await check(url, disable_redirects=True)).output
 
 
+@pytest.mark.parametrize("location", ["/health/", "health/", "?full"])
+async def test_a_relative_redirect_keeps_the_urls_credentials(location: str) -> None:
+    requests: list[str] = []
+    async with server(f"HTTP/1.1 301 Moved\r\nLocation: {location}\r\n\r\n".encode(), requests=requests) as port:
+        verdict = await check(f"http://monitor:s%40cret@127.0.0.1:{port}/health")
+    assert "Authorization: Basic bW9uaXRvcjpzQGNyZXQ=\r\n" in requests[1]
+    assert "cret" not in verdict.output
+
+
+@pytest.mark.parametrize("scheme", ["http:", ""])
+async def test_a_redirect_to_another_server_drops_the_urls_credentials(scheme: str) -> None:
+    requests: list[str] = []
+    async with server(OK, requests=requests) as other:
+        async with server(f"HTTP/1.1 302 Found\r\nLocation: {scheme}//127.0.0.1:{other}/\r\n\r\n".encode()) as port:
+            assert (await check(f"http://monitor:secret@127.0.0.1:{port}/")).status == PASSING
+    assert "Authorization" not in requests[0]
+
+
 def test_ca_certificates_are_loaded_once() -> None:
     one, other = CheckDefinition(http="https://a/"), CheckDefinition(http="https://b/")
     assert tls_context(one) is tls_context(other)
