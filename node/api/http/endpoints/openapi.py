@@ -117,9 +117,10 @@ def _media(kind: Any) -> str:
 
 @cache
 def _document(version: str) -> dict[str, Any]:
+    from node.api.http.endpoints.openapi_names import with_released_names
     from node.api.http.endpoints.table import all_routes
 
-    return describe(all_routes(), version)
+    return with_released_names(describe(all_routes(), version))
 
 
 @routes.add("GET", "/v1/openapi.json", response=dict[str, Any])
