@@ -81,14 +81,17 @@ def record_commit(root: Path) -> None:
 
 
 class BuildPy(build_py):
-    """Adds ``lictor.pth``, and records the commit in a wheel. An editable install asks git instead."""
+    """Adds the startup files, and records the commit in a wheel. An editable install asks git instead.
+
+    Python 3.15 and later read ``lictor.start`` in place of the import in ``lictor.pth`` (PEP 829).
+    """
 
     def run(self) -> None:
         super().run()
-        if self.editable_mode:
-            shutil.copy(LAUNCHER / "lictor.pth", self.get_finalized_command("install").install_lib)
-        else:
-            shutil.copy(LAUNCHER / "lictor.pth", self.build_lib)
+        directory = self.get_finalized_command("install").install_lib if self.editable_mode else self.build_lib
+        for name in ("lictor.pth", "lictor.start"):
+            shutil.copy(LAUNCHER / name, directory)
+        if not self.editable_mode:
             record_commit(Path(self.build_lib))
 
 
