@@ -45,7 +45,9 @@ class SidecarOptions:
     shared: bool = False
     """Whether this is one of several worker processes that listen on the same ports."""
     access_log: str = ""
-    """File for one line of JSON per call, or ``-`` for standard output. Empty disables the log."""
+    """File for one line of JSON per call, or ``-`` for standard output. Empty leaves it to ``AccessLogs``."""
+    app_has_stdout: bool = False
+    """Whether a wrapped command shares standard output. ``AccessLogs`` then uses standard error instead."""
     otlp_endpoint: str = ""
     """URL of an OTLP/HTTP collector to which the spans of traced requests go. Empty disables tracing."""
     otlp_headers: Headers = field(default=(), repr=False)

@@ -64,12 +64,12 @@ class Upstreams:
             upstream = self.by_name[name] = IngressUpstream(name, *dependencies, self.ingress_mirrors)
         return upstream
 
-    def observe_ingress(self) -> None:
-        """Apply the current ``lictor tap`` subscriptions to the ingress listeners."""
+    def observe(self) -> None:
+        """Apply the current access log and ``lictor tap`` subscriptions."""
         for upstream in self.by_name.values():
-            if isinstance(upstream, IngressUpstream):
-                upstream.router.telemetry.observer = self._telemetry.inbound
-                upstream.configure_http()
+            is_ingress = isinstance(upstream, IngressUpstream)
+            upstream.router.telemetry.observer = self._telemetry.inbound if is_ingress else self._telemetry.outbound
+            upstream.configure_http()
 
     def router_of(self, name: str) -> Router | None:
         """Return the router of an upstream; None if there is no such upstream."""

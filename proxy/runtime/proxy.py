@@ -164,6 +164,8 @@ class Proxy:
             mesh.port.update_address(config.self)
             timeout_ms = self._inbound.service.setting("peer_timeout_ms", PEER_TIMEOUT_S * 1000)
             self.context.poller.peer_timeout_s = max(timeout_ms / 1000, _TICK_S)
+            if self.context.telemetry.follow_configuration():
+                self._observe()
         self.roles.apply(changed)
         if self._may_serve:
             mesh.port.start()
@@ -322,9 +324,12 @@ class Proxy:
     def tap(self, taps: Sequence[Tap], on_call: OnCall) -> None:
         """Replace the active taps. ``on_call`` receives each inbound or ingress call that matches one of them."""
         self.context.telemetry.tap(taps, on_call)
+        self._observe()
+
+    def _observe(self) -> None:
         for handler in self.roles.inbound_handlers():
             handler.service.observe(self.context.telemetry.inbound)
-        self.upstreams.observe_ingress()
+        self.upstreams.observe()
 
     def reopen_log(self) -> None:
         """Reopen the access log after log rotation."""

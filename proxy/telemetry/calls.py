@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Sequence
 from typing import Protocol
 
@@ -17,12 +18,16 @@ from proxy.telemetry.tap import CallTap, OnCall
 from proxy.telemetry.tracing import Tracer
 from raftstate.model.proxy.traffic import Tap
 
+log = logging.getLogger("lictor.proxy")
+
 
 class TelemetryOptions(Protocol):
     """The telemetry settings of :class:`proxy.roles.options.SidecarOptions`."""
 
     @property
     def access_log(self) -> str: ...
+    @property
+    def app_has_stdout(self) -> bool: ...
     @property
     def otlp_endpoint(self) -> str: ...
     @property
@@ -39,7 +44,11 @@ class CallTelemetry:
     def __init__(self, options: TelemetryOptions, config: Configuration, tasks: Tasks) -> None:
         """Raises :class:`ProxyError` if the access log cannot be opened."""
         self._config, self._resource_extra = config, dict(options.otlp_resource)
+        self._options = options
         self._log: AccessLog | None = None
+        self._configured_path = ""
+        """The file of the log that ``AccessLogs`` has opened."""
+        self._tap: Observer | None = None
         self._spans: SpanExporter | None = None
         self.tracer: Tracer | None = None
         if options.access_log:
@@ -50,17 +59,39 @@ class CallTelemetry:
         if options.otlp_endpoint:
             self._spans = SpanExporter(options.otlp_endpoint, self._resource, tasks, headers=options.otlp_headers)
             self.tracer = Tracer(options.otlp_sample)
-        # Bound methods, because CPython calls them faster than objects with __call__.
-        self.outbound: Observer | None = combine_observers(
-            *[item.record for item in (self._log, self._spans) if item is not None]
-        )
-        self.inbound = self.outbound
+        self.outbound: Observer | None = None
+        self.inbound: Observer | None = None
         """The observer of calls from the mesh and from ingress clients: :attr:`outbound` plus the current taps."""
+        self._combine()
+
+    def _combine(self) -> None:
+        # Bound methods, because CPython calls them faster than objects with __call__.
+        self.outbound = combine_observers(*[item.record for item in (self._log, self._spans) if item is not None])
+        self.inbound = combine_observers(self.outbound, self._tap)
+
+    def follow_configuration(self) -> bool:
+        """Open the log that ``AccessLogs`` asks for, unless a flag names one. Return whether it has changed."""
+        path = self._config.self.access_log if self._config.self is not None else ""
+        if path == "/dev/stdout" and self._options.app_has_stdout:
+            path = "/dev/stderr"
+        if self._options.access_log or path == self._configured_path:
+            return False
+        self.close_log()
+        self._log = None
+        self._configured_path = ""
+        try:
+            self._log = AccessLog(path) if path else None
+            self._configured_path = path
+        except OSError as error:
+            log.warning("cannot write the access log %s of proxy-defaults: %s", path, error.strerror)
+        self._combine()
+        return True
 
     def tap(self, taps: Sequence[Tap], on_call: OnCall) -> None:
         """Report inbound calls to ``on_call`` if they match one of ``taps``."""
         own_name = self._config.self.service if self._config.self is not None else ""
-        self.inbound = combine_observers(self.outbound, CallTap(taps, on_call, own_name).observe if taps else None)
+        self._tap = CallTap(taps, on_call, own_name).observe if taps else None
+        self._combine()
 
     def _resource(self) -> dict[str, str]:
         """Return the resource attributes of our spans, by OpenTelemetry's conventions."""
@@ -77,8 +108,7 @@ class CallTelemetry:
 
     def register_gauges(self, metrics: Metrics) -> None:
         """Export how many log lines and spans were sent or dropped."""
-        if (access_log := self._log) is not None:
-            metrics.gauges["lictor_access_log_dropped_total"] = lambda: [((), access_log.dropped)]
+        metrics.gauges["lictor_access_log_dropped_total"] = lambda: [((), self._log.dropped)] if self._log else []
         if (spans := self._spans) is not None:
             metrics.gauges["lictor_spans_exported_total"] = lambda: [((), spans.exported)]
             metrics.gauges["lictor_spans_dropped_total"] = lambda: [

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from cli.commands.apply.route_warnings import warn_of_routing_differences
+from cli.commands.migrate.envoy_settings import entry_losses, proxy_losses
 from cli.errors import CliError
 from node.api.client.client import ApiClient
 from node.api.client.idle_connections import IdleConnections
@@ -27,6 +28,7 @@ from node.migration.mirror.trust import read_roots
 from node.migration.rehearsal import rehearse
 from raftstate.model.rows.acl import MANAGEMENT_ID
 from raftstate.model.rows.catalog import ALL_GATEWAYS, GATEWAYS, SERF_HEALTH
+from raftstate.model.rows.new_defaults import ACCESS_LOGS
 from raftstate.state.kv import VALUE_MAX
 
 VERSION_MIN = (1, 7)
@@ -82,6 +84,7 @@ def _check(servers: Consul, lictor: Lictor, *, after_start: bool) -> Findings:
     findings.blockers += rehearse(consul, catalog, lictor, _acl_policy(config))
     _check_catalog(findings, catalog)
     _check_settings(findings, consul, lictor.api, keeps_ids=status.can_delegate)
+    findings.differences += _envoy_losses(consul, catalog, lictor.api)
     for program in programs_on_servers(consul, catalog, lictor):
         findings.differences.append(f"{program}: finish waits until it has ended, or uses a Lictor agent")
     if status.migration is None:
@@ -194,6 +197,17 @@ def _check_settings(findings: Findings, consul: ApiClient, lictor: ApiClient, *,
             )
     warn_of_routing_differences(report.source.rows)
     findings.own_objects = tuple(sorted(read_settings(lictor).listed - report.source.listed))
+
+
+def _envoy_losses(consul: ApiClient, catalog: ConsulCatalog, lictor: ApiClient) -> Iterator[str]:
+    defaults: Mapping[str, Any] = next(iter(consul.config.entries("proxy-defaults").fetch()), {})
+    has_access_logs = ACCESS_LOGS.name in (lictor.operator.new_defaults().find() or ())
+    for loss in entry_losses(defaults, has_access_logs=has_access_logs):
+        yield f"proxy-defaults global: {loss}"
+    for row in catalog.rows:
+        for service in row["Services"] or ():
+            for loss in proxy_losses(service.get("Proxy") or {}, defaults):
+                yield f"service {service['ID']} on {row['Node']}: {loss}"
 
 
 def _lictor_blockers(lictor: Lictor, catalog: ConsulCatalog, taken_over: Iterable[str]) -> Iterator[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import threading
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,6 +16,7 @@ from cli.commands.migrate.hooks import Hook
 from cli.commands.migrate.outage import Outage
 from cli.errors import CliError, Rejected, UserFacingError
 from cli.terminal.output import echo, note
+from node.api.client.client import ApiClient
 from node.backend.protocol.migration_rpcs import MigrationStatus
 from node.errors import NodeError
 from node.migration import handover
@@ -96,10 +98,14 @@ def finish(servers: Consul, lictor: Lictor, status: MigrationStatus, stop_consul
 
 
 @contextmanager
-def reported_pause(before: MigrationStatus, *servers: StatusSource) -> Iterator[None]:
-    """Print the longest time in the block in which a client agent could get keys from none of these servers."""
-    with Outage(*(partial(_serves_keys, server) for server in servers)) as outage:
-        yield
+def reported_pause(before: MigrationStatus, *servers: StatusSource) -> Iterator[threading.Event]:
+    """Print the longest time in the block in which a client agent could get keys from none of these servers.
+
+    The event is set while requests are paused, according to the last server that has responded.
+    """
+    paused = threading.Event()
+    with Outage(*(partial(_serves_keys, server, paused) for server in servers)) as outage:
+        yield paused
     duration = outage.duration(EXIT_WAIT_S)
     if is_paused(before):
         echo("Requests were already paused when this command began, so it cannot tell for how long.")
@@ -107,13 +113,23 @@ def reported_pause(before: MigrationStatus, *servers: StatusSource) -> Iterator[
         echo(f"Requests were paused for {duration}.")
 
 
-def _serves_keys(server: StatusSource) -> bool:
+def _serves_keys(server: StatusSource, paused: threading.Event) -> bool:
     try:
-        return not is_paused(server.status())
+        if is_paused(server.status()):
+            paused.set()
+            return False
     except Rejected as error:
-        return error.status == 403  # the migration's token is deleted at its end
+        if error.status != 403:  # the migration's token is deleted at its end
+            return False
     except (UserFacingError, NodeError):
         return False
+    paused.clear()
+    return True
+
+
+def serves_own_host(server: ApiClient, paused: threading.Event) -> bool:
+    """Whether the programs on a server's host can use its API. Their requests are held from the pause on."""
+    return server.is_reachable() and not paused.is_set()
 
 
 def is_paused(status: MigrationStatus) -> bool:

@@ -67,7 +67,7 @@ from raftstate.model.rows.intention import Intention, by_precedence, for_port
 from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.model.rows.linked_trust import LinkedTrust
 from raftstate.model.rows.mesh_gateway import RegisteredModes
-from raftstate.model.rows.new_defaults import DRAIN_ON_LEAVE
+from raftstate.model.rows.new_defaults import ACCESS_LOGS, DRAIN_ON_LEAVE
 from raftstate.model.rows.ports import OTHER_PORTS, ServicePort, default_port_name
 from raftstate.model.values.address import listen_address
 from raftstate.model.values.clusters import describe_cluster, peer_of
@@ -341,7 +341,14 @@ class ConfigBuilder(ABC):
             ecdh_curves=curves_of(self._mesh.row),
             external_authz=self._external_authz,
             drain_s=self._drain_time_s(),
+            access_log=self._access_log(),
         )
+
+    def _access_log(self) -> str:
+        logs = (self._proxy_defaults.row or {}).get("AccessLogs") or {}
+        if not logs.get("Enabled") or ACCESS_LOGS.name not in (self._new_defaults.row or ()):
+            return ""
+        return str(logs.get("Path") or f"/dev/{logs.get('Type') or 'stdout'}")
 
     def _new_feed(self, upstream: Upstream, view_set: ViewSet | None = None) -> UpstreamFeed:
         port = self.proxy.settings.local_service_port

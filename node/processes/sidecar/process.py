@@ -233,6 +233,7 @@ def run_sidecar(plan: SidecarPlan, api: ApiClient, *, verbose: bool = False) -> 
     backlog = prepare_logging(verbose=verbose)
     open_files = raise_limit()
     predecessor = get_predecessor()
+    plan = replace(plan, serving=replace(plan.serving, app_has_stdout=bool(plan.command)))
     if predecessor is not None:
         plan = replace(plan, command=())  # the app is already running
 

@@ -46,12 +46,12 @@ _CONFIG = (
     *_ENVOY,
 )
 """The ``Config`` keys that sidecars read."""
-_GATEWAY_PREFIXES = ("envoy_gateway_", "envoy_mesh_gateway_", "envoy_dns_discovery_type")
+GATEWAY_PREFIXES = ("envoy_gateway_", "envoy_mesh_gateway_", "envoy_dns_discovery_type")
 """Prefixes of settings that apply only to gateways. Consul's sidecars ignore them too."""
 
 
 class AccessLogs(Schema, frozen=True):
-    """``AccessLogs`` of proxy-defaults, for Envoy."""
+    """``AccessLogs`` of proxy-defaults."""
 
     enabled: bool = False
     disable_listener_logs: bool = False
@@ -70,6 +70,8 @@ class AccessLogs(Schema, frozen=True):
             yield "TextFormat", "cannot be combined with JSONFormat"
         elif json_format and not (_is_json(json_format) and json_format.lstrip().startswith("{")):
             yield "JSONFormat", "is not a JSON object"
+        elif self.enabled and (json_format or self.text_format):
+            warn("proxy-defaults: the format in AccessLogs applies only to Envoy; Lictor's proxies use their own")
 
 
 class GlobalEntry(Entry, frozen=True):
@@ -108,7 +110,7 @@ class GlobalEntry(Entry, frozen=True):
         yield from transparent_problems(self.mode, self.transparent_proxy)
         for name, value in (self.config or {}).items():
             at, key = f"Config[{str(name)[:80]!r}]", str(name).lower()
-            if key not in _CONFIG and not key.startswith(_GATEWAY_PREFIXES) and is_non_default(value, ()):
+            if key not in _CONFIG and not key.startswith(GATEWAY_PREFIXES) and is_non_default(value, ()):
                 similar = most_similar(key[:80], _CONFIG)
                 hint = f" (did you mean {similar!r}?)" if similar else ""
                 warn(f"proxy-defaults: {at} is stored, but has no effect on Lictor's proxies or Envoy{hint}")

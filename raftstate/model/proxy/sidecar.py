@@ -103,6 +103,8 @@ class SidecarSelf(Wire, frozen=True):
     `raftstate.model.rows.ports.numbered_port`."""
     drain_s: float = 0.0
     """How long calls continue after their instance has left, whether that is this one or an upstream's."""
+    access_log: str = ""
+    """Where ``AccessLogs`` sends the built-in proxy's log: a file, ``/dev/stdout`` or ``/dev/stderr``."""
 
     @property
     def local_ports(self) -> list[int]:

@@ -103,6 +103,11 @@ HISTORY_VALUES = NewDefault(
     "the history keeps no old values, so it has no diffs, and lictor undo cannot revert a mistake",
     "docs/tasks/history.md",
 )
+ACCESS_LOGS = NewDefault(
+    "access-logs",
+    "only Envoy follows AccessLogs in proxy-defaults, so the built-in sidecars and gateways write no such log",
+    "docs/tasks/monitoring.md",
+)
 NEW_DEFAULTS = {
     item.name: item
     for item in (
@@ -118,6 +123,7 @@ NEW_DEFAULTS = {
         RENEW_EXPIRED_CERTIFICATES,
         CANARY_CLIENT_ERRORS,
         HISTORY_VALUES,
+        ACCESS_LOGS,
     )
 }
 CREATED_BY_0_7 = (

@@ -157,3 +157,14 @@ def test_the_check_reports_what_the_mirror_and_the_handover_would_reject(lictor:
     }
     assert sorted(text[4:9] for text in keys) == ["_lict", "bytes", "kkkkk", "large"]
     assert lictor.api.get("/v1/catalog/service/api").json(), "a rejected service has dropped its node"
+
+
+def test_the_settings_that_end_with_envoy_are_named(lictor: Lictor) -> None:
+    with recorded_consul("with-mesh") as recorded:
+        recorded["/v1/config/proxy-defaults"][0]["AccessLogs"] = {"Enabled": True, "TextFormat": "%START_TIME%"}
+        differences = check_migration(Consul([ApiClient(recorded.address)]), lictor).differences
+    named = [text.partition(" stops working")[0] for text in differences if " stops working" in text]
+    assert named == [
+        "proxy-defaults global: Config.envoy_prometheus_bind_addr",
+        "proxy-defaults global: AccessLogs.TextFormat",
+    ]

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 import pytest
 
 from cli.commands.migrate import outage
-from cli.commands.migrate.finish import reported_pause
+from cli.commands.migrate.finish import reported_pause, serves_own_host
 from raftstate.model.rows.migration import Phase
 from tests.support.promises import PATIENCE_S
 
@@ -64,3 +64,14 @@ def test_a_resumed_handover_reports_no_length_of_the_pause(phase, capsys):
     with reported_pause(SimpleNamespace(migration=SimpleNamespace(phase=phase))):
         pass
     assert ("0.0 s" in capsys.readouterr().out) == (phase is Phase.RUNNING)
+
+
+def test_a_servers_own_host_has_no_api_while_requests_are_paused():
+    migration = SimpleNamespace(phase=Phase.FROZEN)
+    lictor = SimpleNamespace(status=lambda: SimpleNamespace(migration=migration))
+    consul = SimpleNamespace(is_reachable=lambda: True)
+    with reported_pause(SimpleNamespace(migration=None), lictor) as paused:
+        assert paused.wait(PATIENCE_S)
+        assert not serves_own_host(consul, paused)
+        migration = None
+    assert serves_own_host(consul, paused)

@@ -111,17 +111,18 @@ def finish(record: Record, recovery_file: Path, timeout_s: float) -> None:
 
 
 def _hand_over(consul: Consul, lictor: Lictor, node: str, status: MigrationStatus, timeout_s: float) -> None:
-    outages = {server.endpoint.host: Outage(server.is_reachable) for server in consul.running()}
+    outages = {}
     with ExitStack() as measurements:
         servers = RpcStatus(FILES, node, lictor.api.token).by_server()
-        measurements.enter_context(finishing.reported_pause(status, *servers))
-        for outage in outages.values():
-            measurements.enter_context(outage)
+        paused = measurements.enter_context(finishing.reported_pause(status, *servers))
+        for server in consul.running():
+            outage = Outage(partial(finishing.serves_own_host, server, paused))
+            outages[server.endpoint.host] = measurements.enter_context(outage)
         finishing.finish(consul, lictor, status, _Followers(consul, timeout_s))
         note("Waiting for Lictor's servers to restart with Consul's ports and services, one at a time")
         _await_takeover()
     for host, outage in outages.items():
-        echo(f"Seen from this host, the API at {host} was down for {outage.duration(PROBE_S)}.")
+        echo(f"On the host {host}, the API was down for {outage.duration(PROBE_S)}.")
 
 
 def _await_takeover() -> None:

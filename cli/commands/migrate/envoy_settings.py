@@ -1,0 +1,53 @@
+"""Finds the settings that stop working when the built-in sidecar replaces Envoy. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from raftstate.entries.kinds.proxy_defaults import GATEWAY_PREFIXES
+from raftstate.model.proxy.sidecar import settings_of
+from raftstate.model.rows.new_defaults import ACCESS_LOGS
+
+_USE_METRICS = "start the sidecar with -metrics-addr, and use Lictor's names for the metrics"
+_USE_OTLP = "start the sidecar with -otlp-endpoint"
+_USE_ENVOY = "if you need it, run the sidecar with lictor connect envoy"
+_REMEDIES = {
+    "envoy_prometheus_bind_addr": _USE_METRICS,
+    "envoy_stats_bind_addr": _USE_METRICS,
+    "envoy_tracing_json": _USE_OTLP,
+    "envoy_listener_tracing_json": _USE_OTLP,
+}
+_BALANCING = ("balance_inbound_connections", "balance_outbound_connections")
+"""These spread connections over Envoy's threads."""
+
+
+def entry_losses(entry: Mapping[str, Any], *, has_access_logs: bool) -> Iterator[str]:
+    """Describe what stops working in a configuration entry. ``has_access_logs``: whether that new default is on."""
+    yield from _config_losses("Config", entry.get("Config"))
+    logs = entry.get("AccessLogs") or {}
+    if not logs.get("Enabled"):
+        return
+    if not has_access_logs:
+        yield f"AccessLogs stops working: {ACCESS_LOGS.remedy}"
+    for field in ("JSONFormat", "TextFormat"):
+        if logs.get(field):
+            yield f"AccessLogs.{field} stops working: the built-in sidecar writes JSON with its own fields"
+    if logs.get("Path"):
+        yield "AccessLogs.Path must be writable for the sidecar: the packages' units may write to /var/log/lictor"
+
+
+def proxy_losses(proxy: Mapping[str, Any], defaults: Mapping[str, Any]) -> Iterator[str]:
+    """Describe what stops working in a service's ``Proxy``, except for what it inherits from ``proxy-defaults``."""
+    inherited = settings_of(defaults.get("Config"))
+    own = {name: value for name, value in settings_of(proxy.get("Config")).items() if inherited.get(name) != value}
+    yield from _config_losses("Proxy.Config", own)
+    for upstream in proxy.get("Upstreams") or ():
+        yield from _config_losses(f"upstream {upstream.get('DestinationName')}: Config", upstream.get("Config"))
+
+
+def _config_losses(where: str, config: object) -> Iterator[str]:
+    for name, value in settings_of(config).items():
+        is_envoys = name.startswith("envoy_") and not name.startswith(GATEWAY_PREFIXES)
+        if value and (is_envoys or name in _BALANCING):
+            yield f"{where}.{name} stops working with the built-in sidecar: {_REMEDIES.get(name, _USE_ENVOY)}"

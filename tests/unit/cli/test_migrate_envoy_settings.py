@@ -1,0 +1,23 @@
+"""The settings that a migration ends, because the built-in sidecar replaces Envoy."""
+
+from __future__ import annotations
+
+from cli.commands.migrate.envoy_settings import entry_losses, proxy_losses
+
+
+def test_a_service_reports_only_what_it_sets_itself() -> None:
+    defaults = {"Config": {"envoy_statsd_url": "udp://127.0.0.1:8125"}}
+    own = {"Envoy_Tracing_JSON": "{}", "envoy_stats_tags": [], "envoy_gateway_no_default_bind": True, "bind_port": 1}
+    upstream = {"DestinationName": "db", "Config": {"envoy_cluster_json": "{}", "connect_timeout_ms": 5}}
+    losses = proxy_losses({"Config": defaults["Config"] | own, "Upstreams": [upstream]}, defaults)
+    assert [loss.partition(" stops")[0] for loss in losses] == [
+        "Proxy.Config.envoy_tracing_json",
+        "upstream db: Config.envoy_cluster_json",
+    ]
+
+
+def test_access_logs_are_lost_only_without_the_new_default() -> None:
+    entry = {"AccessLogs": {"Enabled": True}}
+    assert list(entry_losses(entry, has_access_logs=True)) == []
+    assert ['"access-logs" = true' in loss for loss in entry_losses(entry, has_access_logs=False)] == [True]
+    assert list(entry_losses({"AccessLogs": {"TextFormat": "%"}}, has_access_logs=False)) == []
