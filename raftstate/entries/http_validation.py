@@ -20,7 +20,6 @@ RETRY_ON = frozenset(
         "unavailable",
     )
 )  # fmt: skip
-_UNSUPPORTED_RETRIES = ("envoy-ratelimited",)
 REDIRECTS = (0, 301, 302, 303, 307, 308)
 HOSTNAME = re.compile(r"(\*\.)?[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*", re.IGNORECASE)
 _UNSAFE_PATH = re.compile(r"[\x00-\x20?#\x7f]")
@@ -126,14 +125,10 @@ def retry_problems(part: Any) -> Problems:
             yield f"RetryOnStatusCodes[{position}]", f"{code} is not a valid status code"
 
 
-def retry_input_problems(part: Any) -> Problems:
-    """Reject retry conditions that can never occur in Lictor."""
-    for position, condition in enumerate(part.retry_on):
-        if condition in _UNSUPPORTED_RETRIES:
-            yield (
-                f"RetryOn[{position}]",
-                f"{condition!r} is not supported: Lictor does not use Envoy's rate limit service",
-            )
+def warn_about_idle_retries(part: Any) -> None:
+    """Warn about a retry condition that can never occur in Lictor."""
+    if "envoy-ratelimited" in part.retry_on:
+        warn("RetryOn: 'envoy-ratelimited' is stored, but has no effect: Lictor has no rate limit service")
 
 
 def rewrite_path_problems(path: str, field: str) -> Problems:

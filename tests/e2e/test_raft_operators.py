@@ -57,7 +57,7 @@ def lictor(supervisor: Supervisor, at: str, *words: str) -> str:
 
 def voters(supervisor: Supervisor, at: str) -> dict[str, bool]:
     rows = Api(supervisor.http_addr(at)).get("/v1/operator/raft/configuration").json()["Servers"]
-    return {row["ID"]: row["Voter"] for row in rows}
+    return {row["Node"]: row["Voter"] for row in rows}
 
 
 def test_servers_are_added_removed_moved_and_cleaned_up_in_a_running_cluster(tmp_path: Path) -> None:
@@ -111,7 +111,11 @@ def test_servers_are_added_removed_moved_and_cleaned_up_in_a_running_cluster(tmp
         late = Api(supervisor.http_addr("server-5"))
         assert len(late.get("/v1/kv/k/", {"keys": "", "stale": ""}).json()) == 51
 
-        lictor(supervisor, "server-4", "operator", "raft", "transfer-leader", "-id", third)
+        node_ids = {row["Node"]: row["ID"] for row in late.get("/v1/catalog/nodes").json()}
+        for path, name in (("raft/configuration", "Node"), ("autopilot/health", "Name")):
+            servers = late.get(f"/v1/operator/{path}", accepted=(429,)).json()["Servers"]
+            assert {row[name]: row["ID"] for row in servers}[third] == node_ids[third]
+        lictor(supervisor, "server-4", "operator", "raft", "transfer-leader", "-id", node_ids[third])
         assert wait_until(lambda: supervisor.leader() == third, PATIENCE_S)
         supervisor.stop(["server-5"])
         lictor(supervisor, other, "operator", "raft", "remove-peer", "-id", "server-5")

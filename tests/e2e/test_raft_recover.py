@@ -149,7 +149,7 @@ def test_a_damaged_server_repairs_itself_once_and_then_needs_the_suggested_comma
             assert wait_until(lambda: len(own.get("/v1/kv/kept/", STALE_KEYS).json()) == keys, PATIENCE_S)
 
         def votes() -> bool:
-            return [row["Voter"] for row in _servers(lictor) if row["ID"] == victim] == [True]
+            return [row["Voter"] for row in _servers(lictor) if row["Node"] == victim] == [True]
 
         supervisor.kill(victim)
         damage(data_dir / "raft")

@@ -258,6 +258,12 @@ _ENVOY_ONLY_FLAGS = (
 """Flags that apply only to Envoy."""
 
 
+_NO_ENVOY = (
+    ". Envoy cannot run a gateway of Lictor. In place of both commands, run only this one with -register, and omit "
+    "-bootstrap"
+)
+
+
 def gateway_as_consul(args: Args, kind: str | None = None) -> int:
     """Run a gateway from ``consul connect envoy -gateway`` flags, ignoring those for Envoy. ``kind`` is set for a
     gateway that is already registered.
@@ -274,13 +280,11 @@ def gateway_as_consul(args: Args, kind: str | None = None) -> int:
     if (unused or args.rest) and not args.boolean("bootstrap"):
         note(f"Lictor's gateway does not use Envoy; ignoring {', '.join((*unused, *args.rest))}")
     if not (proxy_id or args.boolean("register")):
-        proxy_id = _registered_gateway(Api.of(args), kind)
+        advice = _NO_ENVOY if args.boolean("bootstrap") else ""
+        proxy_id = _registered_gateway(Api.of(args), kind, advice)
     if args.boolean("bootstrap"):
         if args.boolean("register"):
-            raise UsageError(
-                "lictor connect envoy: only a registered gateway has a bootstrap, and Envoy cannot run it. In place "
-                "of both commands, run only this one, and omit -bootstrap"
-            )
+            raise UsageError(f"lictor connect envoy: only a registered gateway has a bootstrap{_NO_ENVOY}")
         print(render_bootstrap(Api.of(args), proxy_id, kind))
         return 0
     if args.boolean("expose-servers") and kind == KIND_MESH_GATEWAY:
@@ -300,12 +304,12 @@ def gateway_as_consul(args: Args, kind: str | None = None) -> int:
     )
 
 
-def _registered_gateway(api: ApiClient, kind: str) -> str:
+def _registered_gateway(api: ApiClient, kind: str, advice: str) -> str:
     """Return the ID of the agent's only gateway of a kind, as Consul does. Raises UsageError."""
     ids = [id for id, service in api.agent.services().fetch().items() if service.get("Kind") == kind]
     if len(ids) != 1:
         found = f"several of kind {kind}: {', '.join(ids)}" if ids else f"none of kind {kind}"
         raise UsageError(
-            f"lictor connect envoy: -gateway needs -register or -proxy-id, because the agent has {found}"
+            f"lictor connect envoy: -gateway needs -register or -proxy-id, because the agent has {found}{advice}"
         )
     return str(ids[0])

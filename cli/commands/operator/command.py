@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
 
@@ -34,6 +35,8 @@ other servers join automatically: at once if their data directory is empty, or a
 
 If the server's data is damaged, -peers keeps a copy of the files, and continues with what is still readable.
 """
+
+_NODE_ID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 
 commands = Commands()
 
@@ -67,7 +70,7 @@ def list_peers(args: Args) -> None:
 
 @commands.add(
     "operator raft remove-peer",
-    Flag("id", "the server's Raft id", "ID"),
+    Flag("id", "the server's ID or name", "ID"),
     Flag("address", "the server's address, instead of -id", "HOST:PORT"),
     Flag("force", "remove it even if the remaining servers have no quorum", switch=True),
     *API_FLAGS,
@@ -82,7 +85,7 @@ def remove_peer(args: Args) -> None:
     Api.of(args).raft.remove_peer(params | force)
     (key, value), *_ = params.items()
     echo(f'Removed peer with {key} "{value}"')
-    warn_of_remaining_tokens(Api.of(args), args.text("id"))
+    warn_of_remaining_tokens(Api.of(args), "" if _NODE_ID.fullmatch(args.text("id")) else args.text("id"))
 
 
 @commands.add(

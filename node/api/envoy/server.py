@@ -47,6 +47,7 @@ from raftstate.model.proxy.sidecar import SidecarAck, SidecarUpdate
 from raftstate.model.proxy.sidecar_headers import ENVOY
 from raftstate.model.proxy.transparent import DNS_PORT_KEY
 from raftstate.model.reason_codes import TOKEN_UNVERIFIED
+from raftstate.model.rows.catalog import ALL_GATEWAYS
 from raftstate.model.rows.intention import AUDIT, MODE_KEY, RECORD
 
 log = logging.getLogger("lictor.xds")
@@ -348,6 +349,9 @@ class XdsServer:
         registered = self._agent.local.services.get(sidecar_id)
         if registered is None:
             raise UnknownTarget(f'unknown service ID "{sidecar_id}": register the sidecar with this agent first')
+        if registered.definition.kind in ALL_GATEWAYS:
+            command = f"lictor connect envoy -proxy-id {sidecar_id}"
+            raise BadDefinition(f"Envoy cannot run a gateway of Lictor: run the built-in one instead, with {command}")
         return msgspec.structs.replace(registered.definition, id=sidecar_id)
 
 

@@ -79,6 +79,10 @@ def parse_peers(text: str, config: ClusterConfig, known: Iterable[Member] = ()) 
             ) from None
     else:
         peers = [_Peer(name.strip()) for name in text.split(",") if name.strip()]
+    names = {address: name for name, address in servers.items()}
+    for position, peer in enumerate(peers):
+        if peer.id not in servers and peer.address in names:  # Consul's file has node IDs
+            peers[position] = msgspec.structs.replace(peer, id=names[peer.address])
     unknown = [peer.id for peer in peers if peer.id not in servers]
     if unknown or not peers:
         raise Refused(

@@ -12,9 +12,9 @@ from raftstate.entries.http_validation import (
     HOSTNAME,
     METHODS,
     regex_problem,
-    retry_input_problems,
     retry_problems,
     rewrite_path_problems,
+    warn_about_idle_retries,
 )
 from raftstate.entries.kinds.api_gateway import hostname_problems
 from raftstate.entries.kinds.definition import EditorHelp, Kind
@@ -160,7 +160,8 @@ class RetryFilter(Schema, frozen=True):
         return retry_problems(self)
 
     def input_problems(self) -> Problems:
-        return retry_input_problems(self)
+        warn_about_idle_retries(self)
+        return iter(())
 
 
 class TimeoutFilter(Schema, frozen=True):

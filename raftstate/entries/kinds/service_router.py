@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from raftstate.entries.http_validation import (
-    retry_input_problems,
     retry_problems,
     rewrite_path_problems,
+    warn_about_idle_retries,
 )
 from raftstate.entries.kinds.definition import EditorHelp, Kind
 from raftstate.entries.schema import Duration, Entry, NamespacedSchema, Problems, Schema, count_problems
@@ -50,7 +50,8 @@ class Destination(NamespacedSchema, frozen=True):
         yield from retry_problems(self)
 
     def input_problems(self) -> Problems:
-        return retry_input_problems(self)
+        warn_about_idle_retries(self)
+        return iter(())
 
 
 class RouteSchema(RequestSelector, frozen=True):

@@ -100,7 +100,12 @@ async def set_configuration(ctx: Context, request: web.Request) -> web.StreamRes
         else:
             others[name] = value
     # Clients read the configuration, change one field, and send all of it back.
-    changed = [name for name, value in others.items() if value != stored.config.get(name) and not is_neutral(value)]
+    current = {fold(name): _comparable(value) for name, value in stored.config.items()}
+    changed = [
+        name
+        for name, value in others.items()
+        if _comparable(value) != current.get(fold(name)) and not is_neutral(value)
+    ]
     if body.provider == VAULT:
         settings = {name: value for name, value in others.items() if name in changed or name not in _BUILT_IN_KEYS}
         status = await call_operator(ctx.backend, ca_rpcs.SetVault(msgspec.to_builtins(parse_vault(settings))))
@@ -118,6 +123,18 @@ async def set_configuration(ctx: Context, request: web.Request) -> web.StreamRes
     if (body.provider, stored.provider) == (BUILT_IN, VAULT):
         await call_operator(ctx.backend, ca_rpcs.RemoveExternalCa())
     return json_response(True)
+
+
+def _comparable(value: Any) -> Any:
+    """Return a setting in a form that all its spellings share, such as ``8760h`` and ``8760h0m0s``."""
+    if not isinstance(value, str):
+        return value
+    if value.isascii() and value.isdigit():
+        return int(value[:20])
+    try:
+        return round(parse_duration_s(value) * 1e9)  # Go's clients send a duration as nanoseconds too
+    except ValueError:
+        return value
 
 
 def _report_warnings(status: ca_rpcs.ExternalCaStatus) -> None:

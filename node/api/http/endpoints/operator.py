@@ -44,7 +44,7 @@ from node.errors import NodeError, Unsupported
 from node.server.backend.raft_servers import raft_servers
 from node.server.membership.autopilot import DEFAULTS, state
 from raftstate.model.rows.autopilot import AutopilotConfig
-from raftstate.model.rows.catalog import Node
+from raftstate.model.rows.catalog import CatalogService
 from raftstate.model.values.durations import format_duration
 from raftstate.model.values.input_warnings import warn
 from raftstate.model.wire import Wire
@@ -120,9 +120,38 @@ async def configuration(ctx: Context, request: web.Request) -> web.StreamRespons
         status = await call_operator(ctx.backend, GetRaftStatus())
         members = ((member["id"], member["address"], member["voter"]) for member in status["members"])
         names = {member["id"]: member.get("node", member["id"]) for member in status["members"]}
-        return json_response({"Servers": raft_servers(members, status["leader"], names), "Index": 0})
-    raft_configuration = await call_operator(ctx.backend, GetRaftConfiguration())
-    return json_response(raft_configuration | {"Index": 0})  # Consul's is always 0
+        servers = raft_servers(members, status["leader"], names)
+    else:
+        servers = (await call_operator(ctx.backend, GetRaftConfiguration()))["Servers"]
+    ids = await _node_ids(ctx)
+    for server in servers:
+        server["ID"] = ids.get(server["Node"], server["ID"])
+    return json_response({"Servers": servers, "Index": 0})  # Consul's is always 0
+
+
+async def _node_ids(ctx: Context) -> dict[str, str]:
+    """Return the servers' node IDs by name. As in Consul, the API shows them as their Raft IDs.
+
+    Raft itself identifies a server by its first name, which the API shows until the server is in the catalog.
+    """
+    try:
+        rows = await ctx.unfiltered.query("catalog.service", {"service": SERVER_SERVICE}, mode="stale")
+    except NodeError:  # a server without any state still reports its members
+        return {}
+    return {row.node: row.id for row in rows.decode(list[CatalogService]) if row.id}
+
+
+async def _server_name(ctx: Context, server: str) -> str:
+    """Return the name of the server that has this node ID. Any other text is a name already."""
+    return next((name for name, id in (await _node_ids(ctx)).items() if id.lower() == server.lower()), server)
+
+
+async def _health(ctx: Context) -> AutopilotHealth:
+    health = await call_operator(ctx.backend, GetAutopilotHealth())
+    ids = await _node_ids(ctx)
+    for server in health["Servers"] or ():
+        server["ID"] = ids.get(server["Name"], server["ID"])
+    return health
 
 
 @routes.add("DELETE", "/v1/operator/raft/peer", response=bool)
@@ -132,12 +161,15 @@ async def remove_peer(ctx: Context, request: web.Request) -> web.StreamResponse:
     if len(provided) != 1:
         raise BadRequest("Must specify either ?id with the server's ID or ?address with IP:port of peer to remove")
     try:
-        await call_operator(ctx.backend, RemovePeer(**provided, force=query_bool(request, "force")))
+        name = await _server_name(ctx, provided.get("id", ""))
+        await call_operator(
+            ctx.backend, RemovePeer(name, provided.get("address", ""), force=query_bool(request, "force"))
+        )
     except NodeError as error:
         if error.http_status != 404:
             raise
-        ((name, value),) = provided.items()
-        raise HttpError(500, f'{name} "{value}" was not found in the Raft configuration: {error}') from error
+        ((field, value),) = provided.items()
+        raise HttpError(500, f'{field} "{value}" was not found in the Raft configuration: {error}') from error
     return json_response(True)
 
 
@@ -157,28 +189,21 @@ async def add_peer(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("POST PUT", "/v1/operator/raft/transfer-leader", response=TransferResponse)
 async def transfer_leader(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Transfer leadership to another server."""
-    await call_operator(ctx.backend, TransferLeader(request.query.get("id", "")))
+    await call_operator(ctx.backend, TransferLeader(await _server_name(ctx, request.query.get("id", ""))))
     return json_response({"Success": True})
 
 
 @routes.add("GET", "/v1/operator/autopilot/health", response=AutopilotHealth, statuses=(200, 429))
 async def autopilot_health(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The servers' health and failure tolerance. Returns 429 if the cluster is unhealthy."""
-    health = await call_operator(ctx.backend, GetAutopilotHealth())
+    health = await _health(ctx)
     return json_response(health, status=200 if health.get("Healthy") else 429)
 
 
 @routes.add("GET", "/v1/operator/autopilot/state", response=AutopilotState)
 async def autopilot_state(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The autopilot state: the leader, the voters, and each server's health."""
-    body = state(await call_operator(ctx.backend, GetAutopilotHealth()))
-    nodes = await ctx.backend.query("catalog.nodes", {}, mode="stale")
-    node_ids = {row.node: row.id or row.node for row in nodes.decode(list[Node])}
-    ids = {id: node_ids.get(row["Name"], id) for id, row in body["Servers"].items()}
-    body["Servers"] = {ids.get(id, id): row | {"ID": ids.get(id, id)} for id, row in body["Servers"].items()}
-    body["Leader"] = ids.get(body["Leader"], body["Leader"])
-    body["Voters"] = [ids.get(id, id) for id in body["Voters"]]
-    return json_response(body)
+    return json_response(state(await _health(ctx)))
 
 
 @routes.add("GET", "/v1/operator/autopilot/configuration", response=AutopilotSettings)

@@ -151,6 +151,7 @@ def catalog_service_shape(row: CatalogService) -> CatalogServiceRow:
 
 def agent_service_shape(row: ServiceInstance, datacenter: str) -> AgentServiceRow:
     """A service as ``/v1/agent/services`` shows it: without indexes or unset optional fields."""
-    proxy = proxy_shape(row.proxy) if row.proxy is not None else UNSET
+    unset_proxy = _NO_PROXY if row.kind else UNSET  # Consul's CLI recognizes a gateway by this field
+    proxy = proxy_shape(row.proxy) if row.proxy is not None else unset_proxy
     connect = _NATIVE if row.connect_native else UNSET
     return from_fields_of(AgentServiceRow, row, datacenter=datacenter, proxy=proxy, connect=connect)

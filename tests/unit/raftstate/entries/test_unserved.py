@@ -79,8 +79,6 @@ def served(kind: str, entry: dict[str, Any]) -> None:
             RESOLVER, {"Failover": {"*": {"Service": "b", "Policy": {"Mode": "order-by-locality"}}}},
             "Failover['*'].Policy",
         ),
-        (ROUTER, {"Routes": [{}, {"Destination": {"RetryOn": ["5xx", "envoy-ratelimited"]}}]},
-         "Routes[1].Destination.RetryOn[1]"),
         (ROUTER, {"Routes": [{"Destination": {"RequestHeaders": {"Set": {"x-ip": "%DOWNSTREAM_REMOTE_ADDRESS%"}}}}]},
          "Routes[0].Destination.RequestHeaders.Set['x-ip']"),
         (SPLITTER, {"Splits": [{"Weight": 100, "ResponseHeaders": {"Add": {"x": "a %REQ(x-id):8% b"}}}]},
@@ -91,8 +89,6 @@ def served(kind: str, entry: dict[str, Any]) -> None:
         (GATEWAY, asking({"CACert": "/ca.pem"}), "Listeners[0].TLS.ClientValidation.CACert"),
         (GATEWAY, asking({"CAFile": "ca.pem"}), "Listeners[0].TLS.ClientValidation.CAFile"),
         (ROUTE, rules(Filters={"RetryFilter": {"RetryOn": ["often"]}}), "Rules[0].Filters.RetryFilter.RetryOn[0]"),
-        (ROUTE, rules(Filters={"RetryFilter": {"RetryOn": ["envoy-ratelimited"]}}),
-         "Rules[0].Filters.RetryFilter.RetryOn[0]"),
         (ROUTE, rules(Filters={"URLRewrite": {"Path": "v2"}}), "Rules[0].Filters.URLRewrite.Path"),
         (ROUTE, rules(Filters={"URLRewrite": {"Path": "/v2"}}, Matches=[{"Path": {"Match": "regex", "Value": "/."}}]),
          "Rules[0].Filters.URLRewrite"),
@@ -173,3 +169,17 @@ def test_a_setting_that_neither_routes_nor_protects_is_ignored(kind: str, entry:
     with WarningsTo(warnings.append):
         served(kind, entry)
     assert [f"{field} is stored, but has no effect" in warning for warning in warnings] == [True]
+
+
+@pytest.mark.parametrize(
+    ("kind", "entry"),
+    [
+        (ROUTER, {"Routes": [{"Destination": {"RetryOn": ["5xx", "envoy-ratelimited"]}}]}),
+        (ROUTE, rules(Filters={"RetryFilter": {"RetryOn": ["envoy-ratelimited"]}})),
+    ],
+)
+def test_a_retry_condition_that_cannot_occur_is_stored_with_a_warning(kind: str, entry: dict[str, Any]) -> None:
+    warnings: list[str] = []
+    with WarningsTo(warnings.append):
+        served(kind, entry)
+    assert ["'envoy-ratelimited' is stored" in warning for warning in warnings] == [True]

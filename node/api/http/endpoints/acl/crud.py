@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
+from urllib.parse import unquote
 
 from aiohttp import web
 
@@ -117,7 +118,9 @@ class ObjectType(Generic[Row, Body]):
     def _key_params(self, request: web.Request) -> dict[str, str]:
         """Return the key or name in the path as query parameters. Raises BadRequest."""
         name = request.match_info.get("name")
-        return {"id": id_from_path(request, self.what)} if name is None else {"name": name}
+        if name is None:
+            return {"id": id_from_path(request, self.what)}
+        return {"name": unquote(name)}  # Consul's Go client escapes it twice, and no name contains a percent sign
 
     async def _stored_row(self, ctx: Context, key: str) -> Row | None:
         """Read the row with this key from the leader."""

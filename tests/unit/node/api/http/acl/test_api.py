@@ -54,6 +54,8 @@ async def test_policies_and_roles_are_created_read_updated_and_deleted(tmp_path:
         assert (policy["Name"], policy["Rules"], policy["CreateIndex"] > 0) == ("app", rules, True)
         assert await get(node, f"/v1/acl/policy/{policy['ID']}") == policy
         assert await get(node, "/v1/acl/policy/name/app") == policy
+        for slash in ("/", "%2F", "%252F"):  # the last is what Consul's Go client sends
+            assert await get(node, f"/v1/acl/policy/name/builtin{slash}global-read-only")
         listed = await get(node, "/v1/acl/policies")
         assert [one["Name"] for one in listed] == ["app", "builtin/global-read-only", "global-management"]
         assert "Rules" not in listed[0]
