@@ -26,7 +26,6 @@ from raftstate.state import commands as c
 from raftstate.state.kv import SMALL_TREE_KEYS_MAX
 from raftstate.state.levels import HOLD_KEY, KEY, remaining_hold_s
 from tests.e2e.test_mixed_releases import NAMES, NEW, finalize, require_refusal, writing
-from tests.support.canary import HTTP, instance
 from tests.support.cluster import Cluster, make_config
 from tests.support.federation import Datacenter, federation
 from tests.support.newer import new_field, new_kind
@@ -35,9 +34,6 @@ from tests.support.released import V0_6, Agent, agents, released
 from tests.support.rpc import eventually
 
 pytestmark = pytest.mark.slow
-
-CANARY = {"To": "version=v2", "WarmUp": "1m"}
-"""A rollout that needs level 6."""
 
 
 @pytest.mark.smoke
@@ -142,12 +138,11 @@ async def test_status_shows_the_window_until_a_command_ends_it(
         return capsys.readouterr().out
 
     assert "rolled back for about 7 more days" in await lictor("status")
-    await upgraded.put("/v1/config", HTTP)
-    await upgraded.put("/v1/catalog/register", instance("v1"))
-    rejection = await upgraded.request("PUT", "/v1/canary/shop", CANARY)
-    assert (rejection.status, "lictor upgrade -finalize" in rejection.text) == (409, True)
-    assert json.loads(await lictor("upgrade", "-finalize", "-json")) == {"Changed": True, "FeatureLevel": LEVEL}
-    await upgraded.put("/v1/canary/shop", CANARY)
+    with new_field(LEVEL):
+        rejection = await upgraded.request("PUT", "/v1/kv/new?flags=1", "value")
+        assert (rejection.status, "lictor upgrade -finalize" in rejection.text) == (409, True)
+        assert json.loads(await lictor("upgrade", "-finalize", "-json")) == {"Changed": True, "FeatureLevel": LEVEL}
+        await upgraded.put("/v1/kv/new?flags=1", "value")
     assert "No changes" in await lictor("upgrade", "-finalize")
     assert "rolled back" not in await lictor("status")
 

@@ -16,7 +16,7 @@ from cli.compiled import ROOT
 from tests.e2e.support_e2e import need
 from tests.packages.guides import INSTALLATION, steps
 from tests.support.isolation import host_network
-from tests.support.released import V0_5, V0_7, Release, released
+from tests.support.released import V0_5, V0_8, Release, released
 
 PYTHON = "/usr/bin/python3"
 DOWNLOADS = "build/bundle/downloads"
@@ -60,8 +60,8 @@ def build_0_5(directory: Path) -> None:
         run(source / "packaging/build", directory, PYTHON=PYTHON, LICTOR_PURE="1", PIP_USE_PEP517="1")
 
 
-def build_0_7(directory: Path) -> None:
-    with source_of(V0_7) as source:
+def build_0_8(directory: Path) -> None:
+    with source_of(V0_8) as source:
         run("sed", "-i", 's/LICTOR_PURE="0"/LICTOR_PURE="1"/', source / "packaging/bundler/tree.py")
         if (ROOT / DOWNLOADS).exists():
             (source / DOWNLOADS).parent.mkdir(parents=True)
@@ -102,7 +102,7 @@ BUILDS = {
     "debian": build_debian,
     "installed": install_package,
     "release-0-5": build_0_5,
-    "release-0-7": build_0_7,
+    "release-0-8": build_0_8,
 }
 
 

@@ -44,9 +44,9 @@ def package_0_5(artifacts: Path) -> Path:
 
 
 @pytest.fixture(scope="session")
-def package_0_7(artifacts: Path) -> Path:
-    """The Debian package of 0.7.0."""
-    (package,) = build_once(artifacts / "release-0-7").glob("*.deb")
+def package_0_8(artifacts: Path) -> Path:
+    """The Debian package of 0.8.0."""
+    (package,) = build_once(artifacts / "release-0-8").glob("*.deb")
     return package
 
 

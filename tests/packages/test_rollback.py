@@ -1,4 +1,4 @@
-"""From 0.7.0's package to this one, back, and forward again, with the guide's commands and under traffic."""
+"""From 0.8.0's package to this one, back, and forward again, with the guide's commands and under traffic."""
 
 from __future__ import annotations
 
@@ -24,16 +24,14 @@ TRAFFIC = {
     "calls": f"{CALL} >>/run/calls 2>&1",
     "writes": f'((++n)); [ "$({WRITE})" != true ] || echo $n >>/run/writes',
 }
-NEW_WRITE = "lictor canary start api -to version=v2 -warm-up 1m"
-"""0.7.0 cannot store it."""
 
 
 @pytest.fixture
-def machines(debian: Path, package_0_7: Path) -> Iterator[Machines]:
-    """Three servers and a client of 0.7.0. The client keeps writing keys, and calling ``api`` on the first server."""
+def machines(debian: Path, package_0_8: Path) -> Iterator[Machines]:
+    """Three servers and a client of 0.8.0. The client keeps writing keys, and calling ``api`` on the first server."""
     with Machines(debian) as machines:
         for name in (*SERVERS, "web"):
-            machines.add(name).upload(package_0_7)
+            machines.add(name).upload(package_0_8)
         machines.type("every host", "apt-get install -y ./lictor_*.deb")
         first = """
             lictor setup server
@@ -98,7 +96,7 @@ def roll_back(machines: Machines, package: Path) -> None:
         if name in SERVERS:
             machine.shell(AWAIT_HEALTH, timeout=300)
         machines.by_name["web"].wait_for(CALL)
-        await_version(machines, name, "0.7.0")
+        await_version(machines, name, "0.8.0")
         failed = take_failed_calls(machines)
         # Each service has one instance, and calls wait only 5 s for a proxy that restarts.
         assert name in SIDECARS or not failed, f"in the rollback of {name}"
@@ -122,7 +120,7 @@ def assert_no_write_is_lost(machines: Machines) -> None:
 
 
 def test_no_write_is_lost_in_an_upgrade_a_rollback_and_another_upgrade(
-    machines: Machines, packages: Path, package_0_7: Path
+    machines: Machines, packages: Path, package_0_8: Path
 ) -> None:
     (package,) = packages.glob("*.deb")
     server = machines.by_name["server-1"]
@@ -133,19 +131,20 @@ def test_no_write_is_lost_in_an_upgrade_a_rollback_and_another_upgrade(
     upgrade(machines, package, "server-1")
     rotate_node_ca(server)
     upgrade(machines, package, "server-2", "server-3", "web")
-    assert "lictor upgrade -finalize" in server.shell(NEW_WRITE, check=False).stderr
+    server.wait_for("lictor status | grep 'rolled back'")
     token = server.shell("lictor acl token create -policy-name global-management -expires-ttl 2160h -json").stdout
     server.shell("lictor setup https")
     assert not take_failed_calls(machines)
 
-    roll_back(machines, package_0_7)
+    roll_back(machines, package_0_8)
     assert_no_write_is_lost(machines)
     accessor, secret = (json.loads(token)[field] for field in ("AccessorID", "SecretID"))
     server.shell(f"lictor acl token update -token {secret} -id {accessor} -description colleague")
     web.wait_for("getent hosts api.service.consul")
 
     upgrade(machines, package, *SERVERS, "web")
-    server.shell(FINALIZE + NEW_WRITE)
+    server.shell(FINALIZE)
+    server.wait_for("! lictor status | grep 'rolled back'")
     web.shell("touch /run/stop")
     web.wait_for("! systemctl is-active calls writes")
     assert_no_write_is_lost(machines)

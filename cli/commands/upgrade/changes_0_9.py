@@ -6,4 +6,8 @@ from cli.commands.upgrade.rules import Rule
 
 RULES: tuple[Rule, ...] = ()
 
-NOTES: tuple[str, ...] = ()
+NOTES: tuple[str, ...] = (
+    "A server's ID in operator/raft/configuration and operator/autopilot/health is now its node ID, as in Consul. "
+    "Scripts that need its name must read Node or Name.",
+    "When lictor lock stops a job, it now ends every process that the job has started, including daemons.",
+)

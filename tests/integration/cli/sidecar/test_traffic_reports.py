@@ -22,7 +22,7 @@ from raftstate.model.proxy.traffic import CallerCounts, EjectedInstance, Refusal
 from raftstate.model.values.latency import Histogram
 from raftstate.model.values.outcomes import Outcomes
 from raftstate.model.wire import to_json
-from tests.support.released import RELEASES, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, Release, command, released
+from tests.support.released import RELEASES, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, Release, command, released
 
 
 class Counted:
@@ -215,6 +215,7 @@ def filled(kind):
         (V0_5, "node.input.consul_json", Watch(10.0, details=True, reason_codes=True)),
         (V0_6, "node.input.consul_json", Watch(10.0, details=True, reason_codes=True, failing_targets=True)),
         (V0_7, "node.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
+        (V0_8, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
     ],
     ids=[release.commit for release in RELEASES],
 )
@@ -228,8 +229,9 @@ def test_a_released_agent_can_parse_a_full_report(release: Release, parser: str,
 
     reports = TrafficReports(Busy(), 5.0)
     reports.watch(watch)
+    model = "raftstate.model.proxy" if release.level >= V0_8.level else "raftstate.model"
     script = (
-        f"import sys, {parser} as parser; from raftstate.model.traffic import SidecarTraffic;"
+        f"import sys, {parser} as parser; from {model}.traffic import SidecarTraffic;"
         "parser.loads(sys.stdin.buffer.read(), SidecarTraffic)"
     )
     report = to_json(reports.report_if_due(10.0))
