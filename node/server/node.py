@@ -320,6 +320,7 @@ class ServerNode:
             client_context(self._files, member.name, *RAFT_PROTOCOLS),
             peer_name=self._server_name,
             on_frame=self._deliver,
+            on_part=lambda peer: self.replica.deliver_part(peer),
             on_read=self._delivered,
             on_connected=self._peer_lost,  # messages sent before the link was up are lost too
             on_disconnected=self._peer_lost,

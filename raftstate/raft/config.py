@@ -48,7 +48,7 @@ class RaftConfig:
     trailing_bytes: int = 16 * 1024 * 1024
     """The maximum total size of the trailing entries, which are held in memory and may each be large."""
     learner_lag_max: int = 64
-    """A learner that is this close to the end of the leader's log becomes a voter."""
+    """A learner that is this close to the leader's commit index becomes a voter."""
 
     def __post_init__(self) -> None:
         if not 0 < self.heartbeat_s * 2 < self.election_timeout_min_s < self.election_timeout_max_s:

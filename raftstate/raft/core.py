@@ -119,12 +119,8 @@ class RaftCore(Stalls):
             self._send_commit_notice(now)
         if now >= self._heartbeat_at:
             self._send_heartbeats(now)
-            for peer, progress in self._progress.items():
-                if progress.snapshot is not None:
-                    self._resend_stalled_snapshot(peer, progress)
             self._promote_learner(now)
-        if self._transfer is not None and now >= self._transfer[1]:
-            self._end_transfer(TransferFailed(f"{self._transfer[0]!r} did not take over in time: try again"))
+        self._check_transfer(now)
 
     def next_deadline(self) -> float:
         """When `tick` must next be called, by this core's clock."""
@@ -174,13 +170,15 @@ class RaftCore(Stalls):
                 self._on_snapshot_reply(peer, message, now)
         self._send_timeout_now_if_caught_up()
 
+    def receive_part(self, peer: str) -> None:
+        """Record that a part of a message has arrived. On a narrow link, a large one outlasts the timeouts."""
+        self._on_part(peer, self.activate_clock())
+
     def peer_lost(self, peer: str) -> None:
         """Record that the connection to a peer broke, so messages in flight to it may be lost."""
         progress = self._progress.get(peer)
         if progress is not None:
-            progress.restart_after_loss()
-            progress.disconnected = True
-            progress.confirmed = False
+            progress.connection_broke()
 
     @property
     def outbox_empty(self) -> bool:
@@ -204,15 +202,13 @@ class RaftCore(Stalls):
             if self._has_new_entries:
                 self.activate_clock()
                 self._send_appends()
-        out = Outbox(self._send_now, self._send_after_sync, self.term)
+        out = Outbox(self._send_now, self._send_after_sync)
         self._send_now, self._send_after_sync = [], []
         return out
 
-    def synced(self, term: int) -> None:
-        """Record that the journal is synced up to the point at which an Outbox of this `term` was taken."""
-        self.activate_clock()
-        if term == self.term and self.voted_for == self.id:
-            self._count_vote(self.id)
+    def synced(self) -> None:
+        """Record that a sync of the journal has ended."""
+        self._on_synced(self.activate_clock())
         if self.is_leader:
             self._advance_commit()
 
@@ -246,7 +242,7 @@ class RaftCore(Stalls):
                 continue
             stabilization_s = self.stabilization_s()
             is_silent = progress.disconnected or now - progress.heard_at > self.config.election_timeout_max_s
-            is_behind = not progress.match or progress.match + self.config.learner_lag_max < self.last_index
+            is_behind = not progress.match or progress.match + self.config.learner_lag_max < self.commit
             if progress.probing or progress.snapshot is not None or is_behind or (stabilization_s and is_silent):
                 progress.caught_up_at = None
                 continue
@@ -291,9 +287,22 @@ class RaftCore(Stalls):
         if target is None or target not in others:
             reason = f"no other voter {target or 'is reachable'}"
             raise TransferFailed(f"cannot find peer: {reason}: see `lictor operator raft list-peers`")
-        self._transfer = (target, now + self.config.election_timeout_min_s * 2, done)
+        self._transfer = (target, self._transfer_deadline(now), done)
         self._timeout_now_sent = False
         self._send_timeout_now_if_caught_up()
+
+    def _transfer_deadline(self, now: float) -> float:
+        return now + 2 * self.config.election_timeout_min_s
+
+    def _check_transfer(self, now: float) -> None:
+        """Give up a transfer that is late. The time that earlier writes need for their commit does not count."""
+        if self._transfer is None:
+            return
+        target, deadline, done = self._transfer
+        if self.commit < self.last_index:
+            self._transfer = (target, self._transfer_deadline(now), done)
+        elif now >= deadline:
+            self._end_transfer(TransferFailed(f"{target!r} did not take over in time: try again"))
 
     @property
     def transferring(self) -> bool:
@@ -367,6 +376,10 @@ class RaftCore(Stalls):
     def disconnected(self) -> frozenset[str]:
         """The members whose connection broke and that have not responded since; empty except on the leader."""
         return frozenset(peer for peer, progress in self._progress.items() if progress.disconnected)
+
+    def round_trip_s(self) -> dict[str, float]:
+        """How long a recent heartbeat to each other member took; empty unless this server is the leader."""
+        return {peer: progress.round_trip_s for peer, progress in self._progress.items()}
 
     def last_contact_s(self) -> dict[str, float]:
         """The seconds since each other member last responded; empty unless this server is the leader."""

@@ -3,6 +3,13 @@
 The rules are from sections 5.2 and 5.4.1 of the Raft paper, and pre-vote from section 9.6 of the thesis. With
 stickiness (thesis 4.2.3), a voter that has heard from a leader within the minimum election timeout supports no other
 candidate. The read lease relies on this.
+
+A vote takes two syncs in a row and a round trip, which may be longer than any election timeout. So:
+
+- A server whose term or vote is not on its disk yet supports no new campaign. Its timeout starts when the sync ends.
+- A candidate stays one while it asks for the next pre-vote, so votes that come late still elect it.
+- Each further term without a leader doubles the timeout. After a split vote, all but the best candidate wait for one
+  more. That separates the candidates on a network whose delay exceeds the random part of the timeout.
 """
 
 from __future__ import annotations
@@ -17,18 +24,19 @@ from raftstate.raft.messages import Message, PreVote, PreVoteReply, RequestVote,
 from raftstate.raft.pysyncobj_adapter import CANDIDATE, CLUSTER_ID, FOLLOWER, LEADER, MEMBERS, SyncObjAdapter
 
 NEVER = float("-inf")
+BACKOFF_MAX = 8
+"""The largest factor by which failed elections stretch the timeout."""
 
 
 class Outbox(msgspec.Struct):
     """The messages that `take_outbox` returns to the driver.
 
     `immediate` messages promise nothing about this server's disk, and may be sent immediately. `after_sync` messages
-    may be sent only once all journal writes pending now are synced; then `synced` must be called with `term`.
+    may be sent only once all journal writes pending now are synced; then `synced` must be called.
     """
 
     immediate: list[tuple[str, Message]] = msgspec.field(default_factory=list)
     after_sync: list[tuple[str, Message]] = msgspec.field(default_factory=list)
-    term: int = 0
 
 
 class Election(SyncObjAdapter):
@@ -52,6 +60,13 @@ class Election(SyncObjAdapter):
         """The newest membership that this server knows of from outside its log. See `has_outdated_members`."""
         self._deadline_extended = False
         self._heard_at = NEVER
+        self._leaderless_terms = 0
+        """How many terms this server has entered since it last knew a leader."""
+        self._is_syncing_vote = False
+        """Whether the term or the vote has changed, and is not durable yet."""
+        self._vote_synced_at = NEVER
+        self._outranked_in = 0
+        """The last term in which this server and a better one were both candidates."""
         super().__init__(deps.server, deps.log, deps.clock, deps.rng, base.index)
         self._min_timeout_s = self.config.election_timeout_min_s
         self._max_timeout_s = self.config.election_timeout_max_s
@@ -108,18 +123,59 @@ class Election(SyncObjAdapter):
         member = self.members.get(self.id)
         return member is not None and member.voter and not self.has_outdated_members
 
+    @property
+    def _may_campaign(self) -> bool:
+        """Whether this server is a voter, or its removal may be uncommitted.
+
+        In that case it may have the only log that the remaining voters can elect (thesis 4.2.2). It does not count
+        its own vote, and steps down once the removal is committed.
+        """
+        memberships = self.memberships
+        if memberships.index <= self.commit or memberships.forced or self.has_outdated_members:
+            return self._is_voter
+        return self._is_voter or self.id in memberships.at(memberships.index - 1).voters
+
     def _send_to_voters(self, message: Message, queue: list[tuple[str, Message]]) -> None:
         queue.extend((voter, message) for voter in self.members.voters if voter != self.id)
 
     def _on_leadership_lost(self) -> None:
         raise NotImplementedError
 
+    # -- term and vote ---------------------------------------------------------------------------------------------
+
+    def _set_term(self, term: int, vote: str | None) -> None:
+        if term > self.term:
+            self._leaderless_terms += 1
+        self._is_syncing_vote = True
+        super()._set_term(term, vote)
+
+    def _on_synced(self, now: float) -> None:
+        """Restart the timeout, and count this server's own vote, if the term and the vote have become durable."""
+        if not self._is_syncing_vote:
+            return
+        if (self.log.durable_term, self.log.durable_voted_for) != (self.term, self.voted_for):
+            return
+        self._is_syncing_vote = False
+        self._vote_synced_at = now
+        if self.leader is None:
+            self._wait_for_winner(now)
+        if self.role == CANDIDATE:
+            self._count_vote(self.id)
+
+    def _wait_for_winner(self, now: float) -> None:
+        timeout_s = self._election_timeout()
+        if self._outranked_in == self.term:
+            timeout_s += self._max_timeout_s * self.timeout_multiplier()
+        failed_terms = max(0, self._leaderless_terms - 1)
+        self._pre_votes = None
+        self._deadline = now + timeout_s * min(BACKOFF_MAX, 1 << failed_terms)
+
     # -- candidate -------------------------------------------------------------------------------------------------
 
     def _tick_follower(self, now: float) -> None:
         if now < self._deadline:
             return
-        if not self._is_voter:
+        if not self._may_campaign or self._is_syncing_vote:
             self._set_leader(None)
             self._deadline = now + self._election_timeout()
             return
@@ -128,9 +184,7 @@ class Election(SyncObjAdapter):
             self._deadline_extended = True
             self._deadline = now + self.config.heartbeat_s * self._rng.uniform(1, 2)
             return
-        self._set_role(FOLLOWER)
         self._set_leader(None)
-        self._votes = set()
         self._pre_votes = {self.id}
         self._deadline = now + self._election_timeout()
         if self.members.is_quorum(self._pre_votes):
@@ -143,7 +197,7 @@ class Election(SyncObjAdapter):
         self._set_term(self.term + 1, self.id)
         self._set_role(CANDIDATE)
         self._set_leader(None)
-        # `synced` counts this server's own vote, once it is durable.
+        # `_on_synced` counts this server's own vote, once it is durable.
         self._votes = set()
         self._deadline = now + self._election_timeout()
         self._send_to_voters(RequestVote(self.term, self.last_index, self.last_term, transfer), self._send_after_sync)
@@ -151,6 +205,8 @@ class Election(SyncObjAdapter):
     def _count_vote(self, voter: str) -> None:
         self._votes.add(voter)
         if self.role == CANDIDATE and self.members.is_quorum(self._votes):
+            self._pre_votes = None
+            self._leaderless_terms = 0
             self._become_leader()
 
     def _on_pre_vote_reply(self, peer: str, message: PreVoteReply, now: float) -> None:
@@ -181,10 +237,15 @@ class Election(SyncObjAdapter):
     def _is_up_to_date(self, message: PreVote | RequestVote) -> bool:
         return (message.last_term, message.last_index) >= (self.last_term, self.last_index)
 
+    def _is_outranked_by(self, peer: str, message: RequestVote) -> bool:
+        return (message.last_term, message.last_index, peer) > (self.last_term, self.last_index, self.id)
+
     def _on_pre_vote(self, peer: str, message: PreVote, now: float) -> None:
         if message.term <= self.term:
             self._send_now.append((peer, PreVoteReply(self.term, False)))
-        elif self.members.all and not self._has_live_leader(now) and self._is_up_to_date(message):
+            return
+        is_free = not self._has_live_leader(now) and not self._is_syncing_vote
+        if self.members.all and is_free and self._is_up_to_date(message):
             self._send_now.append((peer, PreVoteReply(message.term, True)))
 
     def _on_request_vote(self, peer: str, message: RequestVote, now: float) -> None:
@@ -195,6 +256,9 @@ class Election(SyncObjAdapter):
             return
         if message.term > self.term:
             self._step_down(message.term, now)
+        if message.term == self.term and self.role == CANDIDATE and self._is_outranked_by(peer, message):
+            self._outranked_in = self.term
+            self._wait_for_winner(now)
         is_granted = (
             message.term == self.term
             and self.role == FOLLOWER
@@ -224,6 +288,7 @@ class Election(SyncObjAdapter):
         if term > self.term or self.role != FOLLOWER:
             self._step_down(term, now)
         self._heard_at = now
+        self._leaderless_terms = 0
         self._postpone_election(peer, now)
         return True
 

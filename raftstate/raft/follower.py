@@ -8,13 +8,15 @@ from __future__ import annotations
 from typing import Any, NoReturn
 
 from raftstate.errors import RaftError, UnknownOutcome
-from raftstate.raft.election import Election
+from raftstate.raft.election import NEVER, Election
 from raftstate.raft.interfaces import Dependencies
 from raftstate.raft.messages import NO_ROUND, AppendEntries, AppendReply, Heartbeat, HeartbeatReply
 from raftstate.raft.pysyncobj_adapter import REGULAR, RESTORE
 from raftstate.raft.restore import LogRestore
 
 UNKNOWN_INDEX = 1 << 62
+SILENT_HEARTBEATS = 2
+"""A follower that has received data but no heartbeat for this many intervals replies as if it had."""
 
 
 def _no_restore(*_: object) -> NoReturn:
@@ -32,6 +34,7 @@ class FollowerReplication(Election):
         """The first commit index from the leader's own term. It covers all that was applied before a restart."""
         self._installing = False
         """Whether a snapshot is being restored: nothing may be applied meanwhile."""
+        self._reply_due_at = NEVER
         super().__init__(deps)
 
     def _on_heartbeat(self, peer: str, message: Heartbeat, now: float) -> None:
@@ -40,7 +43,20 @@ class FollowerReplication(Election):
             return
         # The leader never sends a commit index beyond what it knows we have.
         self._follow_commit(min(message.commit, self.last_index), leader_commit=message.commit)
-        self._send_now.append((peer, HeartbeatReply(self.term, message.round)))
+        self._reply_to_heartbeat(peer, message.round, now)
+
+    def _reply_to_heartbeat(self, leader: str, round_: int, now: float) -> None:
+        self._reply_due_at = now + SILENT_HEARTBEATS * self.config.heartbeat_s
+        self._send_now.append((leader, HeartbeatReply(self.term, round_)))
+
+    def _reply_if_heartbeats_are_delayed(self, leader: str, now: float) -> None:
+        """Keep the leader hearing from this follower while heartbeats queue behind entries, or the leader stalls."""
+        if now > self._reply_due_at:
+            self._reply_to_heartbeat(leader, NO_ROUND, now)
+
+    def _on_part(self, peer: str, now: float) -> None:
+        if peer == self.leader and self._follow(peer, self.term, now):
+            self._reply_if_heartbeats_are_delayed(peer, now)
 
     def _follow_commit(self, index: int, leader_commit: int) -> None:
         """Commit up to `index`, where the logs are known to match. `leader_commit` is the leader's commit index."""
@@ -62,6 +78,7 @@ class FollowerReplication(Election):
         if not self._follow(peer, message.term, now):
             self._send_now.append((peer, AppendReply(self.term, NO_ROUND, False, 0)))
             return
+        self._reply_if_heartbeats_are_delayed(peer, now)
         if self._installing:
             return
         previous, match = message.prev_index, message.prev_index + len(message.entries)

@@ -15,7 +15,7 @@ import msgspec
 from raftstate.errors import SnapshotDamaged
 from raftstate.raft.interfaces import Dependencies, SnapshotBase
 from raftstate.raft.membership import Member, Members, decode_members, encode_members
-from raftstate.raft.messages import NO_ROUND, InstallSnapshot, SnapshotReply
+from raftstate.raft.messages import NO_CHUNK, NO_ROUND, InstallSnapshot, SnapshotReply
 from raftstate.raft.progress import Progress, SnapshotSend
 from raftstate.raft.replication import Replication
 
@@ -85,7 +85,7 @@ class SnapshotTransfer(Replication):
         self.snapshot_wanted = True
         progress.snapshot = None
         progress.probe()
-        progress.probe_sent = True  # retried at a later heartbeat
+        progress.probe_sent = True  # retried when a check is due
 
     def _send_snapshot_chunks(self, peer: str, progress: Progress) -> None:
         send = progress.snapshot
@@ -99,18 +99,29 @@ class SnapshotTransfer(Replication):
                 log.warning("raft: cannot send the snapshot to %s, taking a new one: %s", peer, error.what)
                 self._request_snapshot(progress)
                 return
-            message = InstallSnapshot(
-                self.term,
-                index=send.index,
-                snapshot_term=send.term,
-                members=send.members,
-                chunk=number,
-                last=last,
-                round=self._reads.round,
-                data=data,
-                cluster_id=send.cluster_id,
-            )
-            self._send_now.append((peer, message))
+            send.sent_in_round = self._reads.round
+            self._send_chunk(peer, send, number, data, last=last)
+
+    def _send_chunk(self, peer: str, send: SnapshotSend, number: int, data: bytes, *, last: bool) -> None:
+        assert self._reads is not None
+        message = InstallSnapshot(
+            self.term,
+            index=send.index,
+            snapshot_term=send.term,
+            members=send.members,
+            chunk=number,
+            last=last,
+            round=self._reads.round,
+            data=data,
+            cluster_id=send.cluster_id,
+        )
+        self._send_now.append((peer, message))
+
+    def _send_check(self, peer: str, progress: Progress) -> None:
+        if progress.snapshot is None:
+            super()._send_check(peer, progress)
+        else:
+            self._send_chunk(peer, progress.snapshot, NO_CHUNK, b"", last=False)
 
     def _on_snapshot_reply(self, peer: str, message: SnapshotReply, now: float) -> None:
         progress = self._record_reply(peer, message.round, now)
@@ -121,35 +132,28 @@ class SnapshotTransfer(Replication):
         if message.done:
             progress.snapshot = None
             progress.accepted(message.index)
+            self._record_catching_up(peer, progress, now)
             self._advance_commit()
             self._send_append(peer)
-        elif message.next_chunk < send.acked:
-            self._rewind_snapshot(progress, message.next_chunk)  # the follower restarted and lost its chunks
-            self._send_snapshot_chunks(peer, progress)
-        elif message.next_chunk <= send.next_chunk:
+            return
+        has_restarted = message.next_chunk < send.acked
+        has_missed_chunks = message.round > send.sent_in_round and message.next_chunk < send.next_chunk
+        if has_restarted or has_missed_chunks or message.next_chunk > send.next_chunk:
+            self._resume_snapshot(progress, message.next_chunk)
+        elif message.next_chunk > send.acked:
             send.acknowledged(message.next_chunk)
-            self._send_snapshot_chunks(peer, progress)
+            self._record_catching_up(peer, progress, now)
+        self._send_snapshot_chunks(peer, progress)
 
-    def _resend_stalled_snapshot(self, peer: str, progress: Progress) -> None:
-        """Resend the chunks that were not acknowledged in time. Called on each heartbeat."""
-        send = progress.snapshot
-        assert send is not None
-        progress.stalled_rounds += 1
-        if progress.stalled_rounds >= 4 and progress.heard_at > self._clock() - self.config.election_timeout_max_s:
-            progress.stalled_rounds = 0
-            self._rewind_snapshot(progress, send.acked)
-            self._send_snapshot_chunks(peer, progress)
-
-    def _rewind_snapshot(self, progress: Progress, chunk: int) -> None:
+    def _resume_snapshot(self, progress: Progress, chunk: int) -> None:
+        """Continue from this chunk. A newer snapshot is sent instead, unless that wastes the chunks so far."""
         old = progress.snapshot
         assert old is not None
         newest = self._newest_snapshot()
-        if newest is not None and newest.index > old.index:
+        is_worth_finishing = chunk > 0 and old.index >= self.first_index
+        if newest is not None and newest.index > old.index and not is_worth_finishing:
             progress.snapshot = self._open_snapshot(newest)
-            return
-        # Resend from the last acknowledged chunk: if all were acknowledged, the final reply is what was lost.
-        chunk = max(0, chunk - 1)
-        if not old.rewind(chunk):
+        elif not old.rewind(chunk):
             old.reopen(islice(self._snapshots.open(old.meta), chunk, None), chunk)
 
     # -- follower --------------------------------------------------------------------------------------------------
@@ -159,7 +163,9 @@ class SnapshotTransfer(Replication):
             self._send_now.append((peer, SnapshotReply(self.term, message.index, 0, False, NO_ROUND)))
             return
         if self._install is not None:
-            self._reply(peer, message, self._install.chunks)
+            # To the sender of another snapshot, any reply would mean that its chunks are lost.
+            if (peer, message.index) == (self._install.leader, self._install.index):
+                self._reply(peer, message, self._install.chunks)
             return
         if message.index <= self.commit:
             # The snapshot is not needed: those entries are committed here. Confirm that once they are durable.
@@ -180,7 +186,7 @@ class SnapshotTransfer(Replication):
             writer = self._snapshots.begin(message.index, message.snapshot_term, members, message.cluster_id)
             receiving = _Receiving(peer, message.term, message.index, message.snapshot_term, writer)
             self._receiving = receiving
-        # Buffer a chunk that arrives early: if dropped, it would be resent only after several heartbeats.
+        # Buffer a chunk that arrives early: if dropped, it would be resent only after a check.
         if 0 <= message.chunk - receiving.next_chunk < self.config.snapshot_chunks_inflight:
             receiving.early_chunks[message.chunk] = message.data, message.last
         while (next_chunk := receiving.early_chunks.pop(receiving.next_chunk, None)) is not None:
@@ -199,6 +205,7 @@ class SnapshotTransfer(Replication):
                     peer,
                     receiving.next_chunk,
                 )
+                break
         self._reply(peer, message, receiving.next_chunk)
 
     def _reply(self, peer: str, message: InstallSnapshot, next_chunk: int) -> None:
@@ -239,25 +246,38 @@ class SnapshotTransfer(Replication):
         """Return the membership at an index at or above the newest snapshot's."""
         return self.memberships.at(index)
 
-    def compact(self, index: int) -> None:
-        """Drop the log up to `index`, which a durable snapshot now covers, except for `trailing_entries`."""
-        self.activate_clock()
+    def compact(self, index: int, snapshot_bytes: int = 0) -> None:
+        """Drop the log up to `index`, which a durable snapshot of this size now covers, except for its end."""
+        now = self.activate_clock()
         self.snapshot_wanted = False
         if index <= self.first_index:
             return  # a newer snapshot from the leader was installed while this one was being written
-        keep_from = self._trailing_from(min(index, self.applied))
+        keep_from = self._first_index_to_keep(min(index, self.applied), snapshot_bytes, now)
         if keep_from > self.first_index:
             self.log.compact_to(keep_from)
         self.memberships.compact(index)
         self.cluster_ids.compact(index)
 
-    def _trailing_from(self, index: int) -> int:
-        """Return the first index to keep when a snapshot covers the log up to `index`."""
-        start = max(self.first_index, index - self.config.trailing_entries)
+    def _first_index_to_keep(self, index: int, snapshot_bytes: int, now: float) -> int:
+        """Keep the trailing entries, and those for which a follower is catching up.
+
+        Otherwise a follower that needs longer for a snapshot than the leader needs for the next would never catch up.
+        Entries that are larger than the snapshot are not worth keeping.
+        """
+        trailing = self._start_within(index, self.config.trailing_bytes, self.config.trailing_entries)
+        needed = [item.needed_from for item in self._progress.values() if item.is_catching_up(now)]
+        if min(needed, default=trailing) >= trailing:
+            return trailing
+        affordable = self._start_within(index, self.config.trailing_bytes + snapshot_bytes, len(self.log))
+        return min([trailing, *(start for start in needed if start >= affordable)])
+
+    def _start_within(self, index: int, bytes_max: int, entries_max: int) -> int:
+        """Return the lowest index after which the entries up to `index` are within both limits."""
+        start = max(self.first_index, index - entries_max)
         size = 0
         for command, entry_index, _ in reversed(self.entries(start + 1, index - start)):
             size += len(command)
-            if size > self.config.trailing_bytes:
+            if size > bytes_max:
                 return entry_index
         return start
 

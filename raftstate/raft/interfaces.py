@@ -25,6 +25,14 @@ class Log(Protocol):
     def durable_index(self) -> int:
         """Greatest index up to which every entry is synced."""
 
+    @property
+    def durable_term(self) -> int:
+        """The term that a restart would find."""
+
+    @property
+    def durable_voted_for(self) -> str | None:
+        """The vote that a restart would find."""
+
     def getRaftCommitIndex(self) -> int:
         """The highest index that is known to be committed and is also synced to disk.
 

@@ -20,6 +20,8 @@ Count = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 NO_ROUND = 0
 """Confirms nothing. The reply to a message of an older term must have it: rounds restart in each term, and the sender
 may lead again by now, and would take its old round for a new one."""
+NO_CHUNK = 1 << 62
+"""The chunk number of a check. It is beyond any window, so the follower only replies with the chunk that it needs."""
 
 
 class BadMessage(RaftError):

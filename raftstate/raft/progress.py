@@ -2,6 +2,10 @@
 
 The three states are etcd's: *probe* (one message at a time until a matching index is known), *replicate* (a bounded
 pipeline) and *snapshot* (its next entry has been compacted away).
+
+Silence does not show that data was lost: it may be in a queue, or wait for a disk. Data is therefore sent again only
+after the follower has rejected a message. If the follower is silent or its connection broke, the leader sends a
+*check*: an empty message that travels behind the data, and that the follower rejects if it has missed any.
 """
 
 from __future__ import annotations
@@ -13,6 +17,9 @@ from typing import Any
 import msgspec
 
 from raftstate.raft.config import RaftConfig
+
+CHECK_AFTER_ROUNDS = 3
+"""After this many replies to heartbeats, and none to the data in flight, a check is sent."""
 
 
 class SnapshotSend(msgspec.Struct):
@@ -32,6 +39,8 @@ class SnapshotSend(msgspec.Struct):
     acked: int = 0
     """The number of chunks that the follower has written."""
     finished: bool = False
+    sent_in_round: int = 0
+    """The round in which the last chunk was sent. A reply with a later round is that to a check."""
     _buffered: deque[bytes] = msgspec.field(default_factory=deque)
     _first_buffered: int = 0
     """Number of the first kept chunk."""
@@ -103,8 +112,11 @@ class Progress(msgspec.Struct):
     """Since when a learner has been caught up without interruption."""
     acked_round: int = 0
     stalled_rounds: int = 0
-    """The number of heartbeat replies since the follower's last reply to an append."""
+    """The number of heartbeat replies since the follower's last reply to an append or a chunk."""
     commit_sent: int = 0
+    round_trip_s: float = 0.0
+    """How long the last timed heartbeat and its reply took. It includes queues on the link, but no disk."""
+    _timed_round: tuple[int, float] | None = None
     _inflight: deque[tuple[int, int]] = msgspec.field(default_factory=deque)
     """(last index, bytes) of the appends in flight. Indexes increase, and lie between `match` and `next`."""
     _inflight_bytes: int = 0
@@ -114,6 +126,39 @@ class Progress(msgspec.Struct):
     def confirmed_match(self) -> int:
         """The index up to which the follower counts toward a commit, and may commit its own log."""
         return self.match if self.confirmed else 0
+
+    @property
+    def needed_from(self) -> int:
+        """The index after which the follower needs the leader's log."""
+        return self.match if self.snapshot is None else self.snapshot.index
+
+    def is_catching_up(self, now: float) -> bool:
+        """Whether the follower is receiving a snapshot, or has responded recently."""
+        if self.snapshot is not None:
+            return True
+        last_contact_s = now - max(self.heard_at, self.stalled_at)
+        return not self.disconnected and last_contact_s <= self.config.election_timeout_max_s
+
+    def time_round(self, round_: int, now: float) -> None:
+        """Record that a heartbeat is sent. One at a time is timed."""
+        if self._timed_round is None:
+            self._timed_round = (round_, now)
+
+    def heartbeat_answered(self, round_: int, now: float) -> None:
+        """Record the reply to a heartbeat."""
+        if self._timed_round is not None and round_ >= self._timed_round[0]:
+            self.round_trip_s = now - self._timed_round[1]
+            self._timed_round = None
+
+    def is_check_due(self) -> bool:
+        """Record a reply to a heartbeat, and return whether a check should be sent."""
+        if self.snapshot is None and not self.probing and self.match == self.next - 1:
+            return False
+        self.stalled_rounds += 1
+        if self.stalled_rounds < CHECK_AFTER_ROUNDS:
+            return False
+        self.stalled_rounds = 0
+        return True
 
     def can_send(self) -> bool:
         """Whether one more append may go out now."""
@@ -146,8 +191,7 @@ class Progress(msgspec.Struct):
         self.next = max(self.next, match + 1)
         while self._inflight and self._inflight[0][0] <= match:
             self._inflight_bytes -= self._inflight.popleft()[1]
-        if self.probing:
-            # Discard any optimistic progress: the pipeline starts at the known matching index.
+        if self.probing and match == self.next - 1:  # otherwise it is a late reply to an append before the probe
             self.probing, self.probe_sent, self.next = False, False, self.match + 1
         return has_advanced
 
@@ -170,7 +214,11 @@ class Progress(msgspec.Struct):
         self._inflight.clear()
         self._inflight_bytes = 0
 
-    def restart_after_loss(self) -> None:
-        """Restart after `match`, because messages to the follower were lost (a broken connection, or no reply)."""
-        self.next = self.match + 1
+    def connection_broke(self) -> None:
+        """Send nothing more until a check has shown what arrived. The next reply to a heartbeat triggers it."""
         self.probe()
+        self.probe_sent = True
+        self.stalled_rounds = CHECK_AFTER_ROUNDS
+        self.disconnected = True
+        self.confirmed = False
+        self._timed_round = None

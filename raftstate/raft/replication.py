@@ -38,8 +38,8 @@ class Replication(FollowerReplication):
         self._waiting_bytes = 0
         self._waiting_count = 0
         self._lease_revoked = False
-        self._committed_at = 0.0
-        """When this leader last committed an entry, or else began to wait for a commit."""
+        self._advanced_at = 0.0
+        """When this leader last committed an entry, began to wait for a commit, or saw a voter catching up."""
         super().__init__(deps)
 
     # -- leader: accepting proposals -------------------------------------------------------------------------------
@@ -80,7 +80,7 @@ class Replication(FollowerReplication):
     def _propose(self, command: bytes, done: ProposeDone) -> int:
         size = len(command)
         if self.commit == self.last_index:
-            self._committed_at = self._clock()
+            self._advanced_at = self._clock()
         self._waiting_count += 1
         self._waiting_bytes += size
 
@@ -97,7 +97,7 @@ class Replication(FollowerReplication):
     def _become_leader(self) -> None:
         now = self._clock()
         self._reads = Reads(now)
-        self._committed_at = now
+        self._advanced_at = now
         self._lease_revoked = False
         self._track_members()
         if self.memberships.forced:
@@ -127,6 +127,7 @@ class Replication(FollowerReplication):
         for peer, progress in self._progress.items():
             commit = min(self.commit, progress.confirmed_match)
             progress.commit_sent = max(progress.commit_sent, commit)
+            progress.time_round(round_, now)
             self._send_now.append((peer, Heartbeat(self.term, commit, round_)))
         if not self._progress:
             self._confirm_round()
@@ -197,6 +198,7 @@ class Replication(FollowerReplication):
             return
         if message.success:
             if progress.accepted(message.match):
+                self._record_catching_up(peer, progress, now)
                 self._advance_commit()
             if not self.is_leader:
                 return
@@ -205,7 +207,6 @@ class Replication(FollowerReplication):
             if self._notice_at is None and self._needs_commit_notice(progress):
                 self._notice_at = now + self.config.commit_notice_s
         elif progress.rejected(message.prev_index, self._possible_match(message.hint_index, message.hint_term)):
-            progress.probe()
             self._send_append(peer)
 
     def _possible_match(self, hint_index: int, hint_term: int) -> int:
@@ -218,22 +219,29 @@ class Replication(FollowerReplication):
 
     def _on_heartbeat_reply(self, peer: str, message: HeartbeatReply, now: float) -> None:
         progress = self._record_reply(peer, message.round, now)
-        if progress is None or progress.snapshot is not None or not self.is_leader:
+        if progress is None or not self.is_leader:
             return
-        if progress.probing:
-            if progress.probe_sent:
-                progress.stalled_rounds += 1
-                if progress.stalled_rounds < 2:
-                    return
-            progress.stalled_rounds, progress.probe_sent = 0, False
+        progress.heartbeat_answered(message.round, now)
+        if progress.probing and progress.can_send():
             self._send_append(peer)
-        elif progress.match < progress.next - 1:
-            # The follower replies to heartbeats but not to appends. Either the appends were lost, or its disk is
-            # slow. A probe shows which.
-            progress.stalled_rounds += 1
-            if progress.stalled_rounds >= 3:
-                progress.restart_after_loss()
-                self._send_append(peer)
+        elif progress.is_check_due():
+            self._send_check(peer, progress)
+
+    def _send_check(self, peer: str, progress: Progress) -> None:
+        """Ask whether the follower has all that was sent; see `progress.py`."""
+        assert self._reads is not None
+        previous = progress.next - 1
+        previous_term = self.term_at(previous)
+        if previous_term is None:
+            self._begin_snapshot(peer, progress)
+            return
+        check = AppendEntries(self.term, previous, previous_term, self.commit, self._reads.round)
+        self._send_now.append((peer, check))
+
+    def _record_catching_up(self, peer: str, progress: Progress, now: float) -> None:
+        """Record that a follower has stored more. The next commit may have to wait until a voter has caught up."""
+        if progress.confirmed_match < max(self.commit, self.noop_index) and peer in self.members.voters:
+            self._advanced_at = now
 
     # -- leader: commit --------------------------------------------------------------------------------------------
 
@@ -252,9 +260,9 @@ class Replication(FollowerReplication):
         index = int(self.members.quorum_value(self._durable_index_of))
         if index > self.commit and self.term_at(index) == self.term:
             self._set_commit(index)
-            self._committed_at = self._clock()
+            self._advanced_at = self._clock()
             if self._notice_at is None and self._progress:
-                self._notice_at = self._committed_at + self.config.commit_notice_s
+                self._notice_at = self._advanced_at + self.config.commit_notice_s
             if self.commit >= self.noop_index and self._early_reads:
                 early_reads, self._early_reads = self._early_reads, []
                 for done in early_reads:

@@ -20,7 +20,8 @@ from raftstate.raft.pysyncobj_adapter import FOLLOWER
 STALL_S_MAX = 5.0
 """The longest stall for which the other servers wait."""
 UNCOMMITTED_S_MAX = 10.0
-"""A leader that has committed none of its pending entries for this long neither sends nor heeds notices."""
+"""A leader that has committed none of its pending entries for this long neither sends nor heeds notices. The time in
+which a voter is catching up does not count."""
 STALL_HEARTBEATS = 1.5
 """A loop that has had no turn for this many heartbeat intervals is stalled."""
 STALLS_PER_TIMEOUT = 3
@@ -48,6 +49,7 @@ class Stalls(SnapshotTransfer):
         """For how long this leader has waited for a quorum. Its own stalls count only in part."""
         self._follower_stall = (0.0, NEVER)
         """The length of a follower's longest recent stall, and when its last notice arrived."""
+        self._first_replies_due_at = NEVER
         super().__init__(deps)
 
     def plan_for_stall(self) -> StallPlan | None:
@@ -78,11 +80,24 @@ class Stalls(SnapshotTransfer):
         if now - self._heard_at <= STALL_S_MAX:  # notices cannot stand in for a link that is broken
             self._leader_stalled_at = now
             self._postpone_election(peer, now)
+            self._reply_if_heartbeats_are_delayed(peer, now)
 
     def _has_live_leader(self, now: float) -> bool:
         return super()._has_live_leader(now) or now - self._leader_stalled_at < self.config.election_timeout_min_s
 
     # -- leader ----------------------------------------------------------------------------------------------------
+
+    def _become_leader(self) -> None:
+        """The first replies may take as long as the votes did. Later ones follow at the pace of the heartbeats."""
+        now = self._clock()
+        self._first_replies_due_at = now + min(now - self._vote_synced_at, STALL_S_MAX)
+        super()._become_leader()
+
+    def _on_part(self, peer: str, now: float) -> None:
+        """The replies of a former leader queue behind the entries that it had sent."""
+        if peer in self._progress:
+            self._progress[peer].stalled_at = now
+        super()._on_part(peer, now)
 
     def _wait_for_follower(self, peer: str, now: float) -> None:
         progress = self._progress[peer]
@@ -98,7 +113,7 @@ class Stalls(SnapshotTransfer):
 
     def _commit_due_at(self) -> float:
         """Return the time by which this leader must commit an entry."""
-        return self._committed_at + UNCOMMITTED_S_MAX if self.commit < self.last_index else float("inf")
+        return self._advanced_at + UNCOMMITTED_S_MAX if self.commit < self.last_index else float("inf")
 
     def _last_quorum_contact(self, now: float, *, with_notices: bool = False) -> float:
         def last_contact(server: str) -> float:
@@ -116,6 +131,8 @@ class Stalls(SnapshotTransfer):
         timeout_s = self.config.election_timeout_max_s * self.timeout_multiplier()
         heeds_notices = now < self._commit_due_at()
         contact_at = self._last_quorum_contact(now, with_notices=heeds_notices)
+        if self._reads is not None and self._reads.lease_start() is None:
+            contact_at = max(contact_at, self._first_replies_due_at)
         if contact_at >= self._quorum_checked_at:
             self._quorum_awaited_s = 0.0
         self._quorum_awaited_s += min(now - self._quorum_checked_at, timeout_s / STALLS_PER_TIMEOUT)

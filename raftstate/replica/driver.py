@@ -197,20 +197,19 @@ class Driver:
             self._release(after_sync)
             return False
         core = self._core
-        term = core.term
         self._idle = False
         # A leader's heartbeats and reads must not wait for its own disk, because a quorum does not need that disk.
-        if not self._run_sync(group, lambda error: self._synced(error, after_sync, term), inline=not core.is_leader):
+        if not self._run_sync(group, lambda error: self._synced(error, after_sync), inline=not core.is_leader):
             self.syncing = True
             return True
         if after_sync:
             self._release(after_sync)
-        core.synced(term)
+        core.synced()
         if not core.outbox_empty:
             self.wake()  # our own vote has made us the leader
         return False
 
-    def _synced(self, error: BaseException | None, after_sync: list[tuple[str, Message]], term: int) -> None:
+    def _synced(self, error: BaseException | None, after_sync: list[tuple[str, Message]]) -> None:
         self.syncing = False
         if not self._running:
             return
@@ -220,7 +219,7 @@ class Driver:
         if after_sync:
             self._release(after_sync)
         try:
-            self._core.synced(term)
+            self._core.synced()
             is_idle = self._core.is_idle and not (self._woken or self._after_sync or self._journal.dirty)
         except BaseException as failure:  # noqa: BLE001 - as above
             self.fail(failure)

@@ -337,6 +337,7 @@ class Replica:
             failure=str(self.failure) if self.failure else None,
             last_contact_s=core.last_contact_s(),
             disconnected=core.disconnected(),
+            round_trip_s=core.round_trip_s(),
         )
 
     # -- transport -------------------------------------------------------------------------------------------------
@@ -354,6 +355,12 @@ class Replica:
             self._driver.fail(error)
             return
         self._driver.on_message()
+
+    def deliver_part(self, peer: str) -> None:
+        """Record that a part of a message has arrived from `peer`."""
+        if self._driver is not None and self.failure is None and self._core is not None:
+            self._core.receive_part(peer)
+            self._driver.on_message()
 
     def delivered(self) -> None:
         """Reply to the messages delivered in this loop iteration, once the connection has no more to deliver."""

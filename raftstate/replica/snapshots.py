@@ -64,7 +64,7 @@ class SnapshotTask:
 
     def finish(self) -> None:
         """Compact the log that the snapshot covers."""
-        self._core.compact(self.index)
+        self._core.compact(self.index, self.bytes)
 
     def abort(self) -> None:
         """Drop what was written."""

@@ -58,3 +58,5 @@ class RaftStatus(msgspec.Struct, frozen=True):
     """On the leader: seconds since each other member last responded, or since the election if it has not."""
     disconnected: frozenset[str] = frozenset()
     """On the leader: members whose connection broke and that have not responded since."""
+    round_trip_s: dict[str, float] = msgspec.field(default_factory=dict)
+    """On the leader: how long a recent heartbeat to each other member and its reply took."""

@@ -85,6 +85,7 @@ class GroupSync:
         self._median_s = INLINE_S_MAX
         """The approximate median of inline sync times. An unmeasured disk is assumed to be fast."""
         self._syncs_since_probe = 0
+        self._last_sync_s = 0.0
         self._idle: asyncio.Event = asyncio.Event()
         self._idle.set()
 
@@ -201,6 +202,8 @@ class GroupSync:
         done(error)
 
     def _may_sync_inline(self) -> bool:
+        if self._last_sync_s > SLOW_SYNC_S:
+            return False
         if self._median_s <= INLINE_S_MAX:
             return True
         self._syncs_since_probe = (self._syncs_since_probe + 1) % PROBE_INTERVAL
@@ -210,6 +213,7 @@ class GroupSync:
         """Record and return how long the group that just finished took to write and sync."""
         now = time.monotonic()
         elapsed_s = now - self._started_at
+        self._last_sync_s = elapsed_s
         _SYNC.labels().observe(elapsed_s)
         if elapsed_s > SLOW_SYNC_S:
             self._use_thread_until = now + THREAD_FALLBACK_S

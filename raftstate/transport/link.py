@@ -190,12 +190,14 @@ class Receiver(asyncio.Protocol):
         frame_bytes_max: int,
         *,
         on_frame: Callable[[str, bytes], None],
+        on_part: Callable[[Receiver], None],
         on_read: Callable[[], None],
         on_open: Callable[[Receiver], None],
         on_closed: Callable[[Receiver], None],
         protocol: str = "",
     ) -> None:
-        """``protocol`` is the negotiated ALPN protocol."""
+        """``on_part`` is called when a read ends within a frame. ``protocol`` is the negotiated ALPN protocol."""
+        self._on_part = on_part
         self.peer, self.protocol = peer, protocol
         self._frame_bytes_max = frame_bytes_max
         self._on_frame, self._on_read, self._on_open, self._on_closed = on_frame, on_read, on_open, on_closed
@@ -231,6 +233,8 @@ class Receiver(asyncio.Protocol):
             if not self._deliver(frame):
                 return
         del buffer[:start]
+        if buffer:
+            self._on_part(self)
         if start:
             self._on_read()
 

@@ -40,7 +40,10 @@ log = logging.getLogger(__name__)
 ALPN_RAFT = "lictor-raft/1"
 OTHER_CLUSTER_ALERT = "TLSV1_UNRECOGNIZED_NAME"
 """OpenSSL's name for the alert with which a server rejects servers of other clusters."""
-DIAL_TIMEOUT_S = 2.0
+CONNECT_TIMEOUT_S = 2.0
+"""For TCP alone. It is short, because a new attempt notices the end of a partition sooner than a retransmission."""
+HANDSHAKE_TIMEOUT_S = 10.0
+"""For TLS and the greeting, which take several round trips and may queue behind other traffic."""
 READ_BYTES = 256 << 10
 CLOSE_TIMEOUT_S = 0.5
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.02, 0.5
@@ -56,6 +59,7 @@ class TlsPeerTransport:
     - `context`: client context with this server's certificate, the cluster's CA and `RAFT_PROTOCOLS`.
     - `peer_name(ssl_object)`: node name of a verified certificate if it is a *server's*, else None.
     - `on_frame(peer, frame)`: a message arrived. If it raises RaftError, that link is closed.
+    - `on_part(peer)`: a part of a message arrived.
     - `on_read()`: a link has no more data for now.
     - `on_connected(peer)`, `on_disconnected(peer)`: a link for sending is up, or lost.
     - `addresses_of(peer)`: where a server may be, since it may have moved or joined after the log was written.
@@ -73,6 +77,7 @@ class TlsPeerTransport:
         *,
         peer_name: Callable[[Any], str | None],
         on_frame: Callable[[str, bytes], None],
+        on_part: Callable[[str], None] = lambda peer: None,
         on_read: Callable[[], None] = lambda: None,
         on_connected: Callable[[str], None] | None = None,
         on_disconnected: Callable[[str], None] | None = None,
@@ -94,6 +99,7 @@ class TlsPeerTransport:
         self.frames_dropped = 0
         self._rejection_reason = rejection_reason
         self._peer_name, self._on_frame, self._on_read = peer_name, on_frame, on_read
+        self._on_part = on_part
         self._on_connected, self._on_disconnected = on_connected, on_disconnected
         self._lane_of, self._frame_bytes_max = lane_of, frame_bytes_max
         self._queue_bytes_max, self._queue_frames_max = queue_bytes_max, queue_frames_max
@@ -207,6 +213,7 @@ class TlsPeerTransport:
             peer,
             self._frame_bytes_max,
             on_frame=self._received,
+            on_part=self._received_part,
             on_read=self._on_read,
             on_open=self._opened,
             on_closed=self._closed,
@@ -263,15 +270,25 @@ class TlsPeerTransport:
         if self.fault_filter is None or not self.fault_filter(peer, "in"):
             self._on_frame(peer, frame)
 
+    def _received_part(self, receiver: Receiver) -> None:
+        is_blocked = self.fault_filter is not None and self.fault_filter(receiver.peer, "in")
+        if not is_blocked and receiver.protocol != ALPN_NOTICES:
+            self._on_part(receiver.peer)
+
     # --- for the dialers ---
 
     async def _dial(self, peer: str, address: str) -> Sender:
         host, port = server_address(address)
         loop = asyncio.get_running_loop()
         sender = Sender(self._lane_of, self._queue_bytes_max, self._queue_frames_max)
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            tcp, _ = await loop.create_connection(asyncio.Protocol, host, port)
         try:
-            async with asyncio.timeout(DIAL_TIMEOUT_S):
-                transport, _ = await loop.create_connection(lambda: sender, host, port, ssl=self.context)
+            async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
+                transport = await loop.start_tls(tcp, sender, self.context, server_hostname=host)
+                if transport is None or transport.is_closing():
+                    raise PeerRefused("it closed the link")
+                sender.connection_made(transport)
                 tls = transport.get_extra_info("ssl_object")
                 sender.protocol = tls.selected_alpn_protocol() or ""
                 if sender.protocol not in RAFT_PROTOCOLS:
@@ -283,6 +300,7 @@ class TlsPeerTransport:
                 await asyncio.shield(sender.ready)
         except BaseException:
             sender.abort()
+            tcp.abort()
             raise
         return sender
 
@@ -291,11 +309,11 @@ class TlsPeerTransport:
         while self.notice_context is not None:
             try:
                 with closing(NoticeLink(address, self.notice_context)) as link:
-                    async with asyncio.timeout(DIAL_TIMEOUT_S):
+                    async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
                         await link.connect()
                     if self._peer_name(link.tls) != peer or link.tls.selected_alpn_protocol() != ALPN_NOTICES:
                         with suppress(OSError):
-                            await asyncio.wait_for(link.shut_down(), DIAL_TIMEOUT_S)
+                            await asyncio.wait_for(link.shut_down(), CONNECT_TIMEOUT_S)
                         return  # an upgrade from 0.7.0 restarts it, which ends the Raft link too
                     await self._use_notice_link(peer, link)
             except OSError as error:

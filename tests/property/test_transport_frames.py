@@ -41,6 +41,7 @@ class Link:
             "peer",
             FRAME_BYTES_MAX,
             on_frame=self._frame,
+            on_part=lambda _receiver: None,
             on_read=lambda: self.did.append("read"),
             on_open=lambda _receiver: None,
             on_closed=lambda _receiver: None,

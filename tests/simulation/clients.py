@@ -27,7 +27,9 @@ class SimClient:
         *,
         pace_s: float,
         wander: float,
+        patience_s: float = PATIENCE_S,
     ) -> None:
+        self._patience_s = patience_s
         self._wander = wander
         """Chance to ask any server rather than the one that was named the leader."""
         self._name, self._world, self._referee, self._servers, self._pace_s = name, world, referee, servers, pace_s
@@ -94,7 +96,7 @@ class SimClient:
             if attempt == self._attempt:
                 again(None)
 
-        self._world.after(PATIENCE_S, too_late)
+        self._world.after(self._patience_s, too_late)
         self._world.after(0.0005, lambda: server.write(data, answered))
 
     def _read(self, key: str, mode: str, floor: int, tries: int) -> None:
@@ -131,5 +133,5 @@ class SimClient:
             if attempt == self._attempt:
                 again(None)
 
-        self._world.after(PATIENCE_S, too_late)
+        self._world.after(self._patience_s, too_late)
         self._world.after(0.0005, lambda: server.read(lease=mode == "default", done=answered))

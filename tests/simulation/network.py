@@ -53,6 +53,9 @@ class Network:
         if (source, target) not in self.blocked and not is_forgotten:
             self._deliver(source, target, data)
 
+    def reconnect(self, server: str) -> None:
+        """A server starts or stops. This network has no connections, so messages outlive their senders."""
+
     def forget(self, server: str) -> None:
         """Drop what is in flight to and from a server, as the end of its connections does."""
         self._forgotten_at[server] = self._world.now

@@ -38,6 +38,8 @@ class Tuning:
     snapshot_entries: int = 40
     segment_bytes: int = 4096
     sync_s: float = 0.001
+    sync_jitter: float = 1.0
+    """At 1, a sync takes from 0.3 to 1.3 times `sync_s`. A throttled volume varies much less."""
     stall: float = 0.01
     """Chance that a sync takes up to half a second."""
     kills: float = 0.0

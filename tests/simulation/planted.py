@@ -106,7 +106,7 @@ class VotesBeforeSync(RaftCore):
 
     def take_outbox(self) -> Outbox:
         out = super().take_outbox()
-        return Outbox(out.immediate + out.after_sync, [], out.term)
+        return Outbox(out.immediate + out.after_sync, [])
 
 
 class CountsItselfUnsynced(RaftCore):

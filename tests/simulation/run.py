@@ -1,4 +1,7 @@
-"""Run many seeds: `python -m tests.simulation.run --seeds 10000 --start 0`. Exits with 1 if any fails."""
+"""Run many seeds: `python -m tests.simulation.run --seeds 10000 --start 0`. Exits with 1 if any fails.
+
+With `--slow`, the seeds are those of slow clusters (`slow.py`).
+"""
 
 from __future__ import annotations
 
@@ -9,17 +12,20 @@ import multiprocessing
 import sys
 import time
 from collections.abc import Iterator
+from functools import partial
 
 from tests.simulation.scenario import Outcome, play
 
 
-def play_many(seeds: range, processes: int) -> Iterator[Outcome]:
+def play_many(seeds: range, processes: int, *, slow: bool) -> Iterator[Outcome]:
     """Outcomes in the order of the seeds, from that many processes."""
+    play_one = partial(_play_quietly, slow=slow)
     if processes <= 1:
-        yield from map(_play_quietly, seeds)
+        _spare_collections()
+        yield from map(play_one, seeds)
         return
     with multiprocessing.get_context("spawn").Pool(processes, _spare_collections) as pool:
-        yield from pool.imap(_play_quietly, seeds, chunksize=10)
+        yield from pool.imap(play_one, seeds, chunksize=10)
 
 
 def _spare_collections() -> None:
@@ -28,15 +34,15 @@ def _spare_collections() -> None:
     gc.set_threshold(50_000)
 
 
-def _play_quietly(seed: int) -> Outcome:
+def _play_quietly(seed: int, *, slow: bool) -> Outcome:
     logging.getLogger("raftstate").setLevel(logging.CRITICAL)
-    return play(seed)
+    return play(seed, slow=slow)
 
 
-def report(outcome: Outcome, lines: int = 60) -> str:
+def report(outcome: Outcome, lines: int = 60, *, slow: bool = False) -> str:
     """What to print of a seed that failed."""
     tail = "\n".join(outcome.tail[-lines:])
-    again = f"python -m tests.simulation.run --start {outcome.seed} --seeds 1"
+    again = f"python -m tests.simulation.run --start {outcome.seed} --seeds 1{' --slow' if slow else ''}"
     return f"{tail}\nseed {outcome.seed}: {outcome.violation}\nagain: {again}"
 
 
@@ -45,13 +51,14 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=2000)
     parser.add_argument("--start", type=int, default=0)
     parser.add_argument("--processes", type=int, default=multiprocessing.cpu_count())
+    parser.add_argument("--slow", action="store_true", help="slow disks, narrow links and recurring stalls")
     parser.add_argument("--keep-going", action="store_true", help="do not stop at the first seed that fails")
     parser.add_argument("--lines", type=int, default=60, help="how much of a failed seed's transcript to print")
     args = parser.parse_args()
     began = time.monotonic()
     failed, events, finished, elections = 0, 0, 0, 0
     seeds = range(args.start, args.start + args.seeds)
-    for outcome in play_many(seeds, args.processes if args.seeds > 1 else 1):
+    for outcome in play_many(seeds, args.processes if args.seeds > 1 else 1, slow=args.slow):
         events, finished, elections = (
             events + outcome.events,
             finished + outcome.finished,
@@ -59,7 +66,8 @@ def main() -> int:
         )
         if outcome.violation is not None:
             failed += 1
-            print(report(play(outcome.seed, verbose=True), args.lines), flush=True)
+            in_words = play(outcome.seed, slow=args.slow, verbose=True)
+            print(report(in_words, args.lines, slow=args.slow), flush=True)
             if not args.keep_going:
                 break
     took_s = time.monotonic() - began

@@ -48,6 +48,7 @@ class SimServer:
         self._world, self._referee, self._network = world, referee, network
         self._tuning, self._bootstrap, self._bugs = tuning, bootstrap, bugs
         self.disk = bugs.disk(random.Random(world.rng.random()))
+        self.sync_s = tuning.sync_s
         self.rate = 1.0
         """How fast its clock runs."""
         self._clock_base = (0.0, world.rng.uniform(0, 1000))
@@ -69,6 +70,7 @@ class SimServer:
         self._syncs: list[Callable[[], None]] = []
         """Begun and not ended: at a crash any part of the first may have reached the disk."""
         self._maker: SnapshotTask | None = None
+        self._is_restoring = False
 
     # -- clock and loop: what the driver sees ----------------------------------------------------------------------
 
@@ -126,6 +128,8 @@ class SimServer:
         self.alive = True
         self._syncs = []
         self._maker = None
+        self._is_restoring = False
+        self._network.reconnect(self.name)
         self._guard(self._boot)
 
     def revive(self) -> None:
@@ -215,6 +219,7 @@ class SimServer:
     def _unplug(self) -> None:
         self._died_at = self.clock()
         self._socket.pull()
+        self._network.reconnect(self.name)
         if self._tuning.kills and self._world.rng.random() < self._tuning.kills:
             self._world.note(self.name, "the power stays")
             self.disk.kill()
@@ -273,7 +278,7 @@ class SimServer:
             finish()
             return True
         self._syncs.append(finish)
-        delay = self._tuning.sync_s * (0.3 + rng.random())
+        delay = self.sync_s * (1 + self._tuning.sync_jitter * (rng.random() - 0.7))
         if rng.random() < self._tuning.stall:
             delay += rng.random() * 0.5
 
@@ -301,11 +306,22 @@ class SimServer:
 
     def deliver(self, peer: str, data: bytes) -> None:
         """A message arrives."""
+        self._notify(lambda: self.core.receive(peer, decode_message(data)))
+
+    def deliver_part(self, peer: str) -> None:
+        """A part of a message arrives."""
+        self._notify(lambda: self.core.receive_part(peer))
+
+    def peer_lost(self, peer: str) -> None:
+        """The connection to a peer breaks, or a new one is made."""
+        self._notify(lambda: self.core.peer_lost(peer))
+
+    def _notify(self, event: Callable[[], None]) -> None:
         if not self.alive:
             return
 
         def take() -> None:
-            self.core.receive(peer, decode_message(data))
+            event()
             self._driver.on_message()
 
         if self._world.now < self.paused_until:
@@ -322,7 +338,9 @@ class SimServer:
     def _after_pump(self) -> None:
         core = self.core
         if core.install is not None:
-            self._later(self._world.rng.random() * 0.02, self._restore)
+            if not self._is_restoring:
+                self._is_restoring = True
+                self._later(self._world.rng.random() * 0.02 + 2 * self.sync_s, self._restore)
         elif (
             self._maker is None
             and self._may_snapshot()
@@ -359,8 +377,8 @@ class SimServer:
 
     def _restore(self) -> None:
         install = self.core.install
-        if install is None:
-            return
+        assert install is not None
+        self._is_restoring = False
         install.writer.commit()
         meta = self._store.latest()
         assert meta is not None

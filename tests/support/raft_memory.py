@@ -12,9 +12,11 @@ from raftstate.raft.interfaces import Entry
 class MemoryPending:
     def __init__(self, log: MemoryLog) -> None:
         self._log, self._last = log, log.last_index
+        self._vote = (log.term, log.vote)
 
     def sync(self) -> None:
         self._log.durable_index = self._last
+        self._log.durable_term, self._log.durable_voted_for = self._vote
 
 
 class MemoryLog:
@@ -25,6 +27,8 @@ class MemoryLog:
         self.durable_index = 0
         self.term: int = 0
         self.vote: str | None = None
+        self.durable_term = 0
+        self.durable_voted_for: str | None = None
         self.dirty = False
         self._commit_index = 0
 

@@ -38,6 +38,7 @@ PARTS = (
     Part("raft-simulation", files="simulation/test_*", workers=1),
     Part("cluster-simulation", files="simulation/*", workers=1),
     Part("new-raft-seeds", command='python -m tests.simulation.run --seeds 1000 --start "$(date +%s)"'),
+    Part("new-slow-raft-seeds", command='python -m tests.simulation.run --slow --seeds 500 --start "$(date +%s)"'),
     Part("new-cluster-seeds", command="python -m tests.simulation.cluster search --minutes 8"),
     Part("new-fleet-seeds", command="python -m tests.simulation.fleet search --seeds 3000"),
     Part("old-releases", files=_e2e("mixed_* *upgrade* rollback feature_level *_released replaced_code versions")),

@@ -44,11 +44,10 @@ class Lone:
 
     def sync(self) -> None:
         """Take what is sent, and sync the disk."""
-        term = self.core.term
         pending = self.log.take_pending()
         if pending is not None:
             pending.sync()
-        self.core.synced(term)
+        self.core.synced()
 
     def out(self) -> list[tuple[str, Message]]:
         while self.core.apply_committed():
@@ -61,6 +60,7 @@ class Lone:
 
     def lead(self) -> None:
         """Win an election by the vote of `b`."""
+        self.sync()
         self.now += 2
         self.core.tick()
         self.now += 2 * self.core.config.heartbeat_s  # a server that was stopped listens for a moment first

@@ -260,8 +260,8 @@ def test_nothing_counts_before_it_is_synced() -> None:
 
 def test_only_messages_that_make_promises_wait_for_the_sync() -> None:
     node = Lone()
-    node.core.receive("b", AppendEntries(1, 1, 0, 0, 0, entries(1)))
     node.core.receive("b", Heartbeat(1, 0, 1))
+    node.core.receive("b", AppendEntries(1, 1, 0, 0, 0, entries(1)))
     box = node.core.take_outbox()
     assert [type(message) for _, message in box.after_sync] == [AppendReply]
     assert [type(message) for _, message in box.immediate] == [HeartbeatReply]

@@ -74,7 +74,7 @@ def elect(core: RaftCore, log: MemoryLog) -> None:
     pending = log.take_pending()
     assert pending is not None
     pending.sync()
-    core.synced(core.term)
+    core.synced()
     assert core.is_leader
 
 
@@ -88,7 +88,7 @@ def test_forced_members_elect_a_leader_that_writes_them_to_the_log() -> None:
     pending = log.take_pending()
     assert pending is not None
     pending.sync()
-    core.synced(core.term)
+    core.synced()
     assert core.commit == log.last_index
 
     # From then on the log says so, whatever the file of the recovery still says.

@@ -65,6 +65,8 @@ c tells b: I have all up to 4
 b applies new
 c applies new
 > a is back
+b sends a what follows on 2: nothing
+a tells b: I have all up to 2
 b sends a what follows on 2: the beginning of term 2 and new
 a drops old
 a applies new
@@ -168,7 +170,7 @@ class Servers:
             box = core.take_outbox()
             if (pending := self.logs[name].take_pending()) is not None:
                 pending.sync()
-            core.synced(box.term)
+            core.synced()
             if core.is_leader and (name, core.term) not in self.led:
                 self.led.add((name, core.term))
                 self.told.append(f"{name} leads in term {core.term}")

@@ -106,7 +106,7 @@ class Core:
         return self.is_leader and self.outbox_empty and self.applied >= self.commit
 
     def take_outbox(self) -> Outbox:
-        out, self.out = self.out, Outbox(term=self.term)
+        out, self.out = self.out, Outbox()
         return out
 
     def apply_committed(self) -> bool:
@@ -115,7 +115,7 @@ class Core:
         self.applied = self.commit
         return False
 
-    def synced(self, term: int) -> None:
+    def synced(self) -> None:
         self.did.append("synced")
 
 
@@ -223,8 +223,8 @@ def test_messages_caused_by_its_own_vote_are_sent_in_the_next_iteration() -> Non
     rig.quick = True
     synced = rig.core.synced
 
-    def becomes_leader(term: int) -> None:
-        synced(term)
+    def becomes_leader() -> None:
+        synced()
         rig.core.is_leader = True
         rig.core.out.immediate.append(("learner", cast(Any, None)))
 

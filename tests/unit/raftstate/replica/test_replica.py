@@ -200,6 +200,7 @@ async def test_a_far_behind_server_gets_a_snapshot(tmp_path: Path) -> None:
         leader = await cluster.leader()
         behind = next(name for name in cluster.names if name != leader.id)
         await cluster.crash(behind)
+        leader.peer_lost(behind)
         for number in range(300):
             applied = await cluster.apply(command(f"r{number}", f"k{number}", "v"))
         leader = await cluster.leader()
@@ -224,6 +225,7 @@ async def test_a_leader_with_a_corrupt_snapshot_creates_another_and_continues(tm
         leader = await cluster.leader()
         behind = next(name for name in cluster.names if name != leader.id)
         await cluster.crash(behind)
+        leader.peer_lost(behind)
         for number in range(300):
             applied = await leader.apply(command(f"r{number}", f"k{number}", "v" * 100))
         await leader._conditions.until(
