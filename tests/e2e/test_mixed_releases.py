@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import re
 import shutil
 import signal
 import uuid
@@ -205,7 +206,7 @@ async def require_refusal(tree: Path, config: ClusterConfig, name: str) -> None:
     with agents() as old:
         agent = old[name] = Agent(tree, config.path, name)
         assert await asyncio.to_thread(agent.process.wait, PATIENCE_S) == 1
-    assert f"format version {LEVEL}" in agent.log.read_text()
+    assert re.search(f"(format version|needs feature level) {LEVEL}", agent.log.read_text())
     assert files() == before
 
 
