@@ -258,7 +258,7 @@ groups:
         expr: 'lictor_finding{code="kubernetes-service-not-routed", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.node }}: <output>", action: "lictor status shows the details; make that change in Kubernetes; see docs/reference/kubernetes.md"}
+        annotations: {summary: "{{ $labels.node }}: <output>", action: "lictor status shows the details; make that change in Kubernetes; see docs/tasks/kubernetes.md"}
       - alert: LictorFindingPodCannotJoin
         expr: 'lictor_finding{code="pod-cannot-join", severity="problem"}'
         for: 1m

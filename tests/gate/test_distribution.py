@@ -9,6 +9,7 @@ import pytest
 import yaml
 
 from cli.compiled import PACKAGES, ROOT
+from tests.gate.test_docs import MOVED
 
 
 def test_the_packages_have_every_page_that_the_code_cites(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -20,6 +21,7 @@ def test_the_packages_have_every_page_that_the_code_cites(tmp_path: Path, monkey
     cited = {page for path in sources for page in re.findall(r"docs/[\w/-]+\.md", path.read_text())}
     assert "docs/tasks/acl.md" in cited
     assert {page for page in cited if not (tmp_path / page).is_file()} == set()
+    assert {ROOT / page for page in cited} & MOVED == set()
 
 
 def test_the_workflow_runs_the_readmes_commands() -> None:

@@ -185,7 +185,7 @@ def _note_primary(api: Api) -> None:
     name = status["Datacenter"]
     primary = status["PrimaryDatacenter"]
     if name == primary:
-        note(f"{name} is a primary, so it keeps its own ACLs and intentions. See docs/tasks/acl-replication.md")
+        note(f"{name} is a primary, so it keeps its own ACLs and intentions. See docs/tasks/multi-datacenter.md")
     else:
         note(f"{name} replicates its ACLs and intentions from {primary}. See: lictor operator federation status")
 

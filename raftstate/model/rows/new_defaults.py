@@ -41,7 +41,7 @@ REMOTE_CALLER_ADDRESS = NewDefault(
     "remote-caller-address",
     "transparent sidecars connect to their apps from 127.0.0.1, so an app that trusts localhost, such as PostgreSQL, "
     "trusts every allowed caller",
-    "docs/reference/caller-address.md",
+    "docs/reference/transparent-proxy.md#the-callers-address",
 )
 PROXY_FROM_ENVIRONMENT = NewDefault(
     "proxy-from-environment",
@@ -74,7 +74,7 @@ KUBERNETES_SERVICE_ROUTING = NewDefault(
     "kubernetes-service-routing",
     "calls to a ClusterIP ignore the router, splitter and resolver of its Kubernetes Service, and subsets cannot "
     "select pods by label",
-    "docs/reference/kubernetes-routing.md",
+    "docs/tasks/kubernetes-mesh.md#routing-entries",
 )
 WAIT_FOR_APP = NewDefault(
     "wait-for-app",

@@ -242,7 +242,7 @@ NETWORK_TRUSTED = Code(
     "network-trusted", "network-trusted", WARNING,
     "LICTOR_TRUST_NETWORK is set on {nodes}: hosts on the network may join without a secret, bootstrap ACLs, and "
     "use plaintext xDS",
-    "give all agents the same encrypt key, and restart them without the variable: see docs/tasks/joining.md",
+    "give all agents the same encrypt key, and restart them without the variable: see docs/tasks/join-tokens.md",
 )
 SETTINGS_DIFFER = Code("access-settings-differ", "access-settings", DEGRADED, "on {nodes}, {effect}", "{fix}")
 SETTING_NOT_APPLIED = Code(

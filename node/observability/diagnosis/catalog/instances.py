@@ -123,15 +123,15 @@ SYNC_DOWN = Code(
     "{reason}. Changes to Services wait for it. Rollouts work, except that in a namespace that is not migrated to "
     "Kubernetes identities, ClusterIPs do not reach new pods",
     "in Kubernetes: kubectl describe pods -A -l app.kubernetes.io/name=lictor-sync; if the cluster is gone, remove "
-    "it as in docs/reference/kubernetes.md",
+    "it as in docs/tasks/kubernetes.md",
 )
 SYNC_INCOMPLETE = Code(
     "kubernetes-sync-incomplete", "warning", WARNING,
-    "{node}: {output}", "rename or correct it, or exclude it from catalog sync; see docs/reference/kubernetes.md",
+    "{node}: {output}", "rename or correct it, or exclude it from catalog sync; see docs/tasks/kubernetes.md",
 )
 SERVICE_NOT_ROUTED = Code(
     "kubernetes-service-not-routed", "warning", DEGRADED,
-    "{node}: {output}", "make that change in Kubernetes; see docs/reference/kubernetes.md",
+    "{node}: {output}", "make that change in Kubernetes; see docs/tasks/kubernetes.md",
 )
 POD_CANNOT_JOIN = Code(
     "pod-cannot-join", "warning", WARNING, "{node}: {output}",
@@ -152,7 +152,7 @@ POD_WITHOUT_SIDECAR = Code(
 POD_DIALED_DIRECTLY = Code(
     "pod-dialed-directly", "warning", WARNING,
     "{source} connects to {targets} without mTLS, which the sidecar of {pods} rejects unless the port is excluded",
-    "set TransparentProxy.DialedDirectly in the service-defaults of {service}; see docs/tasks/direct-addresses.md",
+    "set TransparentProxy.DialedDirectly in the service-defaults of {service}; see docs/tasks/transparent-proxy.md",
 )
 _ADMIT = (
     'Until then, admit callers without mTLS or intentions: set MutualTLSMode = "permissive" in the service-defaults '

@@ -211,7 +211,7 @@ PROBE_NOT_RELAYED = Code(
 PROBE_NO_MESH_GATEWAY = Code(
     "probe-no-mesh-gateway", "port", STOPPED,
     "{instance} is reached through mesh gateways, but {error}",
-    "start a mesh gateway in each cluster; see docs/tasks/mesh-gateways.md",
+    "start a mesh gateway in each cluster; see docs/tasks/cross-cluster-traffic.md#mesh-gateways",
 )
 _UNREACHABLE = "the sidecar of {instance} cannot be reached at {address}: {error}"
 PROBE_UNREACHABLE = Code(
