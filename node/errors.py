@@ -75,6 +75,15 @@ class Throttled(Busy):
     text = "too many requests of this caller are waiting: send fewer at a time, or retry in a moment"
 
 
+class OutdatedToken(NodeError):
+    """The leader did nothing, because the request was authorized with another version of its token."""
+
+    code = "too-busy"  # an agent of 0.8.0 or older then retries
+    reason = reasons.TOKEN_OUTDATED
+    http_status = 500
+    text = "the ACL token changed during the request: try again"
+
+
 class TimedOut(NodeError):
     """The deadline passed without a response; for a write the outcome is unknown (see UnknownOutcome)."""
 
@@ -211,7 +220,14 @@ class ConfigErrors(NodeError):
 _BY_CODE: dict[str, type[NodeError]] = {
     kind.code: kind for kind in (NoLeader, UnknownOutcome, Busy, TimedOut, BadRequest, Stopped, Unreachable)
 }
-_BY_REASON: dict[str, type[NodeError]] = {kind.reason: kind for kind in (Unsupported, UnknownMethod, Throttled)}
+_BY_REASON: dict[str, type[NodeError]] = {
+    kind.reason: kind for kind in (Unsupported, UnknownMethod, Throttled, OutdatedToken)
+}
+
+
+def is_denial(error: NodeError) -> bool:
+    """Whether a request failed because of its token. An earlier attempt may have passed that check."""
+    return isinstance(error, OutdatedToken) or (isinstance(error, Refused) and error.http_status == 403)
 
 
 def to_wire(error: NodeError) -> tuple[str, str, str, int]:

@@ -25,6 +25,7 @@ class ServerJob(Job):
     SERVER_CONNECTIONS = "server-connections", Scope.PROCESS
     OWN_HEARTBEATS = "own-heartbeats", Scope.PROCESS, OnFailure.RESTART_SOON
     HEARTBEAT_FORWARDING = "heartbeat-forwarding", Scope.PROCESS, OnFailure.RESTART_SOON
+    LAG_MONITOR = "lag-monitor", Scope.PROCESS, OnFailure.RESTART_SOON
     GARBAGE_COLLECTION = "garbage-collection", Scope.PROCESS
     DELETED_KEYS = "deleted-keys", Scope.PROCESS
 

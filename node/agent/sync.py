@@ -22,6 +22,7 @@ from typing import Any
 from node.agent.catalog_rows import node_and_services, same_node, with_node_name, without_indexes, without_output
 from node.agent.local import NODE_ITEM, Item, LocalState
 from node.agent.renaming import NodeRenamer
+from node.backend.acl.token_versions import TokenLookups
 from node.backend.acl.tokens import using_token
 from node.backend.interface import Applied, Backend
 from node.backend.protocol.callers import AGENT, ActingFor, Caller, current_caller
@@ -310,7 +311,8 @@ class AntiEntropy:
             command = commands.DeregisterCheck(node=node, check_id=name)
         if node != self._local.node and isinstance(command, commands.CatalogRegister):
             command = with_node_name(command, node)
-        with using_token(self._token_for(item)), ActingFor(self._callers.get(item) or Caller(AGENT, node)):
+        caller = self._callers.get(item) or Caller(AGENT, node)
+        with using_token(self._token_for(item)), ActingFor(caller), TokenLookups():
             return await self._backend.apply(command, timeout_s=PUSH_TIMEOUT_S)
 
     def _token_for(self, item: Item) -> str:

@@ -87,6 +87,7 @@ from node.server.acl_management.acl_writes import AclWrites
 from node.server.acl_management.lockout import apply_unless_lockout
 from node.server.acl_management.pod_tokens import release_pods
 from node.server.backend.admission import require_within_limits
+from node.server.backend.agent_writes import write_if_authorized
 from node.server.backend.backend import ServerBackend
 from node.server.backend.gateway_keys import GatewayKeys
 from node.server.backend.operator_handlers import OperatorHandlers
@@ -141,6 +142,10 @@ class ServerCore(msgspec.Struct, frozen=True):
     async def apply_acl_write(self, command: Command, *, request_id: str | None = None) -> Applied:
         """Apply a write that may change ACLs; see `node.server.acl_management.lockout`."""
         return await apply_unless_lockout(self.backend, self.config.datacenter, command, request_id=request_id)
+
+    async def query_leader(self, query: str, params: dict[str, Any]) -> Any:
+        """Read the leader's state, as builtins."""
+        return (await self.backend.query(query, params)).value
 
     async def query_locally(self, query: str, params: dict[str, Any]) -> Any:
         """Read this server's state, as builtins, without waiting."""
@@ -275,7 +280,7 @@ def make_access(
     logins = Logins(
         core.backend, secrets, config.datacenter, core.is_secondary, events.logged_in, core.proxy_environment
     )
-    writes = AclWrites(core.apply_acl_write, tokens, secrets, core.node.data_dir, core.query_locally, logins.check)
+    writes = AclWrites(core.apply_acl_write, tokens, secrets, core.node.data_dir, core.query_leader, logins.check)
     core.handlers.add(WriteAcl, writes.run)
     core.handlers.add(OpenSecrets, writes.secrets)
     core.handlers.add(Login, logins.login)
@@ -292,6 +297,7 @@ def make_access(
         tokens_required=requirement.is_required,
         key_list_policy=core.config.acl_key_list_policy,
     )
+    core.backend.writes.authorize = partial(write_if_authorized, authorizer, events)
     return authorizer, requirement
 
 

@@ -282,6 +282,7 @@ class ServerNode:
             ServerJob.RAFT_STARTUP: startup.complete,
             ServerJob.RAFT_MEMBERSHIP: self._joining.return_after_removal,
             ServerJob.SERVER_DISCOVERY: self.discovery.run,
+            ServerJob.LAG_MONITOR: self.backend.lag.run,
             ServerJob.CONSENSUS_MONITOR: self.consensus.run,
             ServerJob.OWN_NAME: partial(record_own_name, self.backend),
             ServerJob.CLUSTER_ID: partial(periodic.assign_cluster_id, self.replica, self.peers),
@@ -388,7 +389,7 @@ class ServerNode:
         """Create the backend and its parts. The lambdas are calls back up, to what is built on them."""
         config = self.config
         replica = self.replica
-        route = LeaderRoute(replica, self.peers, unreachable=self.transport.unreachable)
+        route = LeaderRoute(replica, self.peers, unreachable=self.transport.unreachable, datacenter=config.datacenter)
         self.on_expulsion = route.set_exclusion
         reads = StoreReads(replica.machine, replica.watches, lambda: replica.applied_index)
         self.level = FeatureLevel(
@@ -474,7 +475,7 @@ class ServerNode:
         self.migration_worker = MigrationWorker(self.replica, secrets)
         self.external = components.make_external_checks(core)
         tokens = create_token_resolver(config, self.backend) if config.acl_enabled else None
-        handlers.add(WriteBatch, BatchWrites(core.apply_acl_write, tokens, core.query_locally).run)
+        handlers.add(WriteBatch, BatchWrites(core.apply_acl_write, tokens, core.query_leader).run)
         self._queries = QueryExecutor(config, self.backend, tokens, secrets)
         handlers.add(ExecuteQuery, self._queries.execute)
         access = None

@@ -23,6 +23,7 @@ ACLS_DISABLED = "acls-disabled"
 PERMISSION_DENIED = "permission-denied"
 TOKEN_NOT_FOUND = "token-not-found"  # noqa: S105 - not a secret
 TOKEN_UNVERIFIED = "token-unverified"  # noqa: S105 - not a secret
+TOKEN_OUTDATED = "token-outdated"  # noqa: S105 - not a secret
 NO_LEADER = "no-leader"
 LOST_QUORUM = "lost-quorum"
 UNREACHABLE = "unreachable"

@@ -95,6 +95,17 @@ class ReadBarriers:
             await self._confirm(core, lease=mode == "default", timeout_s=timeout_s)
         return self._stamp(core)
 
+    async def leader_caught_up(self, timeout_s: float) -> None:
+        """Return once this leader has applied every write that was acknowledged before or during its term.
+
+        It may have been replaced, so this suffices only for a proposal. Raises NotLeader, NoQuorum, Stopped.
+        """
+        core = self._running_core()
+        if not core.caught_up:
+            await self._conditions.until(lambda: core.caught_up or not core.is_leader, timeout_s)
+        if not core.is_leader:
+            raise NotLeader(core.leader)
+
     async def _confirm(self, core: RaftCore, *, lease: bool, timeout_s: float) -> None:
         result: asyncio.Future[int | None] = asyncio.get_running_loop().create_future()
 

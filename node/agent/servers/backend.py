@@ -21,6 +21,7 @@ from node.agent.servers.server_link import ServerLink
 from node.agent.servers.shared_calls import SharedCalls
 from node.agent.servers.subscriptions import Subscriptions
 from node.backend.acl.queries import query_spec
+from node.backend.acl.token_versions import record_write, unconfirmed_versions
 from node.backend.acl.tokens import caller_token
 from node.backend.fairness.scheduler import charged_to
 from node.backend.interface import (
@@ -58,6 +59,7 @@ from node.backend.rpc.client import ClientConnection
 from node.backend.rpc.pacing import TRANSFER_S_MAX
 from node.backend.rpc.simulated_partitions import FaultFilter
 from node.backend.state_reads.large_results import LargeResults
+from node.backend.state_reads.local_waits import LocalWaits
 from node.backend.state_reads.page_transfer import fetch_pages
 from node.backend.state_reads.replies import SIGN_TIMEOUT_S, as_applied, as_result
 from node.backend.state_reads.seen_indexes import SeenIndexes
@@ -67,6 +69,7 @@ from node.errors import (
     Busy,
     NodeError,
     NoLeader,
+    OutdatedToken,
     Refused,
     Stopped,
     Throttled,
@@ -74,6 +77,7 @@ from node.errors import (
     UnknownOutcome,
     Unreachable,
     Unsupported,
+    is_denial,
 )
 from raftstate.backoff import Backoff
 from raftstate.model.levels import LEVEL, RequiredLevel
@@ -130,6 +134,8 @@ class RpcBackend:
         self._large = LargeResults()
         self.subscriptions = Subscriptions()
         self._retry_budget = RetryBudget()
+        self._waits = LocalWaits()
+        link.on_cut_off = self._waits.set_cut_off
         self.denial_note: Callable[[], str] = lambda: ""
         """Returns what to add to the servers' "Permission denied" errors."""
 
@@ -193,7 +199,9 @@ class RpcBackend:
                     and self.link.leaderless_s() > QUORUM_LOST_AFTER_S
                 ):
                     break  # until then, keep retrying: only this server may be partitioned
-            except Refused as error:
+            except (Refused, OutdatedToken) as error:
+                if outcome_unknown and is_denial(error):
+                    break
                 if error.reason == PERMISSION_DENIED and (note := self.denial_note()):
                     text = f"{str(error).removesuffix('.')}. {note}"
                     raise Refused(text, reason=error.reason, http_status=error.http_status) from None
@@ -217,13 +225,13 @@ class RpcBackend:
         """See Backend.apply."""
         await self._require_level(required_level(command))
         raw = wire.encode_command(command)
-        body = encode(
-            ApplyRequest(request_id or os.urandom(16).hex(), raw, token=self._token(), caller=current_caller())
-        )
+        request_id = request_id or os.urandom(16).hex()
+        body = encode(ApplyRequest(request_id, raw, False, self._token(), current_caller(), unconfirmed_versions()))
         response = await self._retry(
             lambda connection, remaining_s: connection.call(wire.APPLY, body, remaining_s), timeout_s, write=True
         )
         applied = as_applied(decode(response, ApplyReply))
+        record_write()
         self._seen.record_write(command.tag(), applied.index)
         return applied
 
@@ -253,24 +261,25 @@ class RpcBackend:
         while True:
             if mode == "stale" and (cached := self.cache.get(name, params, _cache_token(name))) is not None:
                 result = self._usable_result(cached) or await self._refresh(cached, is_blocking=min_index > 0)
-            else:
+            elif mode == "stale" or min_index <= 0:
                 result = await self._query_server(name, params, mode, 0, 0.0)
+            else:
+                timeout_s = self._waits.read_timeout_s(is_blocking=True)
+                result = await self._query_server(name, params, mode, 0, 0.0, timeout_s=timeout_s)
+                self._waits.record_leader_read()
             self._seen.record_read(name, result.index, is_blocking=min_index > 0)
             remaining_s = deadline - self._loop.time()
             if min_index <= 0 or remaining_s <= 0 or result.ends_wait(min_index):
                 return result
-            cached = self.cache.get(name, params, _cache_token(name), follow=True)
-            if cached is None:
-                return await self._query_server(name, params, mode, min_index, remaining_s)
-            await cached.wait(min_index, remaining_s)
+            await self.wait_for_change(name, params, min_index, remaining_s)
 
     async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
         """See Backend.wait_for_change."""
         cached = self.cache.get(name, params, _cache_token(name), follow=True)
         if cached is None:
-            await self._query_server(name, params, "stale", min_index, wait_s, omit_large=True)
+            await self._waits.run(self._query_server(name, params, "stale", min_index, wait_s, omit_large=True))
         else:
-            await cached.wait(min_index, wait_s)
+            await self._waits.run(cached.wait(min_index, wait_s))
 
     async def _refresh(self, cached: CachedQuery, *, is_blocking: bool) -> QueryResult:
         """Return a server's result for a cached query that may be outdated; without a server, the last one."""
@@ -327,9 +336,11 @@ class RpcBackend:
         wait_s: float,
         *,
         omit_large: bool = False,
+        timeout_s: float = QUERY_TIMEOUT_S,
     ) -> Awaitable[QueryResult]:
         """Query a server. If the server is lost, a blocking query continues its wait on the next one."""
         wait_deadline = self._loop.time() + wait_s
+        versions = () if mode == "stale" else unconfirmed_versions()
 
         async def attempt(connection: ClientConnection, remaining_s: float) -> QueryResult:
             wait_remaining_s = max(0.0, wait_deadline - self._loop.time())
@@ -337,6 +348,7 @@ class RpcBackend:
             request = QueryRequest(
                 name, dict(params), mode, min_index, wait_remaining_s, self._seen.required_for(name),
                 token=token, accepts_pages=True, charged_to=charged_to(), is_limited=is_limited.get(),
+                token_versions=versions,
             )  # fmt: skip
             if min_index > 0:
                 body = await connection.call(wire.QUERY, encode(request), remaining_s)
@@ -352,7 +364,7 @@ class RpcBackend:
             load = partial(fetch_pages, connection, request, reply.scope)
             return (await self._large.get(key, connection, reply.applied_index, load)).fill(result)
 
-        return self._retry(attempt, wait_s + QUERY_TIMEOUT_S, write=False)
+        return self._retry(attempt, wait_s + timeout_s, write=False)
 
     async def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
         """See Backend.subscribe. When another server sends the whole view, only the difference is passed on."""
@@ -422,13 +434,17 @@ class RpcBackend:
         spec = spec_of(rpc_name, params)
         if spec.carries_command:
             await self._require_level(needed_by_encoded(params["command"]))
-        body = encode(OperatorRequest(rpc_name, params, token=self._token(), caller=current_caller()))
+        body = encode(
+            OperatorRequest(rpc_name, params, False, self._token(), current_caller(), unconfirmed_versions())
+        )
         response = await self._retry(
             lambda connection, remaining_s: connection.call(wire.OPERATOR, body, remaining_s),
             spec.timeout_s,
             write=spec.retry is not Retry.SAFE,
             once=spec.retry is Retry.ONCE,
         )
+        if spec.retry is not Retry.SAFE:
+            record_write()
         value = msgspec.msgpack.decode(response)
         if spec.carries_command:
             self._seen.record_write(rpc_name, value["index"])

@@ -16,6 +16,7 @@ from node.agent.servers.known_servers import KnownServers
 from node.backend.interface import QUERY_TIMEOUT_S
 from node.backend.protocol.wire import HEARTBEAT, Heartbeat, HeartbeatReply, decode, encode
 from node.backend.rpc.client import ClientConnection, dial
+from node.backend.state_reads.local_waits import CUT_OFF_AFTER_S
 from node.config.settings import Liveness
 from node.errors import NodeError, OtherCluster, Overloaded, TimedOut, Unreachable, UntrustedServer
 from node.jobs import ClientJob
@@ -112,6 +113,9 @@ class ServerLink:
         """Returns why the servers must reject this node, if it knows."""
         self.on_reply: Callable[[HeartbeatReply, float, float], None] = lambda reply, sent_s, received_s: None
         """Called with each heartbeat response, and the wall clock times before and after the call."""
+        self.on_cut_off: Callable[[bool], None] = lambda is_cut_off: None
+        """Called with True for each `CUT_OFF_AFTER_S` in which this agent knows no leader, and then with False."""
+        self._cut_off_timer: asyncio.TimerHandle | None = None
         self.known_leader = False
         self._leader_known_at = asyncio.get_running_loop().time()
         self._reported_contact_ms = 0
@@ -145,6 +149,8 @@ class ServerLink:
     async def stop(self) -> None:
         """Close the connection."""
         await self._tasks.close()
+        if self._cut_off_timer is not None:
+            self._cut_off_timer.cancel()
         for draining in self._draining:
             draining.close()
 
@@ -300,8 +306,24 @@ class ServerLink:
         finally:
             heartbeats.cancel()
             self._connection = None
-            self.known_leader = False
+            self._set_known_leader(False)
             self._connected.clear()
+
+    def _set_known_leader(self, is_known: bool) -> None:
+        self.known_leader = is_known
+        if is_known and self._cut_off_timer is not None:
+            self._cut_off_timer.cancel()
+            self._cut_off_timer = None
+            self.on_cut_off(False)
+        elif not is_known and self._cut_off_timer is None:
+            self._start_cut_off_timer()
+
+    def _start_cut_off_timer(self) -> None:
+        self._cut_off_timer = asyncio.get_running_loop().call_later(CUT_OFF_AFTER_S, self._report_cut_off)
+
+    def _report_cut_off(self) -> None:
+        self._start_cut_off_timer()
+        self.on_cut_off(True)
 
     def _on_connection_closed(self, connection: ClientConnection) -> None:
         if connection is self._connection:
@@ -410,7 +432,7 @@ class ServerLink:
             if reply.servers and reply.cluster_id != self._cluster_id:
                 self._set_cluster_id(reply.cluster_id)
             await self._learn_servers(reply)
-            self.known_leader = reply.known_leader
+            self._set_known_leader(reply.known_leader)
             self._reported_contact_ms = reply.last_contact_ms
             self._last_response_at = asyncio.get_running_loop().time()
             if reply.known_leader:
@@ -436,7 +458,7 @@ class ServerLink:
         silent_s = asyncio.get_running_loop().time() - silent_since
         if not self._responded or silent_s + HEARTBEAT_TIMEOUT_S > SILENCE_TTLS_MAX * self._liveness.node_ttl_s:
             return False
-        self.known_leader = False
+        self._set_known_leader(False)
         has_alternative = False
         with suppress(TimeoutError):
             async with asyncio.timeout(HEARTBEAT_TIMEOUT_S):

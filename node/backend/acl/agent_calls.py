@@ -2,7 +2,8 @@
 
 A call has the permissions of the agent's own identity, proven by its certificate, plus those of the token sent with
 the call. So a stolen host certificate allows only service discovery and keeping that host's services registered.
-Everything else needs a token. Calls forwarded by other servers are not checked again.
+Everything else needs a token. The leader authorizes writes itself. For other calls, it confirms the token
+that the first server has checked (`node.backend.acl.token_versions`).
 A call from another datacenter has an empty node name, and only the permissions of its token.
 """
 

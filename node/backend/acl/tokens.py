@@ -28,6 +28,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from node.backend.acl.token_versions import TokenLookups, current_lookups, version_of
 from node.backend.fairness.scheduler import Work, charged_to, pause, urgently
 from node.backend.fairness.usage import Party
 from node.backend.interface import Backend, QueryResult
@@ -158,6 +159,8 @@ class Principal:
     """What `authorizer` was compiled from."""
     operates_host: bool = False
     """Whether it may also drain and deregister this agent's services; see `node.api.http.acl.host_operator`."""
+    version: bytes = field(default=b"", compare=False)
+    """Identifies `grants`; see `node.backend.acl.token_versions`."""
 
     @property
     def label(self) -> str:
@@ -192,9 +195,12 @@ class TokenResolver:
         default_allow: bool = False,
         management_secret: str = "",
         clock: Callable[[], float] = time.time,
+        is_remote: bool = False,
     ) -> None:
         """``management_secret``: grants all permissions on this node regardless of the state, so that a host's
-        operator is never locked out."""
+        operator is never locked out. ``is_remote``: the tokens are another datacenter's, so no leader here has them.
+        """
+        self._is_remote = is_remote
         self._backend = backend
         self._datacenter = datacenter
         self._clock = clock
@@ -232,13 +238,17 @@ class TokenResolver:
             return self._management_principal
         if self.deny_offline_after_s and self._is_offline():
             raise Refused(UNVERIFIED, reason=TOKEN_UNVERIFIED, http_status=403)
-        result = self._backend.query_now("acl.resolve", self._params(secret_hash))
-        if result is None or result.raw is None:
-            principal = await self._ask_servers(secret_hash)
-        else:
+        lookups = None if self._is_remote else current_lookups()
+        if lookups is not None and lookups.at_leader:
+            principal = await self._ask_leader(secret_hash)
+        elif (result := self._backend.query_now("acl.resolve", self._params(secret_hash))) and result.raw is not None:
             principal = self._principal_nowait(secret_hash, result) or await self._principal(secret_hash, result)
+        else:
+            principal = await self._ask_servers(secret_hash)
         if principal is None or self._has_expired(principal):
             raise Refused(NOT_FOUND, reason=TOKEN_NOT_FOUND, http_status=403)
+        if lookups is not None:
+            lookups.versions.setdefault(secret_hash, principal.version)
         return principal
 
     def resolve_nowait(self, secret_hash: str) -> Principal | None:
@@ -270,13 +280,18 @@ class TokenResolver:
     def _has_expired(self, principal: Principal) -> bool:
         return principal.expires_at is not None and principal.expires_at <= self._clock()
 
+    async def _ask_leader(self, secret_hash: str) -> Principal | None:
+        with urgently(), TokenLookups():
+            result = await self._backend.query("acl.resolve", self._params(secret_hash))
+        return await self._principal(secret_hash, result)
+
     async def _ask_servers(self, secret_hash: str) -> Principal | None:
         cached = self._cache.get(secret_hash)
         in_outage = time.monotonic() < self._failed_at + OUTAGE_S and not self._backend.contact().known_leader
         if in_outage and (last_known := self.last_known(secret_hash)) is not None:
             return last_known
         try:
-            with urgently():
+            with urgently(), TokenLookups():
                 result = await self._query(self._params(secret_hash), cached)
         except (NodeError, TimeoutError) as error:
             self._failed_at = time.monotonic()
@@ -480,7 +495,7 @@ def _principal_with(grants: Grants, authorizer: Authorizer) -> Principal:
             expires_at = moment.timestamp() if moment.tzinfo is not None else 0.0
         except ValueError:
             expires_at = 0.0
-    return Principal(grants.accessor_id, authorizer, expires_at, grants)
+    return Principal(grants.accessor_id, authorizer, expires_at, grants, version=version_of(grants))
 
 
 def is_anonymous(principal: Principal) -> bool:

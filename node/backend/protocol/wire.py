@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import Any, NamedTuple, TypeVar
+from typing import Annotated, Any, NamedTuple, TypeVar
 
 import msgspec
 
@@ -37,6 +37,10 @@ LINK_JOIN = "link.join"
 PEERING_EXCHANGE = "peering.exchange"
 
 
+TokenVersions = Annotated[tuple[tuple[str, bytes], ...], msgspec.Meta(max_length=64)]
+"""The hash and the version of each token that has authorized a request; see `node.backend.acl.token_versions`."""
+
+
 class _Body(msgspec.Struct, frozen=True, array_like=True):
     pass
 
@@ -54,6 +58,10 @@ class ApplyRequest(_Body, frozen=True):
     """The secret of the caller's token, or "". Agents of older releases check tokens only locally, and omit this
     field in all requests."""
     caller: Caller | None = None
+    token_versions: TokenVersions = ()
+    agent: str | None = None
+    """The client agent for which the leader must authorize the write; "" for another datacenter. The first server
+    sets it. None if the write is a server's own."""
 
 
 class ApplyReply(_Body, frozen=True):
@@ -81,6 +89,7 @@ class QueryRequest(_Body, frozen=True):
     """The node and the token accessor whose share the read uses. Only a server may name another node."""
     is_limited: bool = True
     """Whether it counts against the server's ``read_rate``; see `node.backend.overload.limits.is_limited`."""
+    token_versions: TokenVersions = ()
 
 
 class QueryReply(_Body, frozen=True):
@@ -149,6 +158,7 @@ class OperatorRequest(_Body, frozen=True):
     forwarded: bool = False
     token: str | None = None
     caller: Caller | None = None
+    token_versions: TokenVersions = ()
 
 
 class SaveRequest(_Body, frozen=True):

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from node.backend.acl.host_tokens import catalog_reader
 from node.backend.acl.queries import query_spec
+from node.backend.acl.token_versions import unconfirmed_versions, with_current_tokens
 from node.backend.acl.tokens import Principal
 from node.backend.fairness.scheduler import Work
 from node.backend.fairness.usage import Party
@@ -67,13 +68,16 @@ class RemoteCalls:
         """Run a read, a write, an operator RPC or a restore."""
         request = self._unwrap(call)
         try:
-            if request.method == wire.QUERY:
-                query = decode(request.body, QueryRequest)
-                return (await self._read(call, query, wire.read_mode(query.mode), self._guest(request)))[1]
-            body = await self._authorized_body(request)
-            return await self._local.methods.unary[request.method](_without_identity(call, body))
+            return await with_current_tokens(partial(self._serve, call, request))
         except NoLeader as error:
             raise NoLeader(f"{error} (datacenter {self._local.config.datacenter})") from None
+
+    async def _serve(self, call: Call, request: RemoteRequest) -> bytes:
+        if request.method == wire.QUERY:
+            query = decode(request.body, QueryRequest)
+            return (await self._read(call, query, wire.read_mode(query.mode), self._guest(request)))[1]
+        body = await self._authorized_body(request)
+        return await self._local.methods.unary[request.method](_without_identity(call, body))
 
     def _guest(self, request: RemoteRequest) -> Principal | None:
         """Return the principal of a host's token for which the calling datacenter vouches."""
@@ -91,7 +95,8 @@ class RemoteCalls:
             case wire.OPERATOR:
                 rpc = decode(request.body, OperatorRequest)
                 await self._access.operate(rpc.token or "", spec_of(rpc.rpc_name, rpc.params))
-                return OperatorRequest(rpc.rpc_name, rpc.params, token=rpc.token or "", caller=request.caller)
+                versions = unconfirmed_versions()
+                return OperatorRequest(rpc.rpc_name, rpc.params, False, rpc.token or "", request.caller, versions)
             case wire.SNAPSHOT_RESTORE:
                 restore = decode(request.body, RestoreRequest)
                 return replace(restore, token=restore.token or "", caller=request.caller)

@@ -100,7 +100,7 @@ class AclWrites:
         run_query: RunQuery,
         validate: Validator | None = None,
     ) -> None:
-        """``run_query`` reads this server's state. ``validate`` rejects unusable auth methods and binding rules."""
+        """``run_query`` reads the leader's state. ``validate`` rejects unusable auth methods and binding rules."""
         self._apply = apply
         self._tokens = tokens
         self._secrets = secrets

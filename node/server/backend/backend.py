@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from node.backend.acl.token_versions import unconfirmed_versions
 from node.backend.fairness.scheduler import charged_to
 from node.backend.interface import (
     APPLY_TIMEOUT_S,
@@ -24,11 +26,20 @@ from node.backend.interface import (
 )
 from node.backend.protocol import wire
 from node.backend.protocol.callers import current_caller
-from node.backend.protocol.wire import OperatorRequest, QueryReply, QueryRequest, SignRequest, decode, encode
+from node.backend.protocol.wire import (
+    OperatorRequest,
+    QueryReply,
+    QueryRequest,
+    SignRequest,
+    TokenVersions,
+    decode,
+    encode,
+)
 from node.backend.rpc.client import ClientConnection
 from node.backend.state_reads.replies import SIGN_TIMEOUT_S, as_result
 from node.backend.state_reads.store_reads import StoreReads
-from node.errors import TimedOut
+from node.errors import NodeError, TimedOut
+from node.server.backend.lag_monitor import LagMonitor
 from node.server.backend.leader_route import LeaderRoute
 from node.server.backend.writes import ServerWrites
 from raftstate.errors import RaftError
@@ -46,6 +57,11 @@ if TYPE_CHECKING:
 
 CATCH_UP_TIMEOUT_S = 2.0
 """How long a read waits for this server to catch up with the index that its client has already seen."""
+HANDOVER_TIMEOUT_S = 1.0
+"""How long a server that is behind tries to get a stale read from the leader, before it serves its own state."""
+HANDED_OVER_WAITS_MAX = 1024
+"""Beyond this, blocking queries poll the leader, so that the connection to it has room for other calls."""
+POLL_S = 2.0
 
 
 class ServerBackend:
@@ -76,7 +92,11 @@ class ServerBackend:
         self._remote = remote
         self._datacenter = datacenter.lower()
         self.host_id = host_id
+        self.lag = LagMonitor(replica, route)
         self._seen = writes.seen
+        self._handed_over_index = 0
+        """The highest index of the stale reads that the leader has served for this server."""
+        self._handed_over_waits = 0
         self._loop = asyncio.get_running_loop()
 
     @property
@@ -124,40 +144,93 @@ class ServerBackend:
         mode: ReadMode,
         min_index: int,
         wait_s: float,
+        seen_index: int = 0,
         *,
         forwarded: bool = False,
     ) -> QueryResult:
-        """Like `query`, but the rows of a large result are `OMITTED`. ``forwarded``: see `LeaderRoute.run`."""
+        """Like `query`, but the rows of a large result are `OMITTED`.
+
+        A stale result is not older than ``seen_index``. ``forwarded``: see `LeaderRoute.run`.
+        """
         deadline = self._loop.time() + min(wait_s, WAIT_S_MAX)
-        read_locally = partial(self._read_locally, name, params, mode)
         while True:
             if mode == "stale":
-                await self.catch_up(self._seen.required_for(name))
-                result = await read_locally(QUERY_TIMEOUT_S)
+                result = await self._read_stale(name, params, seen_index)
             else:
-                forward = partial(self._forward_read, name, params, mode, min_index > 0)
-                result = await self.route.run(
-                    read_locally, forward, timeout_s=QUERY_TIMEOUT_S, write=False, forwarded=forwarded
-                )
+                result = await self._read_at_leader(name, params, mode, min_index > 0, forwarded)
             if min_index <= 0 or result.ends_wait(min_index) or self._loop.time() >= deadline:
                 return result
-            await self.reads.park(name, params, min_index, deadline - self._loop.time())
+            await self.wait_for_change(name, params, min_index, deadline - self._loop.time())
+
+    async def _read_at_leader(
+        self, name: str, params: Mapping[str, Any], mode: ReadMode, is_blocking: bool, forwarded: bool
+    ) -> QueryResult:
+        versions = unconfirmed_versions()
+
+        async def forward(leader: ClientConnection, remaining_s: float) -> QueryResult:
+            request = _for_leader(name, params, mode, versions=versions)
+            result = as_result(await _call(request, leader, remaining_s), mode, name)
+            self._seen.record_read(name, result.index, is_blocking=is_blocking)
+            return result
+
+        read_locally = partial(self._read_locally, name, params, mode, versions)
+        timeout_s = self.lag.waits.read_timeout_s(is_blocking=is_blocking)
+        result = await self.route.run(read_locally, forward, timeout_s=timeout_s, write=False, forwarded=forwarded)
+        if is_blocking:
+            self.lag.waits.record_leader_read()
+        return result
+
+    async def _read_stale(self, name: str, params: Mapping[str, Any], seen_index: int) -> QueryResult:
+        if self.lag.hands_over:
+            with suppress(NodeError):
+                reply = await self._hand_over(_for_leader(name, params, "default"))
+                if not reply.is_omitted:  # the rows of a large result come from this server in any case
+                    self._handed_over_index = max(self._handed_over_index, reply.index)
+                    return as_result(reply, "stale", name)
+        await self.catch_up(max(seen_index, self._required_index(name)))
+        return await self._read_locally(name, params, "stale", (), QUERY_TIMEOUT_S)
+
+    def _required_index(self, query: str) -> int:
+        """Return the index that a stale read must reflect. A server that is behind does not wait for the leader's."""
+        seen = self._seen.required_for(query)
+        return seen if self.lag.is_behind else max(seen, self._handed_over_index)
+
+    async def _hand_over(self, request: QueryRequest) -> QueryReply:
+        """Have the leader serve a read or a wait in place of this server. Raises NodeError."""
+        leader = await self.route.connection(HANDOVER_TIMEOUT_S)
+        return await _call(request, leader, request.wait_s + HANDOVER_TIMEOUT_S)
 
     async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
         """Wait until the query's index may exceed ``min_index``, or for ``wait_s``. See Backend.wait_for_change."""
-        await self.reads.park(name, params, min_index, wait_s)
+        wait = self._wait_at_leader if self.lag.hands_over else self.reads.park
+        await self.lag.waits.run(wait(name, params, min_index, min(wait_s, WAIT_S_MAX)))
+
+    async def _wait_at_leader(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
+        deadline = self._loop.time() + wait_s
+        if self._handed_over_waits < HANDED_OVER_WAITS_MAX:
+            request = msgspec.structs.replace(
+                _for_leader(name, params, "default"), min_index=min_index, wait_s=wait_s
+            )
+            self._handed_over_waits += 1
+            try:
+                with suppress(NodeError):
+                    if not (await self._hand_over(request)).is_omitted:
+                        return
+            finally:
+                self._handed_over_waits -= 1
+        await asyncio.sleep(min(POLL_S, deadline - self._loop.time()))
 
     def contact(self) -> Contact:
         """See Backend.contact."""
         if not self.replica.started:
             return Contact(False, 2**31 - 1)
         status = self.replica.status()
-        return Contact(status.leader is not None, status.last_contact_ms)
+        return Contact(status.leader is not None, self.lag.age_ms(status.last_contact_ms))
 
     def query_now(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
         """See Backend.query_now."""
         stamp = self.replica.reads.stale_stamp()
-        if stamp is None or stamp.index < self._seen.required_for(name):
+        if stamp is None or stamp.index < self._required_index(name) or self.lag.hands_over:
             return None
         result = self.reads.start(name, params)
         value = result.value
@@ -165,16 +238,20 @@ class ServerBackend:
             if (version := self.reads.large_result_now(name, params)) is None:
                 return None
             value = version.rows
-        return QueryResult(result.index, stamp.known_leader, stamp.last_contact_ms, value, "stale", stamp.index)
+        age_ms = self.lag.age_ms(stamp.last_contact_ms)
+        return QueryResult(result.index, stamp.known_leader, age_ms, value, "stale", stamp.index)
 
     async def _read_locally(
-        self, name: str, params: Mapping[str, Any], mode: ReadMode, remaining_s: float
+        self, name: str, params: Mapping[str, Any], mode: ReadMode, versions: TokenVersions, remaining_s: float
     ) -> QueryResult:
         """Read this server's state. Raises RaftError when it may not be read in this mode."""
         stamp = await self.replica.reads.barrier(mode, remaining_s)
+        if versions:
+            self.route.tokens.require_current(versions)
         response = self.reads.start(name, params)
+        age_ms = self.lag.age_ms(stamp.last_contact_ms) if mode == "stale" else stamp.last_contact_ms
         value = OMITTED if response.is_large else response.value
-        return QueryResult(response.index, stamp.known_leader, stamp.last_contact_ms, value, mode, stamp.index)
+        return QueryResult(response.index, stamp.known_leader, age_ms, value, mode, stamp.index)
 
     async def catch_up(self, index: int) -> None:
         """Wait until this server has applied `index`. Raises TimedOut."""
@@ -185,20 +262,6 @@ class ServerBackend:
                 f"this server has not caught up with the index that the client has already seen ({error}): retry, "
                 "or try another server"
             ) from None
-
-    async def _forward_read(
-        self,
-        name: str,
-        params: Mapping[str, Any],
-        mode: ReadMode,
-        is_blocking: bool,
-        leader: ClientConnection,
-        remaining_s: float,
-    ) -> QueryResult:
-        request = QueryRequest(name, dict(params), mode, forwarded=True, accepts_pages=True, charged_to=charged_to())
-        reply = decode(await leader.call(wire.QUERY, encode(request), remaining_s), QueryReply)
-        self._seen.record_read(name, reply.index, is_blocking=is_blocking)
-        return as_result(reply, mode, name)
 
     def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
         """See Backend.subscribe."""
@@ -272,3 +335,13 @@ class ServerBackend:
     async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> None:
         """See Backend.snapshot_restore."""
         await self.handlers.snapshot_restore(chunks, current_caller(), forwarded=False, foreign=foreign)
+
+
+def _for_leader(name: str, params: Mapping[str, Any], mode: ReadMode, versions: TokenVersions = ()) -> QueryRequest:
+    return QueryRequest(
+        name, dict(params), mode, forwarded=True, accepts_pages=True, charged_to=charged_to(), token_versions=versions
+    )
+
+
+async def _call(request: QueryRequest, leader: ClientConnection, timeout_s: float) -> QueryReply:
+    return decode(await leader.call(wire.QUERY, encode(request), timeout_s), QueryReply)

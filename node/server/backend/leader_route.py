@@ -10,9 +10,21 @@ from collections.abc import Awaitable, Callable, Collection
 from typing import TypeVar
 
 from node import errors as node
+from node.backend.protocol.wire import TokenVersions
 from node.backend.rpc.client import ClientConnection
-from node.errors import Busy, NodeError, NoLeader, Stopped, Throttled, TimedOut, UnknownOutcome, Unreachable
+from node.errors import (
+    Busy,
+    NodeError,
+    NoLeader,
+    Stopped,
+    Throttled,
+    TimedOut,
+    UnknownOutcome,
+    Unreachable,
+    is_denial,
+)
 from node.server.backend.peers import PeerConnections
+from node.server.backend.token_check import TokenCheck
 from node.tasks import wait_for_event
 from raftstate import errors as raft
 from raftstate.backoff import Backoff
@@ -42,11 +54,13 @@ class LeaderRoute:
         peers: PeerConnections,
         *,
         unreachable: Callable[[float], Collection[str]] = lambda for_s: (),
+        datacenter: str = "dc1",
     ) -> None:
         """``unreachable``: returns the other servers that have been unreachable for a number of seconds."""
         self._replica = replica
         self._peers = peers
         self._unreachable = unreachable
+        self.tokens = TokenCheck(replica, datacenter)
         self._exclusion = ""
         self._changed = asyncio.Event()
         self._loop = asyncio.get_running_loop()
@@ -90,11 +104,13 @@ class LeaderRoute:
         timeout_s: float,
         write: bool,
         forwarded: bool = False,
+        token_versions: TokenVersions = (),
     ) -> T:
         """Retry the request until it succeeds or times out.
 
         `forwarded`: the request was already forwarded, so this server handles it or reports that it is not the
         leader. If any attempt of a `write` may have reached the log, a final failure becomes UnknownOutcome.
+        As the leader, this server raises OutdatedToken unless it has the same `token_versions`.
         """
         loop = self._loop
         started_at = loop.time()
@@ -106,6 +122,9 @@ class LeaderRoute:
             self._changed.clear()
             try:
                 if self._replica.is_leader:
+                    if token_versions:
+                        await self._replica.reads.leader_caught_up(remaining_s)
+                        self.tokens.require_current(token_versions)
                     return await run_locally(remaining_s)
                 if forwarded:
                     raise NoLeader(leader=self._replica.leader)
@@ -122,7 +141,7 @@ class LeaderRoute:
                 if self._replica.failure is not None:
                     raise UnknownOutcome() if outcome_unknown else failure
             elif not isinstance(failure, NoLeader):
-                raise failure
+                raise UnknownOutcome() if outcome_unknown and is_denial(failure) else failure
             if forwarded:
                 raise failure
             if loop.time() >= started_at + NO_QUORUM_WAIT_S and (outage := self.lost_quorum()):

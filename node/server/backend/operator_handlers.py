@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from node.backend.acl.token_versions import record_write, unconfirmed_versions
 from node.backend.protocol import operator_rpcs as rpcs
 from node.backend.protocol import wire
 from node.backend.protocol.callers import ActingFor, Caller
@@ -117,25 +118,30 @@ class OperatorHandlers:
                 raise translate(error) from None
 
         params = with_request_id(request.rpc_name, request.params)
+        versions = unconfirmed_versions()
 
         async def run_locally(remaining_s: float) -> bytes:
             return to_msgpack(await handler(params))
 
         async def forward_to_leader(leader: ClientConnection, remaining_s: float) -> bytes:
-            forward = encode(msgspec.structs.replace(request, params=params, forwarded=True))
+            forward = encode(msgspec.structs.replace(request, params=params, forwarded=True, token_versions=versions))
             try:
                 return await leader.call(wire.OPERATOR, forward, remaining_s)
             except (Unreachable, TimedOut, UnknownOutcome):
                 params.setdefault("asked", leader.peer.node)  # the wire name of `previous_leader`
                 raise
 
-        return await self._route.run(
+        response = await self._route.run(
             run_locally,
             forward_to_leader,
             timeout_s=max(OPERATOR_TIMEOUT_S, spec.timeout_s - RESPONSE_S),
             write=spec.retry is not Retry.SAFE,
             forwarded=request.forwarded,
+            token_versions=versions,
         )
+        if spec.retry is not Retry.SAFE:
+            record_write()
+        return response
 
     def _id_of(self, server: str) -> str:
         """Return the Raft ID of a server, given its ID or node name."""

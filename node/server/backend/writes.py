@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from node.backend.acl.token_versions import record_write, unconfirmed_versions
 from node.backend.acl.tokens import caller_token
 from node.backend.interface import APPLY_TIMEOUT_S, Applied
 from node.backend.protocol import wire
@@ -19,6 +20,7 @@ from node.backend.state_reads.replies import as_applied
 from node.backend.state_reads.seen_indexes import SeenIndexes
 from node.observability.audit_log.actors import Actors
 from node.server.backend.admission import Admission, needs_admission
+from node.server.backend.agent_writes import LEADER_AUTHORIZES_LEVEL, Write
 from node.server.backend.leader_route import LeaderRoute
 from node.server.backend.logged_trees import LoggedTrees, may_read_trees
 from raftstate.clock import utc_now
@@ -75,8 +77,7 @@ _WRITES = timing(
 
 
 def _forward(request: ApplyRequest, leader: ClientConnection, remaining_s: float) -> Awaitable[bytes]:
-    body = encode(ApplyRequest(request.request_id, request.command, True, caller=request.caller))
-    return leader.call(wire.APPLY, body, remaining_s)
+    return leader.call(wire.APPLY, encode(msgspec.structs.replace(request, forwarded=True)), remaining_s)
 
 
 class ServerWrites:
@@ -107,6 +108,8 @@ class ServerWrites:
         self._trees = LoggedTrees()
         self._forwarder_for = forwarder_for
         self._on_session_renewed = on_session_renewed
+        self.authorize: Callable[[ApplyRequest, Write], Awaitable[bytes]] | None = None
+        """Runs an agent's write if it is permitted; None if ACLs are disabled."""
         self.seen = SeenIndexes()
         self._loop = asyncio.get_running_loop()
         self._tick = (-1.0, "")
@@ -122,8 +125,14 @@ class ServerWrites:
             request_id, _ = split_digest(request_id)
         name = command.tag()
         caller = self._actors.of_task(name)
-        request = ApplyRequest(request_id or self._new_request_id(), wire.encode_command(command), caller=caller)
+        request = ApplyRequest(
+            request_id or self._new_request_id(),
+            wire.encode_command(command),
+            caller=caller,
+            token_versions=unconfirmed_versions(),
+        )
         applied = as_applied(decode(await self.apply_raw(request, timeout_s), ApplyReply))
+        record_write()
         self.seen.record_write(name, applied.index)
         return applied
 
@@ -131,20 +140,38 @@ class ServerWrites:
         """Write an encoded command, and return an encoded ApplyReply. Every write passes through here."""
         LOOP.requests -= 1  # it only waits for Raft
         name = wire.command_name(request.command)
+        primary = None if request.forwarded else self._forwarder_for(name)
+        if request.agent is not None and self.authorize is not None and not request.forwarded:
+            may_skip_check = primary is not None or not self._level.has_reached(LEADER_AUTHORIZES_LEVEL)
+            if may_skip_check:  # it goes to another datacenter, or perhaps to an older leader
+                return await self.authorize(request, partial(self._send, name, request, primary, timeout_s))
+        return await self._send(name, request, primary, timeout_s)
+
+    async def _send(
+        self, name: str, request: ApplyRequest, primary: WriteForwarder | None, timeout_s: float
+    ) -> bytes:
         if (unmet := self._level.missing_level(request.command)) is not None:
             await self._level.require(unmet)
-        if not request.forwarded and (primary := self._forwarder_for(name)) is not None:
+        if primary is not None:
             request_id = request.request_id or self._new_request_id()
             token = request.token or caller_token.get()
             if reply := await primary.forward(request.command, request_id, token, timeout_s, request.caller):
                 return encode(reply)
         return await self._route.run(
-            partial(self._apply_as_leader, name, request),
+            partial(self._apply_as_leader if request.agent is None else self._apply_for_agent, name, request),
             partial(_forward, request),
             timeout_s=timeout_s,
             write=True,
             forwarded=request.forwarded,
+            token_versions=request.token_versions,
         )
+
+    async def _apply_for_agent(self, name: str, request: ApplyRequest, remaining_s: float) -> bytes:
+        write = partial(self._apply_as_leader, name, request, remaining_s)
+        if self.authorize is None:
+            return await write()
+        await self._replica.reads.leader_caught_up(remaining_s)
+        return await self.authorize(request, write)
 
     def _apply_as_leader(self, name: str, request: ApplyRequest, remaining_s: float) -> Awaitable[bytes]:
         if name == "SessionRenew":

@@ -14,6 +14,7 @@ import msgspec
 
 from node.backend.acl.agent_calls import RpcAuthorizer
 from node.backend.acl.queries import query_spec
+from node.backend.acl.token_versions import TokenLookups, with_current_tokens
 from node.backend.fairness.large_writes import SMALL_BYTES_MAX, LargeWrites
 from node.backend.fairness.scheduler import Work, scheduler
 from node.backend.fairness.usage import Party
@@ -25,7 +26,6 @@ from node.backend.protocol.declarations import RPCS, Callers, spec_of
 from node.backend.protocol.wire import (
     SERVERS_ONLY,
     AgentsReport,
-    ApplyReply,
     ApplyRequest,
     HeartbeatReply,
     OperatorRequest,
@@ -44,13 +44,13 @@ from node.jobs import ServerJob
 from node.observability.audit_log.events import Events
 from node.security.tls.contexts import Peer
 from node.server.acl_management.batch_writes import writes_reserved_key
+from node.server.backend.agent_writes import decode_command
 from node.server.backend.backend import ServerBackend
 from node.server.backend.leader_route import translate
 from node.server.backend.operator_handlers import OperatorHandlers
 from node.server.duties.leader_duties import LeaderDuties
 from node.server.duties.liveness import heartbeat_interval_s
 from node.server.hosts.agent_reports import AgentReports, parse_heartbeat
-from node.server.membership.consensus_monitor import Stall
 from node.server.rpc.queries import QueryRpc, check_caller
 from node.tasks import Tasks
 from proxy.net.jobs import rounds
@@ -60,19 +60,15 @@ from raftstate.replica.types import RaftStatus
 from raftstate.state import older_agents
 from raftstate.state.cluster_keys import key_state
 from raftstate.state.cluster_settings import stored_settings
-from raftstate.state.envelope import any_command
 
 BATCH_INTERVAL_S = 0.1
 """How long heartbeats are batched before they are forwarded to the leader."""
 FAILED_FORWARDS_MAX = 2
 """A server that hears the leader, but fails to reach it this often in a row, tells its agents that it has none."""
-DISK_STALL_S = 5.0
-"""So does a follower that cannot store an entry for this long: the leader's later entries do not reach its agents."""
 REPLY_CACHE_TTL_S = 0.02
 """How long one encoded heartbeat response is reused; there may be thousands of heartbeats per second."""
 
 T = TypeVar("T")
-_commands = msgspec.msgpack.Decoder(any_command())
 
 
 def is_essential(body: bytes) -> bool:
@@ -127,7 +123,6 @@ class ServerRpc:
         self._has_heartbeats = asyncio.Event()
         self._failed_forwards: Counter[str | None] = Counter()
         """By leader: how often forwarding heartbeats has failed since it last succeeded."""
-        self._disk = Stall()
         self._reply = HeartbeatReply(False, 2**31 - 1, ())
         self._packed_reply = b""
         self._reply_until = 0.0
@@ -159,32 +154,26 @@ class ServerRpc:
         await self._tasks.close()
 
     async def apply(self, call: Call) -> bytes:
-        """Handle a write."""
+        """Handle a write. The leader checks an agent's permissions; see `node.server.backend.agent_writes`."""
         request = decode(call.body, ApplyRequest)
         name = command_name(request.command)
-        request = msgspec.structs.replace(request, caller=self._caller(call, request, name))
         is_server = call.peer.role == SERVER
-        result_filter = None
+        agent = request.agent if is_server else call.peer.node
+        request = msgspec.structs.replace(request, caller=self._caller(call, request, name), agent=agent)
         try:
             # An expelled agent restores its registrations at once, possibly before its connection is closed.
             if self._is_banned(call.peer):
                 raise Refused(f"{call.peer.node} was expelled", reason=NOT_ADMITTED, http_status=403)
             if not is_server:
                 _check_command(call, name, request.command)
-                if self._access is not None:
-                    result_filter = await self._access.write(call.peer.node, request.token, _command(request.command))
         except Refused as error:
-            self._events.record_refusal(request.caller, name, error, partial(_command, request.command))
+            self._events.record_refusal(request.caller, name, error, partial(decode_command, request.command))
             raise
         if not is_server:
             self._limit_write(self._count_write(call, request, name), request)
         if len(call.body) > SMALL_BYTES_MAX:
-            encoded = await self._apply_large(call, request, name)
-        else:
-            encoded = await self._backend.writes.apply_raw(request, call.remaining_s())
-        if result_filter is None or (reply := decode(encoded, ApplyReply)).refusal is not None:
-            return encoded
-        return encode(ApplyReply(reply.index, result_filter(reply.value)))
+            return await self._apply_large(call, request, name)
+        return await self._backend.writes.apply_raw(request, call.remaining_s())
 
     async def _apply_large(self, call: Call, request: ApplyRequest, name: str) -> bytes:
         """Wait for a large write's turn. Unlike a small one, it is also charged to a server that forwards it."""
@@ -255,6 +244,8 @@ class ServerRpc:
     async def _sign(self, call: Call) -> bytes:
         request = decode(call.body, SignRequest)
         if call.peer.role == SERVER:
+            if self._access is not None and request.token is not None and not request.api_names:  # it is an agent's
+                await self._access.sign(request.node, request.token, request.service, request.instance)
             return await self._backend.sign_raw(request, forwarded=True)
         if request.api_names:
             if not self._auto_encrypt:
@@ -270,7 +261,8 @@ class ServerRpc:
         party = self._party(call, request, request.rpc_name if request.rpc_name in RPCS else "unknown")
         work = Work(party, is_urgent=call.peer.role == SERVER)
         work.is_admitted = True  # it may have had an effect before it pauses
-        return await work.run(self._operate(call, request, party))
+        operate = partial(self._operate, call, request, party)
+        return await work.run(with_current_tokens(operate, request.token_versions))
 
     async def _operate(self, call: Call, request: OperatorRequest, party: Party) -> bytes:
         spec = spec_of(request.rpc_name, request.params)
@@ -310,17 +302,16 @@ class ServerRpc:
     async def _authorize_snapshot(self, call: Call, request: SaveRequest | RestoreRequest, method: str) -> Caller:
         caller = self._caller(call, request)
         if (access := self._authorizer_for(call)) is not None:
-            with self._events.authorizing(caller, method):
+            needs_leader = not (isinstance(request, SaveRequest) and request.stale)
+            with self._events.authorizing(caller, method), TokenLookups(at_leader=needs_leader):
                 await access.snapshot(call.peer.node, request.token)
         return caller
 
     # -- heartbeats ------------------------------------------------------------------------------------------------
 
-    def _follows_leader(self, status: RaftStatus, now: float) -> bool:
+    def _follows_leader(self, status: RaftStatus) -> bool:
         """Whether this server can forward its agents' requests to a leader, and keep their state current."""
-        has_stored_all = status.durable_index >= status.last_index  # the entries that it awaited may be truncated
-        self._disk.sample(self._disk.target if has_stored_all else status.durable_index, status.last_index, now)
-        if status.leader != status.id and now - self._disk.since > DISK_STALL_S:
+        if status.leader != status.id and self._backend.lag.is_behind:
             return False
         return status.leader is not None and self._failed_forwards[status.leader] < FAILED_FORWARDS_MAX
 
@@ -339,8 +330,8 @@ class ServerRpc:
             nodes = len(self._backend.replica.machine.store.nodes.rows)
             interval_s = heartbeat_interval_s(nodes, len(servers), self._duties.node_ttl_s)
             self._reply = HeartbeatReply(
-                self._follows_leader(status, now),
-                status.last_contact_ms,
+                self._follows_leader(status),
+                self._backend.lag.age_ms(status.last_contact_ms),
                 servers,
                 interval_s,
                 status.cluster_id,
@@ -421,13 +412,6 @@ class ServerRpc:
 
 def _query_for(request: SubscribeRequest) -> str:
     return request.name if request.level else older_agents.substitute(request.name, request.params)
-
-
-def _command(data: msgspec.Raw) -> Any:
-    try:
-        return _commands.decode(data)
-    except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError) as error:
-        raise BadRequest(f"malformed command: {error}") from None
 
 
 def _body(call: Call, kind: type[T]) -> T:

@@ -10,12 +10,14 @@ import asyncio
 import hashlib
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
+from functools import partial
 
 from msgspec.structs import replace
 
 from node.backend.acl.agent_calls import RpcAuthorizer
 from node.backend.acl.queries import QUERIES, query_spec
 from node.backend.acl.readable import visible_keys
+from node.backend.acl.token_versions import with_current_tokens
 from node.backend.fairness.pages import PagedRows, select
 from node.backend.fairness.scheduler import WAIT_S_MAX, Work, rejection
 from node.backend.fairness.usage import Party
@@ -59,7 +61,7 @@ class QueryRpc:
         work = self._work(call, request)
         if self._limits is not None and request.is_limited and call.peer.role != SERVER:
             self._limits.admit(work.party, READ_RATE)
-        reply = await work.run(self._reply(call, request, work))
+        reply = await work.run(with_current_tokens(partial(self._reply, call, request, work), request.token_versions))
         work.usage.sent_bytes += len(reply)
         return reply
 
@@ -89,7 +91,7 @@ class QueryRpc:
         return Work(party, is_urgent=spec.is_urgent)
 
     async def _authorize(self, call: Call, request: QueryRequest) -> Authorizer | None:
-        """See `RpcAuthorizer.read`. Another server has already checked the token."""
+        """See `RpcAuthorizer.read`. Another server has checked the token, and sends its version."""
         if self._access is None or call.peer.role == SERVER:
             return None
         return await self._access.read(call.peer.node, request.token, request.name, request.params)
@@ -98,10 +100,14 @@ class QueryRpc:
         restriction = await self._authorize(call, request)
         mode = wire.read_mode(request.mode)
         is_forwarded = request.forwarded and call.peer.role == SERVER
-        if mode == "stale":
-            await self._backend.catch_up(request.seen_index)
         result = await self._backend.start_query(
-            request.name, request.params, mode, request.min_index, request.wait_s, forwarded=is_forwarded
+            request.name,
+            request.params,
+            mode,
+            request.min_index,
+            request.wait_s,
+            request.seen_index,
+            forwarded=is_forwarded,
         )
         if request.min_index > 0:  # the token may have lost permissions during the wait
             restriction = await self._authorize(call, request)

@@ -15,7 +15,7 @@ from node.api.http.acl.anonymous import mask_filtering
 from node.api.http.acl.filtered_context import FilteredContext
 from node.api.http.acl.host_operator import host_operator, is_host_operator
 from node.api.http.requests.body import Body
-from node.api.http.requests.context import OPEN, Context, Handler, Route
+from node.api.http.requests.context import OPEN, Access, Context, Handler, Route
 from node.api.http.requests.cross_site import cross_site_error
 from node.api.http.requests.errors import HttpError
 from node.api.http.requests.permit import (
@@ -28,6 +28,7 @@ from node.api.http.requests.permit import (
 from node.api.http.responses.respond import INDEX_HEADER
 from node.backend.acl.permissions import denial_message, first_missing
 from node.backend.acl.reading import UNPRIVILEGED, Reader
+from node.backend.acl.token_versions import with_current_tokens
 from node.backend.acl.tokens import AccessControl, Principal, bearer_token, caller_token, is_anonymous
 from node.errors import Refused
 from raftstate.acl import DENY
@@ -59,10 +60,26 @@ async def enforce(
     caller_token.set(control.secret_for(secret))  # for this request's task: the servers check the token too
     if access.kind == OPEN.kind:
         return await handler(ctx if access.unfiltered else FilteredContext(ctx, UNPRIVILEGED), request)
+    serve = partial(_serve, route, access, handler, ctx, control, request, secret)
+    return await (serve() if route.streams else with_current_tokens(serve))  # a stream cannot start again
+
+
+async def _serve(
+    route: Route,
+    access: Access,
+    handler: Handler,
+    ctx: Context,
+    control: AccessControl,
+    request: web.Request,
+    secret: str,
+) -> web.StreamResponse:
     resolve = partial(control.principal, secret)
     if is_host_operator(ctx, request, secret):
         resolve = partial(host_operator, control, secret, ctx.agent.options.node)
     principal = await resolve()
+    if PRINCIPAL in request:  # it runs again, so nothing counts as checked
+        request.pop(PERMISSIONS, None)
+        request.pop(COMMAND_AUTHORIZED, None)
     request[PRINCIPAL] = principal
     if access.permissions is not None:
         require_permissions(request, *access.permissions(ctx, request))

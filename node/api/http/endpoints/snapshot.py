@@ -12,11 +12,14 @@ from typing import Annotated
 import msgspec
 from aiohttp import web
 
+from node.api.http.acl.middleware import request_token
 from node.api.http.requests.context import ACL_WRITE, CONTEXT, Context, Routes
 from node.api.http.requests.errors import BadRequest, HttpError
+from node.api.http.requests.permit import PERMISSIONS, PRINCIPAL, require_permissions
 from node.api.http.responses.respond import empty, json_response, query_headers
 from node.api.http.server.middleware import node_error, plain_text
 from node.api.http.writes.writing import body_as, body_timeout
+from node.backend.acl.token_versions import TokenLookups
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.key_rpcs import GetProtection, ProtectionStatus, RecordBackup, RecordFailedUpload
 from node.backend.rpc.transfer import Outgoing
@@ -44,6 +47,8 @@ async def save(ctx: Context, request: web.Request) -> web.StreamResponse:
     with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool:
         archive = ArchiveWriter(spool)
         try:
+            if not stale:
+                await _authorize_at_leader(ctx, request)
             async with _time_limit():
                 async for data_chunk in ctx.unfiltered.snapshot_save(stale=stale):
                     if request.transport is None or request.transport.is_closing():
@@ -80,11 +85,20 @@ async def restore(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise BadRequest(f"foreign must be true or false, not {foreign!r}")
     chunks = Outgoing(_unpacked(request))
     try:
+        await _authorize_at_leader(ctx, request)
         async with _time_limit():
             await ctx.unfiltered.snapshot_restore(chunks, foreign=foreign in ("", "true"))
     except NodeError as error:
         return _restore_error(error, ctx.datacenter, is_sent=chunks.has_ended)
     return empty()
+
+
+async def _authorize_at_leader(ctx: Context, request: web.Request) -> None:
+    """Check the leader's version of the token beforehand, because a transfer cannot start again. Raises Refused."""
+    if ctx.access is not None:
+        with TokenLookups(at_leader=True):
+            request[PRINCIPAL] = await ctx.access.principal(request_token(request))
+        require_permissions(request, *request[PERMISSIONS])
 
 
 class BackupBody(Wire, frozen=True):

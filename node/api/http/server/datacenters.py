@@ -112,6 +112,6 @@ class OtherDatacenters:
         ctx.home = home
         if link.acl_enabled:
             default_allow = link.acl_default_policy == "allow"
-            tokens = TokenResolver(ctx.unfiltered, datacenter=link.name, default_allow=default_allow)
+            tokens = TokenResolver(ctx.unfiltered, datacenter=link.name, default_allow=default_allow, is_remote=True)
             ctx.access = AccessControl(tokens, home.access.agent_tokens if home.access else AgentTokens())
         return ctx

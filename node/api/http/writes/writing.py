@@ -27,6 +27,8 @@ T = TypeVar("T")
 REQUEST_ID_HEADER = "X-Lictor-Request-Id"
 _UNWRITTEN_BYTES = web.RequestKey("lictor.unwritten_bytes", int)
 """The size of the decompressed body. The first write of a request is charged for it."""
+_READ_BODY = web.RequestKey("lictor.read_body", bytes)
+"""The decompressed body, for a handler that runs again."""
 _CONFIGURATION = (SetConfigEntry, DeleteConfigEntry, UpsertIntention, Batch)
 _REQUEST_ID = re.compile(r"[A-Za-z0-9._:-]{8,128}")
 
@@ -85,7 +87,10 @@ async def read_body(request: web.Request, limit: int) -> bytes:
     if (request.content_length or 0) > limit:
         raise _too_large(limit)
     content: Any = request.content
-    body = content.read_all() if isinstance(content, Body) else await _receive_body(request, limit)
+    body = request.get(_READ_BODY)
+    if body is None:
+        body = content.read_all() if isinstance(content, Body) else await _receive_body(request, limit)
+        request[_READ_BODY] = body
     request[_UNWRITTEN_BYTES] = len(body)
     return body
 

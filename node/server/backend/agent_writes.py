@@ -1,0 +1,46 @@
+"""Authorizes the writes of client agents and of other datacenters, on the leader and against its state."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from node.backend.acl.agent_calls import RpcAuthorizer
+from node.backend.protocol.wire import ApplyReply, ApplyRequest, command_name, decode, encode
+from node.errors import BadRequest, Refused
+from node.observability.audit_log.events import Events
+from raftstate.state.envelope import any_command
+
+LEADER_AUTHORIZES_LEVEL = 7
+"""Below this feature level, the leader may run 0.8.0 or older, which trusts the server that forwards a write."""
+
+Write = Callable[[], Awaitable[bytes]]
+"""Applies a write, and returns an encoded `ApplyReply`."""
+
+_commands = msgspec.msgpack.Decoder(any_command())
+
+
+def decode_command(data: msgspec.Raw) -> Any:
+    """Parse a command. Raises BadRequest."""
+    try:
+        return _commands.decode(data)
+    except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError) as error:
+        raise BadRequest(f"malformed command: {error}") from None
+
+
+async def write_if_authorized(access: RpcAuthorizer, events: Events, request: ApplyRequest, write: Write) -> bytes:
+    """Run ``write`` if the request's agent and token may; return what they may read of it. Raises Refused (403)."""
+    assert request.agent is not None
+    try:
+        result_filter = await access.write(request.agent, request.token, decode_command(request.command))
+    except Refused as error:
+        name = command_name(request.command)
+        events.record_refusal(request.caller, name, error, partial(decode_command, request.command))
+        raise
+    encoded = await write()
+    if result_filter is None or (reply := decode(encoded, ApplyReply)).refusal is not None:
+        return encoded
+    return encode(ApplyReply(reply.index, result_filter(reply.value)))
