@@ -28,6 +28,8 @@ class ServerJob(Job):
     LAG_MONITOR = "lag-monitor", Scope.PROCESS, OnFailure.RESTART_SOON
     GARBAGE_COLLECTION = "garbage-collection", Scope.PROCESS
     DELETED_KEYS = "deleted-keys", Scope.PROCESS
+    LOCK_DELAYS = "lock-delays", Scope.PROCESS
+    REQUEST_EXPIRY = "request-expiry", Scope.PROCESS
 
     LEADERSHIP = "leadership", Scope.PROCESS
     LIVENESS = "liveness", Scope.LEADERSHIP, OnFailure.RESTART_SOON

@@ -84,6 +84,8 @@ from node.server.backend.token_secrets import TokenSecrets
 from node.server.backend.writes import ServerWrites
 from node.server.duties import periodic
 from node.server.duties.leader_duties import LeaderDuties
+from node.server.duties.lock_delays import LockDelayTimers
+from node.server.duties.request_expiry import expire_requests
 from node.server.hosts.agent_reports import REPORT_INTERVAL_S, AgentReports, TokenRequirement
 from node.server.hosts.expired_certificates import ExpiredCertificates
 from node.server.hosts.expulsion import Expulsion
@@ -493,6 +495,8 @@ class ServerNode:
             ),
         )
         handlers.add(AwaitHeartbeat, self.duties.await_heartbeat)
+        lock_delays = LockDelayTimers(self.replica, self.duties.write)
+        self.backend.writes.before_lock = lock_delays.before_lock
         peer_admission = PeerAdmission(self.replica, self.discovery, self.level, self.duties.dead_servers)
         handlers.add(AddPeer, peer_admission.add)
         handlers.add(WasRemovedAsDead, peer_admission.was_removed_as_dead)
@@ -556,6 +560,8 @@ class ServerNode:
         canaries = components.make_canaries(core, self.duties, self.mesh)
         repair = KeyRepair(lambda: self.nodes.store, self.backend.apply, keys)
         return {
+            ServerJob.LOCK_DELAYS: lock_delays.run,
+            ServerJob.REQUEST_EXPIRY: partial(expire_requests, self.replica, self.duties.write),
             ServerJob.LOAD_MONITOR: components.make_load_monitor(core).run,
             ServerJob.SERVER_CLOCKS: partial(self.clocks.run, clock),
             ServerJob.CA_ROTATION: partial(rotation.run, lambda: self.duties.leading),

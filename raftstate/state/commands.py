@@ -295,6 +295,14 @@ class SessionRenew(Command, frozen=True):
     id: str
 
 
+class EndLockDelays(Command, frozen=True):
+    """End lock delays, each given by the index at which it began and its length in nanoseconds. Result: True."""
+
+    since_level: ClassVar[int] = 7
+
+    delays: tuple[tuple[int, int], ...]
+
+
 class TxnKV(Command, frozen=True):
     """A KV operation in a transaction.
 
@@ -817,6 +825,14 @@ class ForgetRequests(Command, frozen=True):
     """Forget the outcome of requests older than ``before`` (RFC 3339). Result: how many were forgotten."""
 
     before: str
+
+
+class ExpireRequests(Command, frozen=True):
+    """Forget a batch of the requests that were applied up to an index. Result: how many were forgotten."""
+
+    since_level: ClassVar[int] = 7
+
+    through_index: int
 
 
 class BatchChange(Command, frozen=True):

@@ -39,6 +39,7 @@ from raftstate.state import (
     kv_queries,
     linked_trust,
     links,
+    lock_delays,
     mesh_gateways,
     migration,
     migration_tables,
@@ -156,7 +157,9 @@ FAMILIES: dict[str, Family] = {
         },
     ),
     "sessions": Family(
+        tables=(lock_delays.DelayedKeys,),
         commands={
+            c.EndLockDelays: lock_delays.end,
             c.SessionCreate: sessions.create, c.SessionDestroy: sessions.destroy, c.SessionRenew: sessions.renew,
         },
         queries={
@@ -328,7 +331,7 @@ FAMILIES: dict[str, Family] = {
         commands={c.Txn: txn.txn, c.Batch: batch.batch},
     ),
     "the state itself": Family(
-        commands={c.ForgetRequests: requests.forget},
+        commands={c.ForgetRequests: requests.forget, c.ExpireRequests: requests.expire},
         queries={"internal.digest": digest.digest},
     ),
 }  # fmt: skip

@@ -11,6 +11,7 @@ from raftstate.model.rows.kv import KVEntry
 from raftstate.state.commands import KVCas, KVDelete, KVDeleteTree, KVLock, KVSet, KVUnlock
 from raftstate.state.kv_tables import TreeTombstones
 from raftstate.state.levels import level_of
+from raftstate.state.lock_delays import admits_lock
 from raftstate.state.migration_tables import fence_read
 from raftstate.state.ordered_rows import prefix_end
 from raftstate.state.refusal import INVALID, TOO_LARGE, UNKNOWN_SESSION, Refused
@@ -56,11 +57,8 @@ def kv_lock(step: Step, command: KVLock) -> bool:
             return False
         _write(step, command.key, command.value, command.flags, old, old.session)
         return True
-    until = store.lock_delays.rows.get(command.key)
-    if until is not None:
-        if store.clock_us < until:
-            return False
-        store.lock_delays.remove(command.key)
+    if not admits_lock(store, command.key):
+        return False
     _write(step, command.key, command.value, command.flags, old, command.session, acquired=True)
     return True
 

@@ -114,6 +114,9 @@ def check_ids(session: Session) -> list[str]:
 
 
 class LockDelays(ValueTable[str, int]):
-    """When each key may be locked again after its session ended, in microseconds of log time."""
+    """When each key may be locked again after its session ended, in microseconds of log time.
+
+    It gets new rows only below the feature level of `raftstate.state.lock_delays.DelayedKeys`.
+    """
 
     name, row_type = "lock-delays", tuple[str, int]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import islice
 from typing import Any, Protocol
 
 import msgspec
@@ -23,20 +22,13 @@ from raftstate.state.refusal import INTERNAL, MALFORMED, REUSED, Refusal, Refuse
 from raftstate.state.replication import track_changes
 from raftstate.state.request_ids import SEPARATOR, is_retry, split_digest
 from raftstate.state.request_table import Request
-from raftstate.state.requests import parse_time_us
+from raftstate.state.requests import evict_requests, parse_time_us
 from raftstate.state.snapshot import Restorer, Snapshot
 from raftstate.state.step import Step
 from raftstate.state.store import Store
 from raftstate.state.table import undo
 from raftstate.state.virtual_addresses import track_services, update_all
 
-REQUESTS_MAX = 131_072
-REQUESTS_MIN = 4_096
-"""This many recent request IDs are kept regardless of age, so that clock skew cannot make a retry apply twice."""
-REQUEST_WEIGHT_MAX = 64 * 1024 * 1024
-"""The maximum total size of the remembered outcomes, in bytes."""
-REQUEST_AGE_US_MAX = 10 * 60 * 1_000_000
-_SWEEP_INTERVAL = 1_024
 CLOCK_CORRECTION_LEVEL = 3
 """Below this feature level, log time never goes back."""
 CLOCK_JITTER_US = 5_000_000
@@ -184,22 +176,7 @@ class StateMachine:
             reap(store.changes, store.floors)
         if store.kv_tombstones.order.count or store.kv_tree_tombstones.order.count:
             reap_tombstones(store)
-        requests = store.requests
-        count = len(requests.rows)
-        surplus = 0
-        if count > REQUESTS_MAX:
-            surplus = REQUESTS_MAX // 32
-        elif requests.weight > REQUEST_WEIGHT_MAX:
-            surplus = requests.rows_over_size(REQUEST_WEIGHT_MAX)
-        elif index % _SWEEP_INTERVAL == 0 and count > REQUESTS_MIN:
-            cutoff_us = store.clock_us - REQUEST_AGE_US_MAX
-            for request in islice(requests.rows.values(), count - REQUESTS_MIN):
-                if request.at_us >= cutoff_us:
-                    break
-                surplus += 1
-        if surplus:
-            for request_id in list(islice(requests.rows, surplus)):
-                requests.remove(request_id)
+        evict_requests(store, index)
 
     def snapshot(self) -> Snapshot:
         """Open a copy-on-write snapshot of the current state. Close it when done."""

@@ -20,7 +20,7 @@ from raftstate.model.rows.migration import (
     WholeNode,
     copy_name,
 )
-from raftstate.state import acl, catalog, sessions
+from raftstate.state import acl, catalog, lock_delays, sessions
 from raftstate.state import commands as c
 from raftstate.state.certificate_authority import active_root
 from raftstate.state.kv_tables import check_ids
@@ -192,8 +192,7 @@ def stage(step: Step, command: c.StageHandover) -> bool:
         store.kv_tombstones.remove(entry.key)
     for session in command.sessions:
         store.of(StagedSessions).put(session.id, session)
-    for key in command.delayed_keys:
-        store.lock_delays.put(key, store.clock_us + sessions.LOCK_DELAY_NS_MAX // 1000)
+    lock_delays.begin(step, command.delayed_keys, sessions.LOCK_DELAY_NS_MAX)
     _raise_indexes(step, command.consul_index)
     return True
 

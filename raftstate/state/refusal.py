@@ -21,6 +21,7 @@ CONFLICT = "conflict"
 AMBIGUOUS = "ambiguous"
 TOO_LARGE = "too-large"
 REUSED = "request-id-reused"
+RESULT_DROPPED = "result-dropped"
 NOT_ADMITTED = "not-admitted"
 INTERNAL = "internal"
 
@@ -37,6 +38,7 @@ HTTP_STATUS: dict[str, int] = {
     AMBIGUOUS: 409,
     TOO_LARGE: 413,
     REUSED: 409,
+    RESULT_DROPPED: 410,
     NOT_ADMITTED: 403,
     INTERNAL: 500,
 }

@@ -13,6 +13,8 @@ DIGEST_LEVEL = 2
 """The feature level from which IDs may have a digest. An older server would treat it as part of the ID."""
 SEPARATOR = "#"
 HASH_BYTES = 8
+GENERATED = "~"
+"""Begins an ID that a node has generated for its own retries, which take seconds. No client's ID contains it."""
 
 
 def digest_of_request(content: bytes) -> str:

@@ -10,6 +10,7 @@ from raftstate.model.levels import fields_since
 from raftstate.model.rows.catalog import Upstream
 from raftstate.model.rows.intention import Intention
 from raftstate.state.refusal import Refusal
+from raftstate.state.request_ids import GENERATED
 from raftstate.state.table import Table, UndoLog
 
 _NEW_FIELDS = {"SourceName": fields_since(Intention, 2), "LocalBindPort": fields_since(Upstream, 2)}
@@ -17,6 +18,8 @@ _NEW_FIELDS = {"SourceName": fields_since(Intention, 2), "LocalBindPort": fields
 
 A result that was loaded from a snapshot has no other type information.
 """
+SMALL_BYTES_MAX = 512
+"""A result up to this size is kept for as long as its ID."""
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
@@ -40,12 +43,22 @@ class Requests(Table[str, Request]):
         super().__init__(undo_log)
         self.weight = 0
         """The total size of the non-scalar values, in bytes."""
+        self.large: dict[str, Request] = {}
+        """The requests whose values are above `SMALL_BYTES_MAX`."""
+        self.generated = 0
+        """How many of the IDs are `GENERATED`."""
 
     def reindex(self, key: str, old: Request | None, new: Request | None) -> None:
         if old is not None:
             self.weight -= _weight(old)
+            self.large.pop(key, None)
+            self.generated -= key.startswith(GENERATED)
         if new is not None:
-            self.weight += _weight(new)
+            weight = _weight(new)
+            self.weight += weight
+            if weight > SMALL_BYTES_MAX:
+                self.large[key] = new
+            self.generated += key.startswith(GENERATED)
 
     def digest_input(self, key: str, row: Request) -> Any:
         """Omit what differs between releases: the message of a rejection, and unused new fields in a result."""

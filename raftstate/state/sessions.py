@@ -10,6 +10,7 @@ from typing import Any
 
 from raftstate.model.rows.catalog import CRITICAL
 from raftstate.model.rows.kv import BEHAVIOR_DELETE, BEHAVIOR_RELEASE, Session
+from raftstate.state import lock_delays
 from raftstate.state.commands import SessionCreate, SessionDestroy, SessionRenew
 from raftstate.state.kv import release_key, remove_key
 from raftstate.state.kv_tables import check_ids
@@ -92,10 +93,8 @@ def invalidate(step: Step, session: Session) -> None:
             release_key(step, store.kv.rows[key])
     if session.lock_delay > 0 and locked_keys:
         if step.index % 64 == 0:
-            _drop_expired_delays(store)
-        until = store.clock_us + session.lock_delay // 1000
-        for key in locked_keys:
-            store.lock_delays.put(key, until)
+            lock_delays.drop_expired(store)
+        lock_delays.begin(step, locked_keys, session.lock_delay)
 
 
 def invalidate_by_check(step: Step, node: str, check_id: str) -> None:
@@ -109,12 +108,6 @@ def invalidate_by_node(step: Step, node: str) -> None:
     """End the sessions of a node that was removed."""
     for session_id in sorted(step.store.sessions.by_node.get(node, ())):
         invalidate(step, step.store.sessions.rows[session_id])
-
-
-def _drop_expired_delays(store: Store) -> None:
-    delays = store.lock_delays
-    for key in [key for key, until in delays.rows.items() if until <= store.clock_us]:
-        delays.remove(key)
 
 
 def info(store: Store, id: str) -> ReadResult:

@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.backend.state_reads.views import Rows, apply_changes, difference, rows_of
-from raftstate.state import changes, kv_tables, machine
+from raftstate.state import changes, kv_tables, requests
 from raftstate.state import commands as c
 from raftstate.state.catalog_queries import changed_instances
 from raftstate.state.catalog_tables import Spellings
@@ -45,10 +45,10 @@ def small_bounds(small: bool) -> Iterator[None]:
         if small:
             patch.setattr(changes, "TOMBSTONES_MAX", 2)
             patch.setattr(kv_tables, "TOMBSTONES_MAX", 2)
-            patch.setattr(machine, "REQUESTS_MAX", 5)
-            patch.setattr(machine, "REQUESTS_MIN", 2)
-            patch.setattr(machine, "_SWEEP_INTERVAL", 3)
-            patch.setattr(machine, "REQUEST_AGE_US_MAX", 4_000_000)
+            patch.setattr(requests, "REQUESTS_MAX", 5)
+            patch.setattr(requests, "REQUESTS_MIN", 2)
+            patch.setattr(requests, "_SWEEP_INTERVAL", 3)
+            patch.setattr(requests, "REQUEST_AGE_S", 4)
         yield
 
 

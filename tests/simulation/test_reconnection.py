@@ -123,7 +123,7 @@ class Cluster:
         now = self.world.now
         if self.is_flooded or (self.reports_overload and any(server.is_overloaded for server in self.servers)):
             self._detector.record_overload(now)
-        for agent in self._detector.failed(self.alive, now):
+        for agent in self._detector.failed(now):
             self.failed_at.setdefault(agent, now)
             self.alive.discard(agent)
         self.world.after(TICK_S, self._tick)

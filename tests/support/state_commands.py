@@ -300,6 +300,8 @@ BY_HAND: dict[type[c.Command], st.SearchStrategy[Any]] = {
     c.DeleteBindingRule: st.builds(c.DeleteBindingRule, st.sampled_from(("b1", "b2"))),
     c.DeletePreparedQuery: st.builds(c.DeletePreparedQuery, st.sampled_from(("q1", "q2"))),
     c.ForgetRequests: st.builds(c.ForgetRequests, st.sampled_from(("2026-01-01T00:00:20Z", "when"))),
+    c.ExpireRequests: st.builds(c.ExpireRequests, st.integers(0, 30)),
+    c.EndLockDelays: st.builds(c.EndLockDelays, st.tuples(st.tuples(st.integers(0, 30), st.just(15_000_000_000)))),
     c.Batch: _batches,
     c.SetCanary: st.builds(c.SetCanary, st.sampled_from(_CANARIES), st.none() | _batches),
     c.DeleteCanary: st.builds(c.DeleteCanary, st.sampled_from(SERVICES), st.integers(0, 30), _batches),

@@ -83,6 +83,7 @@ from raftstate.backoff import Backoff
 from raftstate.model.levels import LEVEL, RequiredLevel
 from raftstate.model.reason_codes import PERMISSION_DENIED
 from raftstate.state.levels import required_level
+from raftstate.state.request_ids import GENERATED
 
 if TYPE_CHECKING:
     from node.multicluster.links.backend import RemoteBackends
@@ -225,7 +226,7 @@ class RpcBackend:
         """See Backend.apply."""
         await self._require_level(required_level(command))
         raw = wire.encode_command(command)
-        request_id = request_id or os.urandom(16).hex()
+        request_id = request_id or GENERATED + os.urandom(16).hex()
         body = encode(ApplyRequest(request_id, raw, False, self._token(), current_caller(), unconfirmed_versions()))
         response = await self._retry(
             lambda connection, remaining_s: connection.call(wire.APPLY, body, remaining_s), timeout_s, write=True

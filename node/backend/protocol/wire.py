@@ -310,7 +310,7 @@ SERVERS_ONLY = frozenset({
     "ExpelEphemeralHost", "ForgetHost", "RecordCertificate", "RenewExpiredCertificate",
     "StartMigration", "SetMigrationPhase", "MirrorRoots", "MirrorNode", "MirrorToken", "StageHandover",
     "EndMigration", "DelegateMigration", "RequestHandover", "AdvanceHandover", "RetireConsulRoot",
-    "SetCanary", "DeleteCanary",
+    "SetCanary", "DeleteCanary", "EndLockDelays", "ExpireRequests",
 })  # fmt: skip
 """Commands that a client agent may not write. Otherwise one compromised host could add a root certificate and assume
 any identity, or give itself a management token. Batches may contain such commands, so they use ``batch.write``."""

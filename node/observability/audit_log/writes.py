@@ -106,6 +106,7 @@ _BOOKKEEPING = frozenset(
         "kv-tombstones",
         "kv-tree-tombstones",
         "lock-delays",
+        "delayed-keys",
         "virtual-addresses",
         "port-tables",
     }

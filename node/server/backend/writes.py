@@ -26,10 +26,11 @@ from node.server.backend.logged_trees import LoggedTrees, may_read_trees
 from raftstate.clock import utc_now
 from raftstate.loop_load import LOOP
 from raftstate.metrics import timing
-from raftstate.state.commands import ReplicateObjects, Reseal, SessionRenew, SetKeyState
+from raftstate.state.commands import KVLock, ReplicateObjects, Reseal, SessionRenew, SetKeyState, Txn
 from raftstate.state.envelope import ACTOR_LEVEL
+from raftstate.state.lock_delays import DelayedKeys
 from raftstate.state.refusal import Refused
-from raftstate.state.request_ids import DIGEST_LEVEL, digest_of_request, split_digest, with_digest
+from raftstate.state.request_ids import DIGEST_LEVEL, GENERATED, digest_of_request, split_digest, with_digest
 
 if TYPE_CHECKING:
     from node.backend.rpc.client import ClientConnection
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from raftstate.replica.replica import Replica
     from raftstate.state.commands import Command
 
+_LOCKING = (KVLock.tag(), Txn.tag())
 _ANY_SIZE = (ReplicateObjects.tag(), Reseal.tag())
 """A limit has already bounded their objects. Rejecting one here would stall replication or a key rotation."""
 
@@ -110,11 +112,13 @@ class ServerWrites:
         self._on_session_renewed = on_session_renewed
         self.authorize: Callable[[ApplyRequest, Write], Awaitable[bytes]] | None = None
         """Runs an agent's write if it is permitted; None if ACLs are disabled."""
+        self.before_lock: Callable[[msgspec.Raw], Awaitable[None]] | None = None
+        """Called on the leader with each command that may lock a key."""
         self.seen = SeenIndexes()
         self._loop = asyncio.get_running_loop()
         self._tick = (-1.0, "")
         # Request IDs for this process's own writes. The prefix is unique and cannot be guessed.
-        self._id_prefix = secrets.token_hex(12)
+        self._id_prefix = GENERATED + secrets.token_hex(12)
         self._count = itertools.count()
 
     async def apply(
@@ -178,6 +182,17 @@ class ServerWrites:
             return self._renew(name, request, remaining_s)
         if needs_admission(name):
             return self._admit(name, request, remaining_s)
+        if name in _LOCKING and self._replica.machine.store.of(DelayedKeys).rows:
+            return self._lock(name, request, remaining_s)
+        return self._propose(name, request, remaining_s)
+
+    async def _lock(self, name: str, request: ApplyRequest, remaining_s: float) -> bytes:
+        deadline = self._loop.time() + remaining_s
+        if self.before_lock is not None:
+            await self.before_lock(request.command)
+        return await self._propose(name, request, deadline - self._loop.time())
+
+    def _propose(self, name: str, request: ApplyRequest, remaining_s: float) -> Awaitable[bytes]:
         if may_read_trees(name, request.command) and len(self._replica.members()) > 1:  # one holds no elections
             return self._read_trees(name, request, remaining_s)
         return self._replicate(name, request, remaining_s)

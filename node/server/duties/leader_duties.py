@@ -28,6 +28,7 @@ from node.server.duties import gone_hosts
 from node.server.duties.liveness import (
     ALIVE_OUTPUT,
     DEAD_OUTPUT,
+    STEP_S_MAX,
     Deadlines,
     FailureDetector,
     MonitoredNodes,
@@ -110,7 +111,7 @@ class LeaderDuties:
         self.node_ttl_s = liveness.node_ttl_s
         self._detector = FailureDetector(liveness.node_ttl_s)
         self.session_deadlines = Deadlines(0.0)
-        self._session_clock = RunningClock(2 * TICK_S)
+        self._session_clock = RunningClock(STEP_S_MAX)
         """The clock of `session_deadlines`: nobody can renew a session while the leader is stalled."""
         self._monitored = MonitoredNodes()
         self._dead_since: dict[str, float] = {}
@@ -279,7 +280,7 @@ class LeaderDuties:
         if monitored.refresh(self._store, now):
             self._detector.sync(monitored.alive, now)
         delay_s = self._replica.follower_stall_s()  # heartbeats and renewals may be waiting there
-        for node in self._detector.failed(monitored.alive, now, delay_s):
+        for node in self._detector.failed(now, delay_s):
             self._set_status(node, CRITICAL, DEAD_OUTPUT)
             monitored.invalidate()  # if the status write fails, the node gets a full deadline again
         self._unregistered = {node for node in self._unregistered if node not in self._store.nodes.rows}

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import heapq
 import time
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from raftstate.model.rows.catalog import CRITICAL, SERF_HEALTH
 from raftstate.state.store import Store
@@ -24,7 +24,8 @@ HEARTBEATS_PER_TTL = 2.5
 PAUSE_FACTOR = 200
 PAUSE_S_MAX = 1.0
 """The pause between reads: a multiple of the last read's duration (so reads use 0.5% of a core), and its maximum."""
-STALL_S = 1.0
+STEP_S_MAX = 0.5
+"""How much of a stall counts against a deadline: twice the interval at which the leader checks them."""
 
 
 def heartbeat_interval_s(agents: int, servers: int, ttl_s: float) -> float:
@@ -190,50 +191,77 @@ class MassReconnection:
             self._until = now + RETURN_GAP_TTLS * self._ttl_s
 
 
+RECENT_TERM_S = 60.0
+
+
 class FailureDetector:
-    """The leader's decision which agents have failed."""
+    """The leader's decision which agents have failed.
+
+    It counts on a `RunningClock`, because the heartbeats of a stall are still unread in the sockets. A stall
+    therefore postpones a deadline, but never starts it again.
+    """
 
     def __init__(self, ttl_s: float) -> None:
+        self._late_s = LATE_TTLS * ttl_s
+        self._clock = RunningClock(STEP_S_MAX)
         self._deadlines = Deadlines(ttl_s)
         self._overload = GracePeriod(ttl_s)
         self._reconnection = MassReconnection(ttl_s)
+        self._unheard: set[str] = set()
+        """The nodes that have sent no heartbeat in this term."""
+        self._started_s = 0.0
+        self._checked_s = 0.0
+        """When this term began, and when it last checked the deadlines, by the running clock."""
         self._checked_at = 0.0
 
-    def start(self, nodes: Iterable[str], now: float) -> None:
-        """Begin to monitor these nodes, as a new leader."""
-        self._deadlines.reset(nodes, now)
-        self._reconnection.expect(now)
-        self._checked_at = now
+    def start(self, nodes: Collection[str], now: float) -> None:
+        """Begin to monitor these nodes, as a new leader.
+
+        Each gets a full deadline. But one that was late throughout this server's recent term gets only the time
+        after which it is late, so that frequent elections do not keep a dead node alive.
+        """
+        has_evidence = self._checked_s - self._started_s >= self._late_s and now - self._checked_at < RECENT_TERM_S
+        suspects = sorted(self._unheard.intersection(nodes)) if has_evidence else []
+        running_s = self._clock.read(now)
+        self._deadlines.reset(nodes, running_s)
+        for node in suspects:
+            self._deadlines.renew(node, running_s, self._late_s)
+        self._reconnection.expect(running_s)
+        self._unheard = set(nodes)
+        self._started_s = running_s
+        self._checked_s = running_s
 
     def sync(self, nodes: set[str], now: float) -> None:
         """Monitor exactly these nodes."""
-        self._deadlines.sync(nodes, now)
+        self._deadlines.sync(nodes, self._clock.read(now))
 
     def record_heartbeat(self, node: str, now: float) -> None:
         """Record a node's heartbeat."""
-        self._deadlines.renew(node, now)
-        self._reconnection.record_heartbeat(node, now)
+        running_s = self._clock.read(now)
+        self._unheard.discard(node)
+        self._deadlines.renew(node, running_s)
+        self._reconnection.record_heartbeat(node, running_s)
 
     def record_overload(self, now: float) -> None:
         """Record that a server is overloaded: agents with missing heartbeats may be waiting to connect to it."""
-        self._overload.record_overload(now)
-        self._reconnection.expect(now)
+        running_s = self._clock.read(now)
+        self._overload.record_overload(running_s)
+        self._reconnection.expect(running_s)
 
-    def failed(self, alive: Iterable[str], now: float, delay_s: float = 0.0) -> list[str]:
+    def failed(self, now: float, delay_s: float = 0.0) -> list[str]:
         """Return the nodes that have failed since the last call. Call it several times a second.
 
         ``delay_s``: for how long another server may have held up their heartbeats.
         """
-        if now - self._checked_at > STALL_S:
-            # This process was paused, so heartbeats from that time are still unread in the sockets.
-            self._deadlines.reset(alive, now)
+        running_s = self._clock.read(now)
+        self._checked_s = running_s
         self._checked_at = now
-        self._reconnection.observe(self._deadlines, now)
-        expired = self._deadlines.expired(now - delay_s)
-        if not self._overload.is_active(now) and not self._reconnection.is_active(now):
+        self._reconnection.observe(self._deadlines, running_s)
+        expired = self._deadlines.expired(running_s - delay_s)
+        if not self._overload.is_active(running_s) and not self._reconnection.is_active(running_s):
             return expired
         for node in expired:
-            self._deadlines.renew(node, now)
+            self._deadlines.renew(node, running_s)
         return []
 
 

@@ -23,6 +23,7 @@ from node.server.migration import handover_deadlines as deadlines
 from raftstate.model.rows.kv import KVEntry, Session
 from raftstate.model.rows.migration import Handover, Phase, Stage
 from raftstate.state import commands as c
+from raftstate.state.lock_delays import DelayedKeys
 from raftstate.state.migration_tables import job_of, migration_of
 from tests.support.virtual_time import STARTED_AT, VirtualClock, in_virtual_time
 from tests.unit.node.migration.support_clusters import URLS, FakeConsul, FakeLictor, agent_row
@@ -141,7 +142,7 @@ def test_a_lock_delay_continues_in_lictor(scene: Scene) -> None:
     scene.tombstones = ["delayed-and-deleted"]
     scene.consul.put = put
     scene.run()
-    assert set(scene.lictor.store.lock_delays.rows) == {"delayed", "delayed-and-deleted"}
+    assert set(scene.lictor.store.of(DelayedKeys).rows) == {"delayed", "delayed-and-deleted"}
 
 
 @pytest.mark.parametrize("path", ["/v1/kv/", "/v1/session/list", "/v1/connect/intentions", "/v1/acl/tokens"])

@@ -11,7 +11,7 @@ from raftstate.model.wire import to_json
 from raftstate.state import commands as c
 from raftstate.state import kv_tables, levels
 from raftstate.state.kv import KEY_MAX, VALUE_MAX
-from tests.support.state_log import Log
+from tests.support.state_log import Log, at_level
 
 
 @pytest.fixture
@@ -144,6 +144,7 @@ def test_lock_and_unlock(log: Log) -> None:
 
 
 def test_an_ended_session_releases_with_delay(log: Log) -> None:
+    at_level(log.machine, 6)
     session(log, "s1", lock_delay=10_000_000_000)
     session(log, "s2")
     log.do(c.KVLock("k", b"1", "s1"))
@@ -159,6 +160,7 @@ def test_an_ended_session_releases_with_delay(log: Log) -> None:
 
 
 def test_a_leader_whose_clock_is_behind_does_not_shorten_a_delay(log: Log) -> None:
+    at_level(log.machine, 6)
     session(log, "s1", lock_delay=10_000_000_000)
     session(log, "s2")
     log.do(c.KVLock("k", b"1", "s1"))
@@ -170,6 +172,7 @@ def test_a_leader_whose_clock_is_behind_does_not_shorten_a_delay(log: Log) -> No
 
 @pytest.mark.parametrize("ends_before_correction", [True, False])
 def test_a_delay_keeps_its_length_when_the_clock_is_corrected(log: Log, ends_before_correction: bool) -> None:
+    at_level(log.machine, 6)
     session(log, "s1", lock_delay=10_000_000_000)
     session(log, "s2")
     log.pass_time(7200)

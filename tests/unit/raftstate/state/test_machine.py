@@ -9,7 +9,7 @@ import pytest
 from raftstate.errors import SnapshotDamaged
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
-from raftstate.state import kv, machine
+from raftstate.state import kv, requests
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.families import BadQuery, handlers, run_query
 from tests.support.state_log import Log
@@ -41,11 +41,11 @@ def test_requests_without_an_id_are_not_remembered() -> None:
     assert not log.machine.store.requests.rows
 
 
-def test_what_is_remembered_is_bounded_by_count_age_and_size(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(machine, "REQUESTS_MAX", 64)
-    monkeypatch.setattr(machine, "REQUESTS_MIN", 4)
-    monkeypatch.setattr(machine, "_SWEEP_INTERVAL", 8)
-    log = Log()
+def test_older_servers_bound_requests_by_count_age_and_size(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(requests, "REQUESTS_MAX", 64)
+    monkeypatch.setattr(requests, "REQUESTS_MIN", 4)
+    monkeypatch.setattr(requests, "_SWEEP_INTERVAL", 8)
+    log = Log(6)
     for number in range(200):
         log.apply(c.KVSet("k"), f"r{number}")
         assert len(log.machine.store.requests.rows) <= 64
@@ -54,7 +54,7 @@ def test_what_is_remembered_is_bounded_by_count_age_and_size(monkeypatch: pytest
     for _ in range(8):
         log.apply(c.KVSet("k"))
     assert list(log.machine.store.requests.rows) == ["r196", "r197", "r198", "r199"]
-    monkeypatch.setattr(machine, "REQUEST_WEIGHT_MAX", 1000)
+    monkeypatch.setattr(requests, "REQUEST_WEIGHT_MAX", 1000)
     log.do(c.KVSet("big", b"x" * 400))
     for number in range(10):
         log.apply(c.Txn((c.TxnKV("get", "big"),)), f"t{number}")
@@ -145,9 +145,9 @@ def test_an_invalid_time_neither_stops_a_command_nor_turns_back_the_clock(at: st
 
 
 def test_requests_from_a_clock_that_was_ahead_expire_and_stay_in_order(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftstate.state.machine.REQUESTS_MIN", 0)
-    monkeypatch.setattr("raftstate.state.machine._SWEEP_INTERVAL", 1)
-    log = Log()
+    monkeypatch.setattr("raftstate.state.requests.REQUESTS_MIN", 0)
+    monkeypatch.setattr("raftstate.state.requests._SWEEP_INTERVAL", 1)
+    log = Log(6)
     log.pass_time(7200)
     log.apply(c.KVSet("k"), "ahead")
     log.pass_time(-7200)

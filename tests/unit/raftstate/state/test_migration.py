@@ -110,7 +110,7 @@ def test_a_holder_that_failed_during_the_handover_loses_its_lock_after_the_delay
     log.do(agent("n1", CRITICAL))
     log.do(c.EndMigration("first"))
     assert log.do(c.KVLock("lock", b"", "s2")) is False
-    log.pass_time(16)
+    log.do(c.EndLockDelays(((log.machine.store.index - 1, 15_000_000_000),)))
     assert log.do(c.KVLock("lock", b"", "s2")) is True
 
 

@@ -6,10 +6,13 @@ import msgspec
 import pytest
 
 from raftstate.state import commands as c
+from raftstate.state import requests
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.machine import StateMachine
-from raftstate.state.refusal import REUSED
+from raftstate.state.refusal import RESULT_DROPPED, REUSED
+from raftstate.state.request_ids import GENERATED
 from raftstate.state.snapshot import FORMAT
+from tests.support.state_log import Log
 
 
 def send(machine: StateMachine, index: int, request_id: str, at: str, command: c.Command) -> object:
@@ -97,3 +100,60 @@ def test_a_snapshot_from_the_previous_version_keeps_its_request_ids() -> None:
         again.restore(older(chunk) for chunk in snapshot)
     assert send(again, 11, "r1", at, c.KVSet("k", b"1")) == (10, True)
     assert send(again, 12, "r2", at, c.KVSet("k", b"3")) == (12, True)
+
+
+def is_remembered(log: Log, request_id: str) -> bool:
+    """Whether a retry of the write of "old" leaves a newer value alone."""
+    log.do(c.KVSet("k", b"new"))
+    log.apply(c.KVSet("k", b"old"), request_id)
+    return log.ask("kv.get", key="k").value.value == b"new"
+
+
+def test_large_results_are_dropped_and_their_ids_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(requests, "REQUEST_WEIGHT_MAX", 10_000)
+    log = Log()
+    log.apply(c.KVSet("k", b"old"), "plain")
+    small = c.Txn((c.TxnKV("set", "small"),))
+    first = log.apply(small, "small")
+    log.do(c.KVSet("big", bytes(1000)))
+    large = c.Txn((c.TxnKV("get", "big"), c.TxnKV("set", "counter", b"old")))
+    for number in range(30):
+        last = log.apply(large, f"large-{number}")
+        assert log.machine.store.requests.weight <= 10_000
+    log.do(c.KVSet("counter", b"new"))
+    retry = log.apply(large, "large-0")
+    assert (retry.refusal.code, retry.refusal.http_status) == (RESULT_DROPPED, 410)
+    assert log.ask("kv.get", key="counter").value.value == b"new"
+    assert log.apply(large, "large-29").value == last.value
+    assert log.apply(small, "small").value == first.value
+    assert is_remembered(log, "plain")
+
+
+def test_writes_without_a_clients_id_do_not_displace_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(requests, "REQUESTS_MAX", 64)
+    log = Log()
+    log.apply(c.KVSet("k", b"old"), "client")
+    for number in range(200):
+        log.apply(c.KVSet("other"), f"{GENERATED}{number}")
+        assert len(log.machine.store.requests.rows) <= 64
+    assert is_remembered(log, "client")
+    log.apply(c.KVSet("k", b"old"), f"{GENERATED}recent")
+    for number in range(200):
+        log.apply(c.KVSet("other"), f"client-{number}")
+        assert len(log.machine.store.requests.rows) <= 64
+    assert is_remembered(log, f"{GENERATED}recent")
+
+
+def test_only_the_leaders_command_expires_an_id_and_no_time_in_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(requests, "REQUESTS_MIN", 1)
+    monkeypatch.setattr(requests, "_SWEEP_INTERVAL", 1)
+    log = Log()
+    first = log.apply(c.KVSet("k", b"old"), "first")
+    log.apply(c.KVSet("k", b"old"), "second")
+    log.pass_time(7200)
+    log.apply(c.KVSet("other"), "third")
+    assert is_remembered(log, "first")
+    assert log.do(c.ExpireRequests(first.index)) == 1
+    assert list(log.machine.store.requests.rows) == ["second", "third"]
+    log.do(c.ExpireRequests(log.index))
+    assert list(log.machine.store.requests.rows) == ["third"]

@@ -13,7 +13,7 @@ from raftstate.state import commands as c
 from raftstate.state import kv_tables
 from raftstate.state.kv import KEY_MAX, SMALL_TREE_KEYS_MAX, VALUE_MAX
 from raftstate.state.sessions import CHECKS_MAX, LOCK_DELAY_NS_MAX
-from tests.support.state_log import Log
+from tests.support.state_log import Log, at_level
 
 SECOND_NS = 1_000_000_000
 CHECK_IDS = tuple(f"c{number}" for number in range(CHECKS_MAX + 1))
@@ -78,7 +78,8 @@ def test_every_change_of_a_lock_wakes_its_readers(log: Log) -> None:
 
 
 @pytest.mark.parametrize("delay_ns", [0, 1, 1000, 15 * SECOND_NS])
-def test_a_lock_delay_has_exactly_its_length(log: Log, delay_ns: int) -> None:
+def test_for_older_servers_a_lock_delay_has_its_length_in_log_time(log: Log, delay_ns: int) -> None:
+    at_level(log.machine, 6)
     lose_lock(log, "k", delay_ns)
     store = log.machine.store
     assert store.lock_delays.rows == ({"k": store.clock_us + delay_ns // 1000} if delay_ns else {})
@@ -90,8 +91,32 @@ def test_a_lock_delay_has_exactly_its_length(log: Log, delay_ns: int) -> None:
     assert store.lock_delays.rows == {}
 
 
+def test_a_lock_delay_lasts_until_it_is_ended_whatever_the_log_time(log: Log) -> None:
+    lose_lock(log, "k", 15 * SECOND_NS)
+    delay = (log.index, 15 * SECOND_NS)
+    log.do(create())
+    log.pass_time(3600)
+    log.machine.restore(list(log.machine.snapshot()))
+    log.do(c.EndLockDelays(((delay[0] - 1, delay[1]),)))
+    assert log.do(c.KVLock("k", b"", "s1")) is False
+    assert log.do(c.Txn((c.TxnKV("lock", "k", session="s1"),)))["Errors"]
+    log.do(c.EndLockDelays((delay,)))
+    assert log.do(c.KVLock("k", b"", "s1")) is True
+
+
+def test_a_lock_delay_from_before_an_upgrade_still_holds(log: Log) -> None:
+    at_level(log.machine, 6)
+    lose_lock(log, "k", 15 * SECOND_NS)
+    at_level(log.machine)
+    log.do(create())
+    assert log.do(c.KVLock("k", b"", "s1")) is False
+    log.pass_time(15)
+    assert log.do(c.KVLock("k", b"", "s1")) is True
+
+
 @pytest.mark.parametrize("index", [63, 64, 65, 128])
 def test_expired_delays_are_dropped_at_the_same_indexes_in_every_release(log: Log, index: int) -> None:
+    at_level(log.machine, 6)
     lose_lock(log, "expired", 5 * SECOND_NS)
     lose_lock(log, "running", 6 * SECOND_NS)
     log.pass_time(5)

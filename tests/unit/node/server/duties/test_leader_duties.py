@@ -163,9 +163,10 @@ async def test_a_reelected_leader_counts_a_nodes_failure_from_its_election() -> 
 
 
 @in_virtual_time
-async def test_a_reelected_leader_gives_each_node_a_full_deadline() -> None:
+async def test_a_reelected_leader_gives_each_node_that_it_has_heard_a_full_deadline() -> None:
     async with leader() as server:
-        await asyncio.sleep(NODE_TTL_S - 1)
+        await server.heartbeats(1)
+        await asyncio.sleep(NODE_TTL_S - 2)
         await server.lead(is_leader=False)
         await server.lead()
         await asyncio.sleep(NODE_TTL_S - 1)
@@ -206,6 +207,26 @@ async def test_a_stalled_leader_blames_neither_nodes_nor_sessions() -> None:
         loop_clock().sleep(10 * SESSION_ENDS_S)
         await asyncio.sleep(2)
         assert (server.health, list(server.store.sessions.rows)) == ("passing", ["s1"])
+
+
+@in_virtual_time
+async def test_recurring_stalls_postpone_a_failure_only_by_their_length() -> None:
+    async with leader() as server:
+        for _ in range(2):
+            await asyncio.sleep(2.8)
+            loop_clock().sleep(1.2)
+        assert server.health == "critical"
+
+
+@in_virtual_time
+async def test_frequent_elections_do_not_keep_a_dead_node_alive() -> None:
+    async with leader() as server:
+        await server.heartbeats(1)
+        for expected in ("passing", "passing", "critical"):
+            await asyncio.sleep(3.5)
+            assert server.health == expected
+            await server.lead(is_leader=False)
+            await server.lead()
 
 
 @in_virtual_time
