@@ -225,9 +225,9 @@ _BY_REASON: dict[str, type[NodeError]] = {
 }
 
 
-def is_denial(error: NodeError) -> bool:
-    """Whether a request failed because of its token. An earlier attempt may have passed that check."""
-    return isinstance(error, OutdatedToken) or (isinstance(error, Refused) and error.http_status == 403)
+def may_be_revoked(error: NodeError) -> bool:
+    """Whether a request failed because its token has changed or is gone. An earlier attempt may have succeeded."""
+    return error.reason in (reasons.TOKEN_OUTDATED, reasons.TOKEN_NOT_FOUND)
 
 
 def to_wire(error: NodeError) -> tuple[str, str, str, int]:

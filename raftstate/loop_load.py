@@ -9,11 +9,13 @@ from __future__ import annotations
 class LoopLoad:
     """A plain counter, so that it costs almost nothing per request."""
 
-    __slots__ = ("requests",)
+    __slots__ = ("requests", "watched_until")
 
     def __init__(self) -> None:
         self.requests = 0
         """Requests received, excluding writes, which wait for Raft anyway."""
+        self.watched_until = float("-inf")
+        """Until this `time.monotonic`, a lock's holder may be waiting here. A hung sync must not leave it waiting."""
 
 
 LOOP = LoopLoad()

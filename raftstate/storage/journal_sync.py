@@ -110,6 +110,7 @@ class GroupSync:
             inline
             and previous_requests == self._requests_seen
             and started_at >= self._no_inline_until
+            and started_at >= self._load.watched_until
             and self._may_sync_inline()
         )
         if started_at < self._use_thread_until or (self._aio is None and not run_inline):

@@ -77,7 +77,7 @@ from node.errors import (
     UnknownOutcome,
     Unreachable,
     Unsupported,
-    is_denial,
+    may_be_revoked,
 )
 from raftstate.backoff import Backoff
 from raftstate.model.levels import LEVEL, RequiredLevel
@@ -201,7 +201,7 @@ class RpcBackend:
                 ):
                     break  # until then, keep retrying: only this server may be partitioned
             except (Refused, OutdatedToken) as error:
-                if outcome_unknown and is_denial(error):
+                if outcome_unknown and may_be_revoked(error):
                     break
                 if error.reason == PERMISSION_DENIED and (note := self.denial_note()):
                     text = f"{str(error).removesuffix('.')}. {note}"

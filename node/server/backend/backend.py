@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from contextlib import suppress
 from functools import partial
@@ -43,6 +44,7 @@ from node.server.backend.lag_monitor import LagMonitor
 from node.server.backend.leader_route import LeaderRoute
 from node.server.backend.writes import ServerWrites
 from raftstate.errors import RaftError
+from raftstate.loop_load import LOOP
 from raftstate.state.commands import RecordHost
 from raftstate.state.hosts import Hosts
 from raftstate.state.levels import level_of
@@ -178,6 +180,7 @@ class ServerBackend:
         result = await self.route.run(read_locally, forward, timeout_s=timeout_s, write=False, forwarded=forwarded)
         if is_blocking:
             self.lag.waits.record_leader_read()
+            LOOP.watched_until = time.monotonic() + WAIT_S_MAX
         return result
 
     async def _read_stale(self, name: str, params: Mapping[str, Any], seen_index: int) -> QueryResult:
@@ -191,9 +194,15 @@ class ServerBackend:
         return await self._read_locally(name, params, "stale", (), QUERY_TIMEOUT_S)
 
     def _required_index(self, query: str) -> int:
-        """Return the index that a stale read must reflect. A server that is behind does not wait for the leader's."""
+        """Return the index that a stale read must reflect.
+
+        A server that is behind would wait in vain for what the leader has served. Without a leader, it serves what it
+        has, except for a token that it knows to be outdated.
+        """
         seen = self._seen.required_for(query)
-        return seen if self.lag.is_behind else max(seen, self._handed_over_index)
+        if not self.lag.is_behind:
+            return max(seen, self._handed_over_index)
+        return 0 if self.lag.waits.is_cut_off and query != "acl.resolve" else seen
 
     async def _hand_over(self, request: QueryRequest) -> QueryReply:
         """Have the leader serve a read or a wait in place of this server. Raises NodeError."""

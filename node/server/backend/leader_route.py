@@ -21,7 +21,7 @@ from node.errors import (
     TimedOut,
     UnknownOutcome,
     Unreachable,
-    is_denial,
+    may_be_revoked,
 )
 from node.server.backend.peers import PeerConnections
 from node.server.backend.token_check import TokenCheck
@@ -141,7 +141,7 @@ class LeaderRoute:
                 if self._replica.failure is not None:
                     raise UnknownOutcome() if outcome_unknown else failure
             elif not isinstance(failure, NoLeader):
-                raise UnknownOutcome() if outcome_unknown and is_denial(failure) else failure
+                raise UnknownOutcome() if outcome_unknown and may_be_revoked(failure) else failure
             if forwarded:
                 raise failure
             if loop.time() >= started_at + NO_QUORUM_WAIT_S and (outage := self.lost_quorum()):

@@ -18,6 +18,8 @@ from node.security.tls.contexts import ALPN_PEER, ALPN_RPC, offer_protocols
 from raftstate.transport.link import server_address
 
 DIAL_TIMEOUT_S = 1.0
+DIAL_TIMEOUT_S_MAX = 8.0
+"""A handshake that fails doubles the next one's timeout up to this, because the link may only be slow."""
 
 
 async def call_server(connection: ClientConnection, rpc: OperatorRpc[A], timeout_s: float) -> A:
@@ -50,6 +52,8 @@ class PeerConnections:
         self._open: dict[str, tuple[str, ClientConnection]] = {}
         self._dialling: dict[tuple[str, str], asyncio.Task[ClientConnection]] = {}
         self._unreachable_since: dict[str, float] = {}
+        self._dial_timeouts_s: dict[str, float] = {}
+        """By address, where the last attempt has failed after its TCP connection was accepted."""
         self._closed = False
 
     def set_context(self, context: ssl.SSLContext) -> None:
@@ -99,14 +103,22 @@ class PeerConnections:
         return await self._dial_at(node, last_choice)
 
     async def _dial_at(self, node: str, address: str) -> ClientConnection:
-        return await dial(
+        timeout_s = self._dial_timeouts_s.pop(address, DIAL_TIMEOUT_S)
+
+        def expect_slow_handshake() -> None:
+            self._dial_timeouts_s[address] = min(2 * timeout_s, DIAL_TIMEOUT_S_MAX)
+
+        connection = await dial(
             server_address(address),
             self._context,
             self._datacenter,
             expect_node=None if self._by_address else node,
-            timeout_s=DIAL_TIMEOUT_S,
+            timeout_s=timeout_s,
             blocked=self._blocked,
+            on_reached=expect_slow_handshake,
         )
+        self._dial_timeouts_s.pop(address, None)
+        return connection
 
     def _on_dial_done(self, key: tuple[str, str], task: asyncio.Task[ClientConnection]) -> None:
         self._dialling.pop(key, None)

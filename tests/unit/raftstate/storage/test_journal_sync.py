@@ -265,6 +265,19 @@ async def test_a_loop_with_other_requests_does_not_wait_inline(tmp_path: Path) -
     await syncs.close(journal.close)
 
 
+async def test_a_loop_with_blocking_queries_does_not_wait_inline(tmp_path: Path) -> None:
+    load = LoopLoad()
+    journal, syncs = Journal(RealDisk(), str(tmp_path / "raft")), GroupSync(load)
+    syncs.open()
+    assert await run(syncs, take(journal, b"makes the segment")) is None
+    load.watched_until = float("inf")
+    known(syncs)
+    done: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()
+    assert not syncs.run(take(journal, b"entry"), done.set_result, inline=True)
+    assert await asyncio.wait_for(done, 10) is None
+    await syncs.close(journal.close)
+
+
 async def test_a_disk_that_fails_during_an_inline_wait_accepts_no_more(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

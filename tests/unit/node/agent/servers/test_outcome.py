@@ -23,7 +23,7 @@ from node.backend.protocol.peering_rpcs import Establish
 from node.backend.protocol.replication_rpcs import Promote
 from node.backend.protocol.wire import OperatorRequest
 from node.backend.rpc.simulated_partitions import FaultFilter
-from node.errors import Busy, NodeError, Refused, UnknownOutcome, Unreachable
+from node.errors import Busy, NodeError, OutdatedToken, Refused, UnknownOutcome, Unreachable
 from node.security.login import fetch
 from raftstate.model.rows.auth_method import AuthMethod
 from raftstate.model.wire import to_msgpack
@@ -135,3 +135,10 @@ def test_time_and_successes_replenish_the_retry_budget() -> None:
     for _ in range(35):
         budget.record_success()
     assert sum(budget.withdraw(101.0) for _ in range(1000)) == 3
+
+
+async def test_a_revocation_between_two_attempts_leaves_the_outcome_unknown() -> None:
+    with pytest.raises(UnknownOutcome):
+        await backend(Unreachable(), OutdatedToken()).apply(KVSet("k"))
+    with pytest.raises(OutdatedToken):
+        await backend(NoLeader(), OutdatedToken()).apply(KVSet("k"))

@@ -8,7 +8,17 @@ from typing import Any, cast
 
 import pytest
 
-from node.errors import BadRequest, Busy, NodeError, NoLeader, Refused, TimedOut, UnknownOutcome, Unreachable
+from node.errors import (
+    BadRequest,
+    Busy,
+    NodeError,
+    NoLeader,
+    OutdatedToken,
+    Refused,
+    TimedOut,
+    UnknownOutcome,
+    Unreachable,
+)
 from node.server.backend import leader_route
 from node.server.backend.leader_route import LeaderRoute
 from raftstate import errors as raft
@@ -207,3 +217,10 @@ async def test_servers_that_are_down_are_reported_quickly(monkeypatch: pytest.Mo
     down.add("s2")
     with pytest.raises(NoLeader, match="2 of 3 servers are down: s2, s3"):
         await route.run(timeout_s=PATIENCE_S)
+
+
+async def test_a_revocation_between_two_attempts_leaves_the_outcome_unknown() -> None:
+    with pytest.raises(UnknownOutcome):
+        await Route("s2", Unreachable(), OutdatedToken()).run(timeout_s=5)
+    with pytest.raises(OutdatedToken):
+        await Route("s2", NoLeader(), OutdatedToken()).run(timeout_s=5)
