@@ -10,7 +10,10 @@ from contextlib import AbstractContextManager, contextmanager
 
 from tests.simulation.cluster.hosts import AGENT, Host
 from tests.simulation.cluster.world import World
+from tests.simulation.system.kernel import sleep
 from tests.simulation.system.network import NETWORK, Packet
+
+FAILING_S = 1.0
 
 Effect = AbstractContextManager[None]
 
@@ -100,6 +103,19 @@ def clock_jump(world: World, host: Host) -> Effect:
     offset_s = world.random.choice((-1, 1)) * world.random.choice((20, 3600, 30 * 86400))
     world.narrate(f"the clock of {host.name} will jump by {offset_s} s")
     return _changed(host, "clock_offset_s", offset_s)
+
+
+@contextmanager
+def failing_disk(world: World, host: Host) -> Iterator[None]:
+    """Slow a disk down before it hangs. A server that expects a fast sync waits for it, and responds to nothing."""
+    with slow_disk(world, host):
+        sleep(FAILING_S)
+    with hung_disk(world, host):
+        yield
+
+
+def clock_ahead(world: World, host: Host) -> Effect:
+    return _changed(host, "clock_offset_s", 60)
 
 
 FAULTS = (

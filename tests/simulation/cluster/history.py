@@ -6,7 +6,7 @@ import random
 from dataclasses import dataclass
 from functools import partial
 
-from tests.simulation.cluster import checks, operations, program, ttl_checks
+from tests.simulation.cluster import checks, operations, program, slowness, ttl_checks
 from tests.simulation.cluster.clients import Clients
 from tests.simulation.cluster.hosts import Host
 from tests.simulation.cluster.plan import CHECKS, FAULTS, HOST_EVENTS, OPERATIONS, Plan, Step, Target
@@ -63,6 +63,7 @@ def _operate(world: World, plan: Plan) -> None:
     for step in plan.steps:
         _take(world, step)
     world.narrate("final checks")
+    slowness.speed_up(world)
     if world.faults:
         checks.check_availability(world)
     checks.check_recovery(world)

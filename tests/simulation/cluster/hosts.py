@@ -208,13 +208,19 @@ class Host(Machine):
         query = f"{path}&index={index}&wait={WATCH_S}s"
         return self.call(partial(self._exchange, "GET", query, None, 2 * WATCH_S))
 
+    def request(self, method: str, path: str, body: object, headers: Mapping[str, str]) -> Any:
+        """Like `get` and `put`, with other headers."""
+        return self.call(partial(self._exchange, method, path, body, REQUEST_S, headers))[1]
+
     def _request(self, method: str, path: str, body: object) -> Any:
         return self._exchange(method, path, body, REQUEST_S)[1]
 
-    def _exchange(self, method: str, path: str, body: object, timeout_s: float) -> tuple[int, Any]:
+    def _exchange(
+        self, method: str, path: str, body: object, timeout_s: float, headers: Mapping[str, str] | None = None
+    ) -> tuple[int, Any]:
         connection = http.client.HTTPConnection("127.0.0.1", 8500, timeout=timeout_s)
         content = None if body is None else json.dumps(body)
-        connection.request(method, f"/v1/{path}", content, {"X-Consul-Token": self.token})
+        connection.request(method, f"/v1/{path}", content, {"X-Consul-Token": self.token, **(headers or {})})
         try:
             response = connection.getresponse()
         except TimeoutError:

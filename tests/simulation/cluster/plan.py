@@ -7,7 +7,18 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
 
-from tests.simulation.cluster import canary, checks, decades, draining, faults, host_events, operations, sizes
+from tests.simulation.cluster import (
+    canary,
+    checks,
+    decades,
+    draining,
+    faults,
+    guarantees,
+    host_events,
+    operations,
+    sizes,
+    slowness,
+)
 from tests.simulation.cluster.installations import ConsulFlags, Installation, Setup
 
 CANDIDATES = 5000
@@ -27,8 +38,14 @@ CHECKS = {
         decades.check_decades,
         decades.check_long_outage,
         decades.check_wrong_boots,
+        *guarantees.CHECKS,
+        *slowness.SLOWDOWNS,
+        slowness.speed_up,
     )
 }
+"""The steps that have no target."""
+SLOW_SHARE = 0.6
+"""The share of the seeds that end with a slow cluster."""
 
 
 class Target(Enum):
@@ -86,7 +103,7 @@ def generate(seed: int) -> Plan:
         heartbeat_s=rng.choice((0.06, 0.15, 0.15, 0.15, 0.15)),
         instances=rng.choice((1, 2)),
         is_finalized=(is_finalized := rng.random() < 0.8),
-        steps=_steps(rng, is_finalized),
+        steps=_steps(rng, is_finalized) + _slow_steps(rng),
     )
 
 
@@ -139,3 +156,16 @@ def _steps(rng: random.Random, is_finalized: bool) -> tuple[Step, ...]:
         actions.append("check_canary")
     targets = [*Target, Target.FOLLOWER]
     return tuple(Step(action, rng.choice(targets), rng.randrange(1000)) for action in actions)
+
+
+def _slow_steps(rng: random.Random) -> tuple[Step, ...]:
+    """Slow down all servers, and check some guarantees, with or without the faults of single hosts."""
+    if rng.random() >= SLOW_SHARE:
+        return ()
+    actions = ["check_recovery"] if rng.random() < 0.5 else []
+    actions += [slowdown.__name__ for slowdown in rng.sample(slowness.SLOWDOWNS, rng.choice((0, 1, 1, 2, 3)))]
+    for check in rng.sample(guarantees.CHECKS, 3):
+        actions += rng.choices(list(FAULTS), k=rng.choice((0, 0, 1)))
+        actions.append(check.__name__)
+    actions.append("speed_up")
+    return tuple(Step(action, rng.choice(list(Target)), rng.randrange(1000)) for action in actions)

@@ -149,11 +149,43 @@ def unconfirmed_reads() -> None:
     original = _replace("raftstate.replica.read_barriers.ReadBarriers.barrier", barrier)
 
 
+def unconfirmed_tokens() -> None:
+    """The leader trusts the token that another server has checked."""
+    _replace("node.server.backend.token_check.TokenCheck.require_current", lambda *args: None)
+
+
+def endless_waits() -> None:
+    """A blocking query keeps waiting on a node that is behind or cut off."""
+    _replace("node.backend.state_reads.local_waits.LocalWaits.end_all", lambda waits: None)
+
+
+def renewed_deadlines() -> None:
+    """After each stall, the leader gives every node a full deadline."""
+
+    def failed(detector: Any, now: float, delay_s: float) -> list[str]:
+        if now - detector._checked_at > 1:
+            detector._deadlines.reset(list(detector._deadlines._due), detector._clock.read(now))
+        return original(detector, now, delay_s)
+
+    original = _replace("node.server.duties.liveness.FailureDetector.failed", failed)
+
+
+def lock_delay_in_log_time() -> None:
+    """A lock delay counts from the time in the entry that ends the session."""
+    _replace("raftstate.state.lock_delays.level_of", lambda store: 0)
+
+
+def evicted_request_ids() -> None:
+    """Large results displace the oldest request IDs."""
+    _replace("raftstate.state.requests.level_of", lambda store: 0)
+
+
 BUGS = (
     *(second_bootstrap, unchecked_removal, unnoticed_rollback, stranded_agent, ignored_retry_join),
     *(lost_write, lock_without_holder, silent_status, leaked_watches),
     *(immortal_sessions, no_anti_entropy, ignored_failures),
     *(new_request_ids, ttl_without_timer, unconfirmed_reads),
+    *(unconfirmed_tokens, endless_waits, renewed_deadlines, lock_delay_in_log_time, evicted_request_ids),
 )
 
 if __name__ == "__main__":

@@ -19,6 +19,8 @@ ROOT = Path(__file__).resolve().parents[3]
 PACKAGES = ("raftstate", "proxy", "node", "cli")
 UNUSED = ("node.api.envoy", "node.processes.kubernetes", "cli.local.chaos", "cli.reference")
 """Packages that no history uses, and that take long to import."""
+RESULT_BYTES_MAX = 64 * 1024
+"""Replaces the limit on the results that are kept for retries."""
 
 
 class _Datetime(datetime.datetime):
@@ -63,7 +65,9 @@ def scale_raft(batch_entries: int, snapshot_entries: int, heartbeat_s: float) ->
     """Lower Raft's thresholds, so that a short log is sent in several batches and compacted, like a long one."""
     from raftstate.raft.config import RaftConfig
     from raftstate.replica.replica import Replica
+    from raftstate.state import requests
 
+    requests.REQUEST_WEIGHT_MAX = RESULT_BYTES_MAX
     initialize = RaftConfig.__init__
     scaled = {
         "append_entries_max": batch_entries,

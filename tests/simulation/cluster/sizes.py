@@ -45,7 +45,6 @@ BOUNDED = {
     "Ledger._usage": "PARTIES_MAX",
     "LockDelays.rows": "a cleanup at every 64th log index",
     "LogState.entries": "log compaction",
-    "Manifest.segments": "the history's size and age",
     "RenderCache._bodies": "the cache's size",
     "Requests.rows": "the number of request IDs that are kept",
     "Streams._counts": "COUNTED_MAX",
@@ -56,9 +55,8 @@ BOUNDED = {
     "TreeTombstones.order": "TOMBSTONES_MAX",
     "TrustBundle._validities": "CHAINS_MAX",
     "_View.rows": "the size of a query result, on each server that its subscribers have moved to",
-    "history": "the history's size and age",
 }
-"""The tables and folders that keep entries for longer, and what limits each."""
+"""The tables that keep entries for longer, and what limits each."""
 COUNTED_AS = {"ServerConnection._subscription_tasks": ("ServerConnection._feeds", "_View.rpc_subscribers")}
 """A subscription at a server that was behind is a task, and becomes a feed when its agent moves."""
 
@@ -113,8 +111,7 @@ def measure(world: World) -> Counter[tuple[str, str]]:
     """Return each program's sizes, summed over the hosts: client agents move between servers with their watches."""
     sizes: Counter[tuple[str, str]] = Counter()
     for host in world.hosts:
-        folders = (path.parent.name for path in host.directory.rglob("*"))
-        sizes.update(("files", folder) for folder in folders if folder not in BOUNDED)
+        sizes.update(("files", path.parent.name) for path in host.directory.rglob("*"))
         for process in host.processes:
             for name, size in _sizes(process):
                 for table in COUNTED_AS.get(name, (name,)):

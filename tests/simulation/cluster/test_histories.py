@@ -68,7 +68,17 @@ PLANTED = {
         "3 --steps " + "power_loss:leader:5 check_availability:leader:1 " * 6,  # only some elections expose it
         "missing from a later read",
     ),
+    "unconfirmed_tokens": ("3 --steps check_revocation:leader:1", "a deleted token is denied"),
+    "endless_waits": ("13 --steps check_lock_holders:leader:5", "holder learns of its loss"),
+    "renewed_deadlines": ("13 --steps recurring_stalls:leader:7 check_detection:leader:1", "a dead node fails"),
+    "lock_delay_in_log_time": ("13 --steps check_lock_delay:leader:2", "a lock delay has its full length"),
+    "evicted_request_ids": ("2 --steps check_retries:leader:1", "a write is applied once"),
 }
+SLOWNESS = (
+    "slow_disks:leader:9",
+    "recurring_stalls:leader:7",
+    "narrow_links:leader:7 slow_disks:leader:7 recurring_stalls:leader:4",
+)
 
 
 Simulate = Callable[..., str]
@@ -120,6 +130,35 @@ def test_no_seed_violates_an_invariant(simulate: Simulate) -> None:
 @pytest.mark.parametrize("finding", FOUND)
 def test_a_history_that_once_failed_passes(simulate: Simulate, finding: str) -> None:
     simulate(f"replay {FOUND[finding]}")
+
+
+@pytest.mark.parametrize("slowness", SLOWNESS)
+def test_a_slow_cluster_serves_requests_after_an_election(simulate: Simulate, slowness: str) -> None:
+    assert "pause of server" in simulate(f"replay 13 --steps {slowness} check_progress:leader:1")
+
+
+@pytest.mark.parametrize("slowness", SLOWNESS)
+def test_only_dead_nodes_fail_on_a_slow_cluster(simulate: Simulate, slowness: str) -> None:
+    assert "agent-4 is critical" in simulate(f"replay 13 --steps {slowness} check_detection:leader:1")
+
+
+def test_a_deleted_token_is_denied_through_a_lagging_server(simulate: Simulate) -> None:
+    assert "server: behind the leader" in simulate("replay 3 --steps check_revocation:leader:1")
+
+
+def test_a_holder_learns_of_its_loss_on_every_host(simulate: Simulate) -> None:
+    steps = " ".join(f"check_lock_holders:leader:{seed}" for seed in (1, 5, 7))
+    output = simulate(f"replay 13 --steps {steps}")
+    assert all(f"{fault} of " in output for fault in ("hung_disk", "failing_disk", "isolation"))
+
+
+def test_a_lock_delay_survives_a_late_commit_and_a_wrong_clock(simulate: Simulate) -> None:
+    output = simulate("replay 13 --steps check_lock_delay:leader:1 check_lock_delay:leader:2")
+    assert all(f"{fault} of " in output for fault in ("hung_disk", "clock_ahead"))
+
+
+def test_a_retry_has_no_effect_after_large_results(simulate: Simulate) -> None:
+    simulate("replay 2 --steps check_retries:leader:1")
 
 
 def test_a_server_with_a_damaged_journal_repairs_itself(simulate: Simulate) -> None:

@@ -17,6 +17,7 @@ from tests.simulation.cluster.installations import SERVERS_NAME, Installation
 from tests.simulation.cluster.locks import Locks
 from tests.simulation.cluster.mesh import Mesh
 from tests.simulation.cluster.registrations import Registrations
+from tests.simulation.cluster.slowness import Speeds, speed_up
 from tests.simulation.cluster.traffic import Traffic
 from tests.simulation.cluster.verdict import Invariant, eventually
 from tests.simulation.cluster.watches import Watches
@@ -51,6 +52,7 @@ class World:
         self.abandoned: list[str] = []
         """The names of hosts that are gone, but that nobody has expelled. The catalog may still list them."""
         self.faults: list[Fault] = []
+        self.speeds = Speeds()
         self.fault_ended_at = -math.inf
         self.interruptions: list[float] = []
         """If this has a delay, the first command that takes longer is killed."""
@@ -183,6 +185,8 @@ class World:
 
     def heal(self, hosts: list[Host] | None = None) -> None:
         """End the lasting faults of some or all hosts, and wait for their transient ones."""
+        if hosts is None:
+            speed_up(self)
         faults = [fault for fault in self.faults if hosts is None or fault.host in hosts]
         for fault in faults:
             if fault.duration_s is None:

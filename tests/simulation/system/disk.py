@@ -49,7 +49,7 @@ def sync(descriptor: int) -> None:
     machine = KERNEL.machine
     while math.isinf(machine.sync_s):
         sleep(0.5)
-    sleep(machine.sync_s * KERNEL.random.uniform(0.2, 1.8))
+    sleep((machine.sync_s + machine.extra_sync_s) * KERNEL.random.uniform(0.2, 1.8))
     os.utime(descriptor, (wall_clock(), wall_clock()))
     if unsynced := machine.unsynced.pop(os.fstat(descriptor).st_ino, None):
         os.close(unsynced.descriptor)

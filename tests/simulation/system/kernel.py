@@ -37,6 +37,15 @@ class Machine:
     """The bound sockets, by type, address and port."""
     sync_s: float = 0.002
     """How long the disk takes for a sync, on average. A hung disk takes infinitely long."""
+    extra_sync_s: float = 0.0
+    """What a slowdown of the whole cluster adds to that."""
+    bytes_per_s: float = math.inf
+    """The rate of its link, in each direction."""
+    delay_s: float = 0.0
+    """What its link adds to the network's latency."""
+    sending_until: float = 0.0
+    receiving_until: float = 0.0
+    """When the link's queues will be empty."""
     is_disk_full: bool = False
     unsynced: dict[int, Any] = field(default_factory=dict)
     """The writes that a power failure may lose, by inode."""

@@ -1,9 +1,13 @@
-"""TCP between machines: latency, firewall rules, retransmission, timeouts and resets. Buffers have no limit."""
+"""TCP between machines: latency, narrow links, firewall rules, retransmission, timeouts and resets.
+
+Buffers have no limit.
+"""
 
 from __future__ import annotations
 
 import errno
 import itertools
+import math
 import select
 import socket
 from collections import deque
@@ -18,6 +22,8 @@ RETRANSMIT_S_MIN = 0.2
 RETRANSMIT_S_MAX = 8.0
 CONNECT_TIMEOUT_S = 127.0
 UNACKNOWLEDGED_S_MAX = 900.0
+BURST_BYTES = 32 * 1024
+"""How much one connection has in the queue of a narrow link. The connections take turns."""
 ANY_ADDRESS = "0.0.0.0"
 
 
@@ -59,6 +65,12 @@ def is_loopback(address: str) -> bool:
     return address.startswith("127.") or address in (ANY_ADDRESS, "::", "::1")
 
 
+def _is_slow(source: Machine, destination: Machine) -> bool:
+    if source is destination:
+        return False
+    return math.isfinite(min(source.bytes_per_s, destination.bytes_per_s))
+
+
 class Endpoint:
     """The kernel's side of a socket."""
 
@@ -85,6 +97,9 @@ class Endpoint:
         self._has_sent_eof = False
         self._is_closed = False
         self._unsent: deque[bytes | Control] = deque()
+        self._arrives_at = 0.0
+        """When the last burst on a slow link arrives. No later segment may overtake it."""
+        self._bursts: deque[list[bytes | Control]] = deque()
 
     def events(self) -> int:
         if self.is_ended:
@@ -205,6 +220,9 @@ class Endpoint:
         destination = self._destination()
         waited_s = KERNEL.now - sent_at
         if destination is not None and NETWORK.delivers(Packet(self.machine, destination, self._dialer)):
+            if self._bursts or _is_slow(self.machine, destination):
+                self._queue_burst(destination)
+                return
             while self._unsent:
                 self._deliver(self._unsent.popleft(), destination)
         elif waited_s >= self._timeout_s():
@@ -212,6 +230,39 @@ class Endpoint:
         else:
             backoff_s = min(waited_s, RETRANSMIT_S_MAX, self._timeout_s() - waited_s)
             KERNEL.schedule(max(backoff_s, RETRANSMIT_S_MIN), self._transmit, sent_at)
+
+    def _queue_burst(self, destination: Machine) -> None:
+        """Put the next segments in the queues of both machines' links."""
+        burst, size = self._take_burst()
+        source = self.machine
+        source.sending_until = max(KERNEL.now, source.sending_until) + size / source.bytes_per_s
+        destination.receiving_until = max(KERNEL.now, destination.receiving_until) + size / destination.bytes_per_s
+        sent_at = max(source.sending_until, destination.receiving_until)
+        self._arrives_at = max(self._arrives_at, sent_at + source.delay_s + destination.delay_s)
+        self._bursts.append(burst)
+        KERNEL.schedule(self._arrives_at - KERNEL.now, self._deliver_burst, destination)
+        if self._unsent:
+            KERNEL.schedule(sent_at - KERNEL.now, self._transmit, sent_at)
+
+    def _take_burst(self) -> tuple[list[bytes | Control], int]:
+        burst: list[bytes | Control] = []
+        size = 0
+        while self._unsent and size < BURST_BYTES:
+            segment = self._unsent.popleft()
+            if isinstance(segment, bytes):
+                if rest := segment[BURST_BYTES - size :]:
+                    self._unsent.appendleft(rest)
+                segment = segment[: BURST_BYTES - size]
+                size += len(segment)
+            burst.append(segment)
+        return burst, size
+
+    def _deliver_burst(self, destination: Machine) -> None:
+        for segment in self._bursts.popleft():
+            if not self.is_ended and destination.is_on:
+                self._deliver(segment, destination)
+            elif not self.is_ended:  # the segment is lost, and with it the other end
+                self.end(errno.ETIMEDOUT)
 
     def _timeout_s(self) -> float:
         if timeout_ms := self.options.get((socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)):
