@@ -23,7 +23,7 @@ from node.backend.protocol.peering_rpcs import Establish
 from node.backend.protocol.replication_rpcs import Promote
 from node.backend.protocol.wire import OperatorRequest
 from node.backend.rpc.simulated_partitions import FaultFilter
-from node.errors import Busy, NodeError, OutdatedToken, Refused, UnknownOutcome, Unreachable
+from node.errors import Busy, NodeError, NoLeader, OutdatedToken, Refused, UnknownOutcome, Unreachable
 from node.security.login import fetch
 from raftstate.model.rows.auth_method import AuthMethod
 from raftstate.model.wire import to_msgpack
