@@ -105,10 +105,10 @@ from node.server.hosts.service_tokens import find_service_token
 from node.server.keys.acme.orders import CertificateOrders
 from node.server.keys.backups import Backups
 from node.server.keys.cluster_keys import ClusterKeys
-from node.server.keys.external_ca import ExternalCa
 from node.server.keys.securing import Securing
 from node.server.membership.directory import ServerDirectory
 from node.server.membership.known_nodes import KnownNodes
+from node.server.mesh_ca.external_ca import ExternalCa
 from node.server.migration.operations import MigrationHandlers
 from node.server.traffic.canary.leader import CanaryLeader
 from node.server.traffic.mesh_traffic import MeshTraffic

@@ -93,7 +93,6 @@ from node.server.hosts.host_admission import HostAdmission
 from node.server.keys.automatic_rotation import AutomaticRotation
 from node.server.keys.cluster_keys import ClusterKeys
 from node.server.keys.key_repair import KeyRepair
-from node.server.keys.leaf_ttl import apply_leaf_ttl
 from node.server.membership.bootstrap import GetBootstrapStatus
 from node.server.membership.clock_check import ServerClocks
 from node.server.membership.consensus_monitor import ConsensusMonitor
@@ -111,12 +110,13 @@ from node.server.membership.repair_admission import RepairAdmission
 from node.server.membership.startup import RaftStartup, lone_restart_wait_s
 from node.server.membership.wan_port import WanPort
 from node.server.mesh_ca.authority import MeshCa
+from node.server.mesh_ca.leaf_ttl import apply_leaf_ttl
 from node.server.mesh_ca.linked_trust import TrustFollower
 from node.server.migration.handover_deadlines import enforce_deadlines
 from node.server.migration.worker_job import MigrationWorker
 from node.server.rpc.methods import ServerRpc
 from node.server.rpc.query_failover import QueryExecutor
-from node.server.traffic.limit_shares import SharedLimits
+from node.server.traffic.shared_limits import SharedLimits
 from node.tasks import Tasks
 from proxy.net.jobs import Job, Work
 from raftstate.errors import DataDamaged, RaftError, RolledBack

@@ -2,7 +2,7 @@
 
 Each limit has a leaky bucket per client, caller or header value. A request is admitted while its bucket has room. If
 several proxies share a limit, each bucket drains at this proxy's share of the rate
-(`node.observability.traffic.limit_shares`).
+(`node.server.traffic.limit_shares`).
 
 To have its share computed, each proxy reports its *demand*: the request rate that it sees, as a multiple of the
 limit.

@@ -24,7 +24,7 @@ from cli.main import main
 from node.config import vault_settings
 from node.host.x509 import key_pem
 from node.security.ca import issuers
-from node.server.keys import external_ca
+from node.server.mesh_ca import external_ca
 from tests.e2e.support_dev import running
 from tests.e2e.support_envoy import need_envoy
 from tests.e2e.test_agent_encrypt import KEYS

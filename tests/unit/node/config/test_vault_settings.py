@@ -12,7 +12,7 @@ from aiohttp.test_utils import RawTestServer
 
 from node.config.vault_settings import VaultSettings, from_api, parse_vault
 from node.errors import BadRequest, Refused
-from node.server.keys.vault_client import vault_session
+from node.server.mesh_ca.vault_client import vault_session
 from raftstate.model.values.input_warnings import WarningsTo
 from tests.support.gateways import certificate_for
 

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from node.security.ca import issuers
 from node.security.ca.bundles import Chain
-from node.server.keys import external_ca, vault_client
+from node.server.mesh_ca import external_ca, vault_client
 from raftstate.model.rows.certificates import ExternalCaState
 from tests.support.diagnosis import diagnose
 

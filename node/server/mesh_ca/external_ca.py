@@ -13,7 +13,7 @@ import logging
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -28,17 +28,15 @@ from node.security.ca.bundles import Chain, parse_bundle
 from node.security.ca.key_ring import SealError
 from node.security.ca.name_constraints import forbidden_hosts
 from node.security.ca.signing import Signed, Signer, default_key_id, load_key, new_key
-from node.server.backend.token_secrets import TokenSecrets
-from node.server.keys.cluster_keys import ClusterKeys
-from node.server.keys.vault_client import Lease, VaultSession, credentials_digest, vault_session
 from node.server.mesh_ca.authority import Apply, MeshCa
+from node.server.mesh_ca.vault_client import Lease, VaultSession, credentials_digest, vault_session
 from proxy.http_client.environment import ProxyEnvironment
 from proxy.net.jobs import rounds
 from raftstate.clock import utc_now
 from raftstate.errors import RaftError
 from raftstate.metrics import counter
 from raftstate.model.rows.certificates import CARoot, ExternalCaState
-from raftstate.model.rows.cluster_keys import DONE, NEXT_ROOT_NAME, VAULT_NAME
+from raftstate.model.rows.cluster_keys import DONE, NEXT_ROOT_NAME, VAULT_NAME, KeyState
 from raftstate.replica.watch import Watches
 from raftstate.state.certificate_authority import NO_EXTERNAL_CA, active_root, external_ca
 from raftstate.state.commands import SetExternalCa
@@ -87,6 +85,27 @@ def _token_fields(lease: Lease) -> dict[str, Any]:
     return {"token_issued": lease.issued, "token_expires": lease.final_expiry}
 
 
+class KeyStateSource(Protocol):
+    """Reads the state of the cluster's keys. `node.server.keys.cluster_keys` implements it."""
+
+    @property
+    def state(self) -> KeyState:
+        """The state on this server."""
+
+    async def current_state(self, feature: str, level: int = ...) -> KeyState:
+        """Return the state to base a change on. Raises Refused while a server runs an older release."""
+
+
+class Sealer(Protocol):
+    """Encrypts secrets with the cluster key. `node.server.backend.token_secrets` implements it."""
+
+    def seal(self, name: str, secret: str) -> bytes:
+        """Encrypt a secret under a name."""
+
+    def decrypt(self, name: str, data: bytes) -> str:
+        """Decrypt a secret. Raises ValueError if it was not encrypted with this cluster key under this name."""
+
+
 class ExternalCa:
     """Handles the RPCs of `node.backend.protocol.ca_rpcs` and root rotations, and renews Vault's certificate."""
 
@@ -96,8 +115,8 @@ class ExternalCa:
         watches: Watches,
         apply: Apply,
         authority: MeshCa,
-        keys: ClusterKeys,
-        secrets: TokenSecrets,
+        keys: KeyStateSource,
+        secrets: Sealer,
         *,
         uses_encrypt: bool,
         proxy_environment: ProxyEnvironment,
