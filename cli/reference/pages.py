@@ -14,6 +14,8 @@ from cli.api.client import API_FLAGS, QUERY_FLAGS
 from cli.api.connection import VARIABLES
 from cli.command_table import TOP_LEVEL_COMMANDS, load
 from cli.reference.consul import consul_page
+from cli.reference.entries import entries_page
+from cli.reference.filters import filters_page
 from cli.reference.settings import schema_text, settings_page
 from cli.terminal.flags import Command, Flag, synopsis
 from node.observability.diagnosis.reference import alert_rules, codes_page
@@ -224,6 +226,8 @@ PAGES = {
     "settings.md": settings_page,
     "cluster.schema.json": schema_text,
     "findings.md": codes_page,
+    "config-entries.md": entries_page,
+    "filters.md": filters_page,
 }
 ALERTS = DOCS.parents[1] / "examples" / "monitoring" / "findings.yml"
 

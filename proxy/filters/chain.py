@@ -1,4 +1,8 @@
-"""The order of the filters, which is the same for every role and HTTP version."""
+"""The order of the filters, which is the same for every role and HTTP version.
+
+The comment after each filter says where it can run. ``python -m cli.reference`` copies that, and the first line of
+the filter's docstring, to ``docs/reference/filters.md``.
+"""
 
 from __future__ import annotations
 
@@ -37,36 +41,36 @@ from proxy.http.pipeline import Pipeline
 
 FILTERS: list[FilterFactory] = [
     # Telemetry, and removal of headers that a client could forge.
-    tracing.build,
-    access_log.build,
-    conceal_errors.build,
-    forwarded_headers.build,
-    claim_headers.build,
-    request_normalization.build,
+    tracing.build,  # outbound, inbound, ingress
+    access_log.build,  # outbound, inbound, ingress
+    conceal_errors.build,  # inbound, ingress
+    forwarded_headers.build,  # ingress
+    claim_headers.build,  # inbound, ingress
+    request_normalization.build,  # inbound, ingress
     # Routing, authorization and limits.
-    acme_challenge.build,
-    misdirected.build,
-    client_concurrency.build,
-    exposed_paths.build,
-    intentions.build,
-    route.build,
-    client_addresses.build,
-    compression.build,
-    grpc_web.build,
-    cors.build,
-    forward_auth.build,
-    external_authz.build,
-    jwt.build,
-    fault.build,
-    rate_limit.build,
-    redirect.build,
-    no_route.build,
+    acme_challenge.build,  # ingress
+    misdirected.build,  # ingress
+    client_concurrency.build,  # ingress
+    exposed_paths.build,  # inbound
+    intentions.build,  # inbound
+    route.build,  # outbound, ingress
+    client_addresses.build,  # ingress
+    compression.build,  # ingress
+    grpc_web.build,  # ingress
+    cors.build,  # ingress
+    forward_auth.build,  # ingress
+    external_authz.build,  # inbound
+    jwt.build,  # ingress
+    fault.build,  # inbound, ingress
+    rate_limit.build,  # inbound, ingress
+    redirect.build,  # ingress
+    no_route.build,  # ingress
     # Edits to the forwarded request.
-    session_affinity.build,
-    path_rewrite.build,
-    header_edits.build,
-    mirror.build,
-    client_cert.build,
+    session_affinity.build,  # outbound, ingress
+    path_rewrite.build,  # outbound, ingress
+    header_edits.build,  # outbound, ingress
+    mirror.build,  # inbound, ingress
+    client_cert.build,  # inbound
 ]
 
 

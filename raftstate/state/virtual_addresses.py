@@ -1,8 +1,12 @@
 """The virtual address of each service in the mesh, assigned and released as services come and go.
 
-An address is derived from a hash of the service's name. A service that returns therefore gets its old address, also
-after a restore, and a released address is practically never given to another service. The table resolves collisions:
-a service keeps its address for as long as it exists.
+A service has an address in 240.0.0.0/4 while it has a sidecar, a terminating gateway, or a router, splitter or
+resolver.
+
+Consul counts addresses up and reuses the freed ones, so an app that has cached an address can reach another service.
+Here, an address is derived from a hash of the service's name. A service that returns therefore gets its old address,
+also after a restore. A new service takes a given released address with a probability of 1 in 250 million. The table
+resolves collisions: a service keeps its address for as long as it exists.
 """
 
 from __future__ import annotations

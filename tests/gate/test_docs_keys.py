@@ -232,7 +232,7 @@ def problems(page: str, *, names_code: bool = False) -> list[str]:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_named_keys_exist(page: Path) -> None:
-    names_code = page.parent.name == "design" or page.name in ("architecture.md", "pytest.md")
+    names_code = page.parent.name == "design" or page.name in ("architecture.md", "filters.md", "pytest.md")
     assert problems(page.read_text(), names_code=names_code) == [], "fix the name, or add it to OTHER_NAMES"
 
 

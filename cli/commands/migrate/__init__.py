@@ -1,1 +1,1 @@
-"""``lictor migrate``: a live migration from Consul. See docs/design/migration.md."""
+"""``lictor migrate``: a live migration from Consul. See `node.migration` for the design."""

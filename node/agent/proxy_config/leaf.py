@@ -1,7 +1,7 @@
 """Leaf certificates of this node's services.
 
-Private keys are generated here and given only to this host's sidecars. Leaves are saved in the agent's directory with
-mode 0600.
+Private keys are generated here, and never sent to the servers. They go to this host's sidecars, and to the
+authorized clients of the leaf endpoint. Leaves are saved in the agent's directory with mode 0600.
 
 A leaf is renewed at two thirds of its lifetime, with jitter to spread the load on the CA, and when the active root
 changes. If renewal fails, the old leaf stays in use.

@@ -1,7 +1,7 @@
 """The rules for issuing or rejecting a leaf certificate. Pure.
 
-Sources: the SPIFFE X.509-SVID standard (one URI SAN), Consul's leaf signing, and docs/architecture.md (keys stay on
-their host).
+Sources: the SPIFFE X.509-SVID standard (one URI SAN), Consul's leaf signing, and docs/architecture.md (the servers
+never see a leaf's key).
 """
 
 from __future__ import annotations

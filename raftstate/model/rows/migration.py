@@ -1,4 +1,4 @@
-"""A live migration from Consul. See docs/design/migration.md."""
+"""A live migration from Consul. See `node.migration` for the design."""
 
 from __future__ import annotations
 
