@@ -56,6 +56,10 @@ class StreamClosed(ProxyError):
     """The stream has ended: reset by the peer, terminated by policy, or its session was lost."""
 
 
+class Truncated(StreamClosed):
+    """A server has ended its response in the middle. What it has sent is delivered before the client's reset."""
+
+
 class StreamRefused(ProxyError):
     """The destination's sidecar rejected the stream; none of its data has reached the app."""
 

@@ -11,6 +11,7 @@ import asyncio
 import socket
 from typing import Any, cast
 
+from proxy.errors import Truncated
 from proxy.mux.core import MuxStream
 from proxy.net.channel import NO_PEER, Channel, Data
 from proxy.net.mypyc_hints import mypyc_attr
@@ -60,8 +61,7 @@ class SocketChannel(ChannelProtocol):
         if not self._closing:
             self.peer.write_eof()
             if self._eof_out:
-                self._closing = True
-                self.transport.close()
+                self.close()
         return not self._closing  # the connection stays half open
 
     def pause_writing(self) -> None:
@@ -98,10 +98,16 @@ class SocketChannel(ChannelProtocol):
             return
         self._eof_out = True
         if self._eof_in:
-            self._closing = True
-            self.transport.close()
+            self.close()
         else:
             self.transport.write_eof()
+
+    def close(self) -> None:
+        """Close gracefully, without calling ``peer`` again."""
+        if not self._closing:
+            self._closing = True
+            self.peer = NO_PEER
+            self.transport.close()
 
     def abort(self, error: Exception | None = None) -> None:
         if self._closing:
@@ -109,10 +115,10 @@ class SocketChannel(ChannelProtocol):
         self._closing = True
         # Send a reset, so that the other side does not mistake truncated data for a complete stream.
         if isinstance(self.transport, TcpTransport):
-            self.transport.reset()
+            self.transport.reset(waits=isinstance(error, Truncated))
             return
         if isinstance(self.transport, TlsTransport):
-            self.transport.reset()
+            self.transport.reset(waits=isinstance(error, Truncated))
             return
         if (sock := self.transport.get_extra_info("socket")) is not None:
             try:
@@ -128,6 +134,16 @@ class SocketChannel(ChannelProtocol):
     def resume_reading(self) -> None:
         if not self._closing and not self.transport.is_closing():
             self.transport.resume_reading()
+
+
+def close_gracefully(channel: Channel) -> None:
+    """Let go of a channel. It delivers what was written and ends by itself, as :mod:`proxy.net.closing` describes."""
+    if isinstance(channel, SocketChannel):  # noqa: SIM114 - separate tests compile to direct calls
+        channel.close()
+    elif isinstance(channel, MuxStream):
+        channel.close()
+    else:
+        channel.write_eof()  # it is in memory, so nothing is in transit
 
 
 def as_protocol(channel: SocketChannel) -> asyncio.Protocol:

@@ -20,7 +20,7 @@ from proxy.clusters.balancer import Instance
 from proxy.clusters.cluster import Cluster
 from proxy.clusters.h1_pool import Http1Source
 from proxy.clusters.h2_pool import Http2Pool
-from proxy.errors import StreamClosed, StreamRefused
+from proxy.errors import StreamClosed, StreamRefused, Truncated
 from proxy.http.client import NO_CLIENT
 from proxy.http.h1.head import reason_phrase, trailer_lines
 from proxy.http.h1.upstream import ResponseHandler, UpstreamConnection
@@ -167,7 +167,7 @@ class TranslatedRequest(ExchangeOwner):
         self._pump()
 
     def server_reset(self, exchange: StreamExchange, code: ErrorCodes | int) -> None:
-        self._fail(StreamClosed(f"the instance ended the request with the code {int(code)}"))
+        self._fail(Truncated(f"the instance ended the request with the code {int(code)}"))
 
     def not_processed(self, exchange: StreamExchange, *, going_away: bool) -> None:
         self._fail(StreamRefused(frames.DRAINING, "the instance accepts no more requests"))

@@ -204,7 +204,6 @@ class Http2Pool(Http2Source):
         """
         settings_received = None if streams_before_settings else asyncio.get_running_loop().create_future()
         connection = Http2UpstreamConnection(
-            linger_s=self.cluster.options.http.linger_s,
             list_bytes_max=self.cluster.options.http.response_head_bytes_max,
             memory=self.cluster.memory,
             on_end=partial(self._ended, key),

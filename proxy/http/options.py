@@ -41,7 +41,7 @@ class HttpOptions:
     """Idle timeout of a request in flight, unless its route sets one. It has the same effect as the timeout above."""
     dial_timeout_s: float = 5.0
     linger_s: float = 2.0
-    """How long to wait for the peer to close its side of a connection that we are closing."""
+    """HTTP/2: how long a client has to acknowledge a GOAWAY, or to end an upload that already has its response."""
     half_close_timeout_s: float = 10.0
     """How long a started response may stall after the client has half-closed.
 

@@ -86,7 +86,9 @@ class HttpAppConnection(SocketChannel):
 
     def terminate(self, reason: str) -> None:
         """Abort the connection, with everything in flight."""
-        if self._codec is not None:
+        if self._closing:
+            self.transport.abort()
+        elif self._codec is not None:
             self._codec.terminate(StreamClosed(reason))
         else:
             self.abort(StreamClosed(reason))

@@ -14,11 +14,12 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
-from proxy.errors import MuxError, StreamClosed, StreamRefused
+from proxy.errors import MuxError, StreamClosed, StreamRefused, Truncated
 from proxy.mux import frames
 from proxy.mux.flow import BASE_WINDOW_BYTES, GrowthBudget, ReceiveWindow, SendCredit
 from proxy.net.channel import NO_PEER as NO_PEER
-from proxy.net.channel import Channel, Data
+from proxy.net.channel import Channel, Data, Discard
+from proxy.net.closing import STALL_S, Closings
 from proxy.net.memory_budget import BUFFERS_FULL, MemoryBudget
 from proxy.net.protocol import ChannelProtocol
 
@@ -34,6 +35,8 @@ SMALL_BYTES: Final = 4 * 1024
 PROOF_BYTES_MAX: Final = 32 * 1024
 GROWTH_BYTES: Final = 64 * 1024 * 1024
 """Bytes by which the receive windows of a session may grow in total."""
+CLOSE_STALL_S: Final = 10 * STALL_S
+"""How long a closing stream waits for credit. A slow app must first read what the other proxy has buffered."""
 MAX_STREAM_ID: Final = (1 << 31) - 1
 _header: Final = frames.HEADER.pack
 _DATA: Final = frames.DATA << 24
@@ -41,6 +44,14 @@ _DATA: Final = frames.DATA << 24
 
 def _noop() -> None:
     """Do nothing; the default ``on_pong`` callback."""
+
+
+def _reset_error(code: int, text: str) -> Exception:
+    """Return the error that a RESET frame stands for."""
+    reason = f"{frames.CODE_NAMES.get(code, code)}: {text}"
+    if code == frames.APP_DOWN:  # the app went down after the stream was accepted, but before any data reached it
+        return StreamRefused(code, reason)
+    return Truncated(reason) if code == frames.TRUNCATED else StreamClosed(reason)
 
 
 class StreamOwner(Protocol):
@@ -60,8 +71,8 @@ class MuxStream:
     """One stream. ``peer`` gets what is received, ``owner`` observes its state."""
 
     __slots__ = (
-        "_calls", "_core", "_credit", "_header", "_header_size", "_window", "accepted", "closed", "data_sent",
-        "dialed", "fin_in", "fin_out", "fin_requested", "id", "owner", "peer", "pending", "service",
+        "_calls", "_core", "_credit", "_header", "_header_size", "_is_truncated", "_window", "accepted", "closed",
+        "data_sent", "dialed", "fin_in", "fin_out", "fin_requested", "id", "owner", "peer", "pending", "service",
     )  # fmt: skip
 
     def __init__(self, core: MuxCore, stream_id: int, service: str, peer: Channel, owner: StreamOwner | None) -> None:
@@ -87,6 +98,8 @@ class MuxStream:
         self.fin_in = False
         self.fin_requested = False
         self.fin_out = False
+        self._is_truncated = False
+        """Whether a reset takes the place of the FIN."""
         self.pending: deque[Data] | None = None
         """Data from the local channel that has not been sent yet. While there is any, that channel is paused."""
 
@@ -127,9 +140,15 @@ class MuxStream:
         self.fin_requested = True
         if not self.pending:
             self._send_fin()
+        elif self.fin_in:
+            self.close()
 
     def abort(self, error: Exception | None = None) -> None:
-        self.reset(frames.CANCELLED, str(error) if error else "connection closed")
+        if isinstance(error, Truncated) and not self.fin_requested:
+            self._is_truncated = True
+            self.close()
+        else:
+            self.reset(frames.CANCELLED, str(error) if error else "connection closed")
 
     def pause_reading(self) -> None:
         self._window.pause()
@@ -139,6 +158,27 @@ class MuxStream:
             credit = self._window.resume()
             if credit and not self.closed and not self.fin_in:
                 self._core.send_control(frames.window(self.id, credit))
+
+    # Closing
+
+    def close(self) -> None:
+        """Close gracefully, without calling ``peer`` again. See :mod:`proxy.net.closing`."""
+        self.write_eof()
+        if self.closed or isinstance(self.peer, Discard):
+            return
+        self.peer = Discard()
+        self.resume_reading()
+        if self._core.closings is not None:
+            self._core.closings.watch(self, CLOSE_STALL_S)
+
+    def undelivered_bytes(self) -> int:
+        """Return how much waits for its turn or for credit. The session delivers the rest ahead of any reset."""
+        return sum(map(len, self.pending)) if self.pending else 0
+
+    def discarded_bytes(self) -> int:
+        """Return how much has arrived while closing."""
+        peer = self.peer
+        return peer.size if isinstance(peer, Discard) else 0
 
     # For the pools that reuse a stream for many calls
 
@@ -216,6 +256,9 @@ class MuxStream:
         return False
 
     def _send_fin(self) -> None:
+        if self._is_truncated:
+            self.reset(frames.TRUNCATED, "the response is incomplete")
+            return
         self.fin_out = True
         self._core.send_control(frames.frame(frames.FIN, self.id))
         if self.fin_in:
@@ -254,6 +297,8 @@ class MuxStream:
         self.peer.write_eof()
         if self.fin_out and not self.closed:
             self._core.remove_stream(self)
+        elif self.fin_requested:
+            self.close()
 
     def on_window(self, credit: int) -> None:
         waiting = self.pending and not self._credit.left
@@ -276,6 +321,8 @@ class MuxStream:
         """Mark the stream closed and release its buffers. Called by the core, once."""
         self.set_calls(0)
         self.closed = True
+        if isinstance(self.peer, Discard) and self._core.closings is not None:
+            self._core.closings.forget(self)
         self.peer = NO_PEER  # breaks the reference cycle, so that both are freed without the garbage collector
         if self.pending:
             self._core.memory.hold(-sum(map(len, self.pending)))
@@ -301,6 +348,8 @@ class MuxCore:
     ) -> None:
         self.memory = memory or MemoryBudget()
         """Shared by all sessions of the sidecar."""
+        self.closings: Closings | None = None
+        """Limits how long a stream takes to close; set by the session."""
         self.initial_window = BASE_WINDOW_BYTES
         """The credit with which each direction of a stream begins. It depends on the protocol's version."""
         self.widens_windows = False
@@ -551,9 +600,7 @@ class MuxCore:
             code, text = frames.decode_code_and_reason(payload)
             peer = stream.peer
             self.remove_stream(stream)
-            reason = f"{frames.CODE_NAMES.get(code, code)}: {text}"
-            # The app may go down after the stream was accepted, but before any data reached it.
-            peer.abort(StreamRefused(code, reason) if code == frames.APP_DOWN else StreamClosed(reason))
+            peer.abort(_reset_error(code, text))
         elif self._acceptor is not None or stream.accepted:
             raise MuxError(f"unexpected admission frame {kind} on stream {stream_id}")
         elif kind == frames.ACCEPT:

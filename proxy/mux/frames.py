@@ -66,10 +66,11 @@ LOST: Final = 8
 PROTOCOL_ERROR: Final = 9
 TIMED_OUT: Final = 10
 REVOKED: Final = 11
+TRUNCATED: Final = 12
 CODE_NAMES: Final = {
     NORMAL: "normal", DENIED: "denied", APP_DOWN: "app-down", DRAINING: "draining", TOO_MANY: "too-many-streams",
     WRONG_SERVICE: "wrong-service", NOT_READY: "not-ready", CANCELLED: "cancelled", LOST: "session-lost",
-    PROTOCOL_ERROR: "protocol-error", TIMED_OUT: "timed-out", REVOKED: "revoked",
+    PROTOCOL_ERROR: "protocol-error", TIMED_OUT: "timed-out", REVOKED: "revoked", TRUNCATED: "truncated",
 }  # fmt: skip
 
 _ON_SESSION: Final = frozenset({PING, PONG, GOAWAY, RENEWAL})

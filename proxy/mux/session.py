@@ -17,6 +17,7 @@ from proxy.mux import ALPN, ALPN_SMALL_WINDOWS, frames
 from proxy.mux.congestion import QUEUE_BYTES_MIN, parse_tcp_info
 from proxy.mux.core import MAX_STREAMS, OUT_HIGH_BYTES, MuxCore, MuxStream
 from proxy.mux.flow import NEAR_WINDOW_BYTES, window_for
+from proxy.net.closing import Closings
 from proxy.net.memory_budget import MIN_WINDOW_BYTES, MemoryBudget
 from proxy.net.poller import PEER_TIMEOUT_S, Poller
 from proxy.net.protocol import Transport, TransportProtocol
@@ -103,6 +104,7 @@ class MuxSession(TransportProtocol):
         accept = None if acceptor is None else lambda stream: acceptor(self, stream)
         self.core: MuxCore = SessionCore(self, accept, max_streams, memory)
         self.core.on_pong = self._pong
+        self.core.closings = poller.closings if poller is not None else Closings()
         if alpn == ALPN_SMALL_WINDOWS:
             self.core.initial_window = MIN_WINDOW_BYTES
             self.core.widens_windows = True

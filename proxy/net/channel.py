@@ -73,6 +73,16 @@ NO_PEER: Channel = _NoPeer()
 """The peer of a channel that is not joined to another."""
 
 
+class Discard(_NoPeer):
+    """The peer of a channel that is closing. It only counts what arrives."""
+
+    def __init__(self) -> None:
+        self.size = 0
+
+    def write(self, data: Data) -> None:
+        self.size += len(data)
+
+
 def join(a: Channel, b: Channel) -> None:
     """Make two channels each other's peer."""
     a.peer = b

@@ -21,6 +21,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import Any, Final
 
+from proxy.net.closing import Closings
 from proxy.net.memory_budget import MemoryBudget
 from proxy.net.mypyc_hints import mypyc_attr
 from proxy.net.protocol import TransportProtocol
@@ -112,6 +113,7 @@ class Poller:
         "_readable",
         "_turn_scheduled",
         "_wait_state",
+        "closings",
         "flushes",
         "in_batch",
         "memory",
@@ -121,6 +123,7 @@ class Poller:
     def __init__(self, memory: MemoryBudget | None = None) -> None:
         self.memory = memory or MemoryBudget()
         """The sidecar's budget. Its sockets read less at a time while that is scarce."""
+        self.closings = Closings()
         self.peer_timeout_s = PEER_TIMEOUT_S
         """How long the peer of a connection or mux session may fail to respond before it is considered gone."""
         self._backlog: deque[tuple[Handler, int, int]] = deque()

@@ -21,6 +21,7 @@ from itertools import islice
 from time import monotonic
 from typing import Any, Final
 
+from proxy.net.closing import STALL_S
 from proxy.net.happy_eyeballs import KEEPALIVE as KEEPALIVE
 from proxy.net.happy_eyeballs import Address as Address
 from proxy.net.happy_eyeballs import dial_first
@@ -60,11 +61,14 @@ _OPEN: Final = 1
 _BROKEN: Final = 2
 """A write has failed. Data that the peer sent earlier is still in the socket buffer, and is read."""
 _CLOSING: Final = 3
+"""What was written is still being sent, and what arrives is discarded."""
 _CLOSED: Final = 4
 
 RESET_FLUSH_TIMEOUT_S: Final = 0.5
 """How long a reset waits for the peer to receive the data written before it."""
 _RESET_CHECK_S: Final = 0.01
+_SIOCOUTQ: Final = 0x5411
+"""Linux's ioctl for the number of bytes that a socket's peer has not acknowledged yet, sent or not."""
 _SIOCOUTQNSD: Final = 0x894B
 """Linux's ioctl for the number of bytes that a socket has not sent yet."""
 
@@ -93,6 +97,7 @@ class TcpTransport(Handler):
     """
 
     __slots__ = (
+        "_discarded",
         "_eof_in",
         "_eof_out",
         "_error",
@@ -155,6 +160,7 @@ class TcpTransport(Handler):
         """Checks in a row in which sent data was not acknowledged."""
         self._sends = 0
         """Writes so far; on a dialed connection the second one sets TCP_NODELAY."""
+        self._discarded = 0
         self._reset_deadline = 0.0
         """The deadline for a pending reset, by ``time.monotonic``; 0.0 if there is none."""
 
@@ -267,7 +273,7 @@ class TcpTransport(Handler):
         elif state == _BROKEN:
             self._read_rest()
         elif state == _CLOSING:
-            self._drain()
+            self._continue_closing(events)
 
     def _finish_connecting(self, events: int) -> None:
         sock = self._sock
@@ -286,10 +292,7 @@ class TcpTransport(Handler):
         self.end(error)
 
     def finish(self) -> None:
-        if self._reset_deadline:
-            self._reset_now()
-        else:
-            self.end(None)
+        self.abort()
 
     def check_peer(self, silence_ms: int = PEER_CHECK_MS) -> None:
         if self._state != _OPEN and self._state != _CLOSING:
@@ -499,12 +502,8 @@ class TcpTransport(Handler):
         if self._write_paused and self._queued <= self._low:
             self._write_paused = False
             self._protocol.resume_writing()
-        if not self._queued and self._state != _CLOSED:
-            if self._state == _CLOSING:
-                if not self._reset_deadline:
-                    self.end(None)
-            elif self._eof_out:
-                self._shut_down()
+        if not self._queued and self._eof_out and self._state != _CLOSED:
+            self._shut_down()
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         self._high = HIGH_BYTES if high is None else high
@@ -560,43 +559,96 @@ class TcpTransport(Handler):
     def is_closing(self) -> bool:
         return self._state >= _CLOSING
 
-    def close(self) -> None:
-        """End the connection after sending everything written."""
+    def close(self, *, peer_has_ended: bool = False) -> None:
+        """Close gracefully, as :mod:`proxy.net.closing` describes.
+
+        ``peer_has_ended``: the peer is known to send nothing more, so its EOF is not awaited.
+        """
         if self._state >= _CLOSING:
             return
-        if self._queued and self._state == _OPEN:
-            self._state = _CLOSING
+        if peer_has_ended:
+            self._eof_in = True
+        if self._state != _OPEN or (self._eof_in and not self._queued):
+            self.end(None)  # the kernel delivers the rest
+            return
+        self.write_eof()
+        if self._state != _OPEN:
+            self.end(None)
+            return
+        self._start_closing()
+        self._poller.closings.watch(self, STALL_S)
+
+    def _start_closing(self) -> None:
+        self._state = _CLOSING
+        if self._unread:
+            self._poller.mark_readable(self)
+
+    def _continue_closing(self, events: int) -> None:
+        if self._queued:
+            self._drain()
+        if self._state == _CLOSING and not self._eof_in:
+            self._discard()
+        if events & select.EPOLLERR or (self._eof_in and not self._queued and not self._reset_deadline):
+            self.end(None)
+
+    def _discard(self) -> None:
+        try:
+            size = len(_read(self._fd, READ_FIRST_BYTES))
+        except BlockingIOError:
+            return
+        except OSError as error:
+            self.end(error)
+            return
+        if size:
+            self._discarded += size
+            self._poller.mark_readable(self)
+        else:
+            self._eof_in = True
+
+    def undelivered_bytes(self) -> int:
+        """Return how much of what was written the peer has not acknowledged. The EOF counts as one byte."""
+        return self._queued + self._kernel_bytes(_SIOCOUTQ)
+
+    def discarded_bytes(self) -> int:
+        """Return how much has arrived while closing."""
+        return self._discarded
+
+    def _kernel_bytes(self, request: int) -> int:
+        try:
+            count: int = _uint32_at(fcntl.ioctl(self._fd, request, bytes(4)))[0]
+        except OSError:
+            return 0
+        return count
+
+    def abort(self) -> None:
+        """End the connection now, with a reset if that drops data. Otherwise the kernel delivers the rest."""
+        if self._queued or self._reset_deadline:
+            self._reset_now()
         else:
             self.end(None)
 
-    def abort(self) -> None:
-        """End the connection now."""
-        self.end(None)
-
-    def reset(self) -> None:
+    def reset(self, *, waits: bool = False) -> None:
         """Reset the connection, so that the other side does not mistake truncated data for complete.
 
-        Pending data is sent first, if the peer receives it within :data:`RESET_FLUSH_TIMEOUT_S`.
+        Pending data is sent first, if the peer receives it within :data:`RESET_FLUSH_TIMEOUT_S`. With ``waits``,
+        or after :meth:`write_eof`, the peer has as long as after :meth:`close`.
         """
         if self._state == _OPEN:
-            self._state = _CLOSING
+            self._start_closing()
             self._reset_deadline = monotonic() + RESET_FLUSH_TIMEOUT_S
-            self._reset_when_sent()
-        elif not self._reset_deadline:
+            self._reset_when_sent(waits or self._eof_out)
+        elif self._state != _CLOSING:
             self._reset_now()
 
-    def _reset_when_sent(self) -> None:
-        if self._state == _CLOSING and monotonic() < self._reset_deadline and (self._queued or self._has_unsent()):
-            asyncio.get_running_loop().call_later(_RESET_CHECK_S, self._reset_when_sent)
+    def _reset_when_sent(self, waits: bool) -> None:
+        if self._state != _CLOSING or not (self._queued or self._kernel_bytes(_SIOCOUTQNSD)):
+            self._reset_now()
+        elif monotonic() < self._reset_deadline:
+            asyncio.get_running_loop().call_later(_RESET_CHECK_S, self._reset_when_sent, waits)
+        elif waits:
+            self._poller.closings.watch(self, STALL_S)
         else:
             self._reset_now()
-
-    def _has_unsent(self) -> bool:
-        """Whether the kernel still holds unsent data, which a reset would drop."""
-        try:
-            return any(fcntl.ioctl(self._fd, _SIOCOUTQNSD, b"\0\0\0\0"))
-        except OSError:
-            return False
 
     def _reset_now(self) -> None:
         if self._state != _CLOSED and self._fd >= 0:
@@ -611,6 +663,8 @@ class TcpTransport(Handler):
         state = self._state
         if state == _CLOSED:
             return
+        if state == _CLOSING:
+            self._poller.closings.forget(self)
         self._state = _CLOSED
         self._error = error
         self._queue, self._queued = None, 0

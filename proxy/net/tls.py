@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from proxy.net.poller import Poller
 from proxy.net.protocol import NO_PROTOCOL, TransportProtocol
-from proxy.net.tcp import READ_MAX_BYTES, RESET_FLUSH_TIMEOUT_S, Address, SocketSource, TcpTransport
+from proxy.net.tcp import READ_MAX_BYTES, Address, SocketSource, TcpTransport
 
 RECORD_BYTES: Final = 16 * 1024
 """Maximum plaintext in one record (RFC 8446, section 5.1), and so the most that one decryption returns."""
@@ -27,8 +27,6 @@ _RECORD_MAX_BYTES: Final = _HEADER_BYTES + RECORD_BYTES + 256
 _UNKNOWN: Final = -1
 READ_BYTES: Final = READ_MAX_BYTES + READ_MAX_BYTES // 64
 """Largest read. It fits the largest read from an app, plus the headers that mux and TLS add."""
-CLOSE_WAIT_S: Final = 2.0
-"""How long the peer has to close its side after we have closed ours."""
 
 
 def _is_client_hello(data: bytes) -> bool:
@@ -41,7 +39,6 @@ class TlsTransport(TransportProtocol):
     :meth:`handshake` only."""
 
     __slots__ = (
-        "_close_timer",
         "_closing",
         "_decrypt",
         "_done",
@@ -111,7 +108,6 @@ class TlsTransport(TransportProtocol):
         self._record_bytes_missing = _UNKNOWN
         """Bytes needed to complete the partial record that OpenSSL holds; 0 if it holds none."""
         self._peer_ended = self._wrote_eof = False
-        self._close_timer: asyncio.TimerHandle | None = None
 
     async def handshake(self) -> None:
         """Wait for the handshake to end, after :meth:`accepted` or :meth:`connect`. Has no timeout.
@@ -149,7 +145,7 @@ class TlsTransport(TransportProtocol):
         except ssl.SSLError as error:
             self._send()  # the alert with the reason
             self._handshake_failed(error)
-            self._tcp.close()
+            self._tcp.abort()
             return
         self._in_handshake = False
         self._on_hello = None
@@ -293,13 +289,11 @@ class TlsTransport(TransportProtocol):
         """
         if self._in_handshake:
             self._handshake_failed(ConnectionAbortedError("peer closed the connection during the handshake"))
-            self._tcp.close()
+            self._tcp.abort()
         elif not self._peer_ended:
             self._peer_ended = True
             keep_open = not self._closing and self._protocol.eof_received()
-            if self._closing:
-                self._tcp.close()
-            elif not (keep_open and notified) or self._wrote_eof:
+            if not (keep_open and notified) or self._wrote_eof:
                 self.close()
 
     def connect_failed(self, error: OSError) -> None:
@@ -307,8 +301,6 @@ class TlsTransport(TransportProtocol):
         self.connection_lost(error)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        if self._close_timer is not None:
-            self._close_timer.cancel()
         if self._in_handshake:
             self._handshake_failed(exc or ConnectionAbortedError("connection was lost"))
         else:
@@ -394,32 +386,22 @@ class TlsTransport(TransportProtocol):
         self._send()
 
     def close(self) -> None:
-        if not self._closing:
-            self._shut_down(CLOSE_WAIT_S)
-
-    def reset(self) -> None:
-        """Close without sending a close_notify, so that the peer can tell that the data is truncated.
-
-        Pending data is sent first, if the peer receives it within :data:`~proxy.net.tcp.RESET_FLUSH_TIMEOUT_S`.
-        """
-        if not self._closing:
-            self._wrote_eof = True
-            self._shut_down(RESET_FLUSH_TIMEOUT_S)
-
-    def _shut_down(self, wait_s: float) -> None:
+        """Close gracefully, with a close_notify."""
+        if self._closing:
+            return
         self._closing = True
         if self._in_handshake:
-            self._tcp.close()
+            self._tcp.abort()
             return
         if not self._wrote_eof:
             self._send_close_notify()
-        if self._peer_ended:
-            self._tcp.close()
-        else:
-            # If we closed now, further data from the peer would trigger a reset and discard our data in transit.
-            self._tcp.resume_reading()
-            self._tcp.write_eof()
-            self._close_timer = asyncio.get_running_loop().call_later(wait_s, self._tcp.abort)
+        self._tcp.close(peer_has_ended=self._peer_ended)
+
+    def reset(self, *, waits: bool = False) -> None:
+        """Reset the TCP connection. Many clients would take a missing close_notify alone for a clean end."""
+        if not self._closing:
+            self._closing = True
+            self._tcp.reset(waits=waits or self._wrote_eof)
 
     def abort(self) -> None:
         self._closing = True

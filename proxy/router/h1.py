@@ -164,7 +164,7 @@ class RoutedHttp1Connection(Http1Connection):
             self._connect(message)
 
     def _after_backoff(self, message: Message) -> None:
-        if message is self._active and not self._closing:
+        if message is self._active and not self._done:
             self._connecting = False
             self._connect(message)
             self._advance()

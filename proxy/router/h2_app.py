@@ -63,7 +63,6 @@ class AppHttp2Connection(Http2Connection):
 
     def _new_app(self) -> Http2UpstreamConnection:
         return Http2UpstreamConnection(
-            linger_s=self._options.linger_s,
             list_bytes_max=self._options.response_head_bytes_max,
             settings_timeout_s=self._options.settings_timeout_s,
             memory=self._manager.memory,

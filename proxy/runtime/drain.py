@@ -56,6 +56,7 @@ class Drain:
                     self._context.upstreams.drain()
                 # Also wait for peers to close their sessions, so that a late call is rejected instead of lost.
                 await _wait_until(lambda: not roles.live_calls() and not (mesh is not None and mesh.sessions))
+                await _wait_until(lambda: not self._context.poller.closings.is_delivering())
         except TimeoutError:
             if calls := roles.live_calls():
                 log.warning("%d calls were still in flight at the drain timeout", calls)

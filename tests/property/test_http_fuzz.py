@@ -22,7 +22,7 @@ from tests.support.inbound import Caller, InboundHttp
 
 ALLOWED = Decision(True, None, "test")
 DENIED = Decision(False, None, "test")
-OPTIONS = HttpOptions(service="db", head_bytes_max=2000, header_count_max=20, linger_s=0.01)
+OPTIONS = HttpOptions(service="db", head_bytes_max=2000, header_count_max=20)
 
 
 class Recorder:

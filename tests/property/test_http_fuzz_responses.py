@@ -18,7 +18,7 @@ from raftstate.model.values.identity import Identity
 from tests.property.test_http_fuzz import Recorder, split
 from tests.support.inbound import Caller, InboundHttp
 
-OPTIONS = HttpOptions(service="db", head_bytes_max=2000, response_header_count_max=20, linger_s=0.01)
+OPTIONS = HttpOptions(service="db", head_bytes_max=2000, response_header_count_max=20)
 ALLOWED = Decision(True, None, "test")
 
 

@@ -142,7 +142,6 @@ async def staged(direction: str, decision: Decision = ALLOWED, **options: Any) -
         fleet = Fleet("a" if decision is ALLOWED else "", Far)  # type: ignore[arg-type]
         if decision is ALLOWED:
             link = Http2UpstreamConnection(
-                linger_s=0.01,
                 settings_timeout_s=http.settings_timeout_s,
                 on_end=lambda link, error: fleet.links.clear(),
             )

@@ -5,16 +5,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
+import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any
 
 from proxy.authz import Decision, Policy, Request, compile_policy
-from proxy.channels.socket_channel import SocketChannel, as_protocol, dial_with_poller
+from proxy.channels.socket_channel import SocketChannel, dial_with_poller
 from proxy.http.counters import HttpCounters
 from proxy.http.options import HttpOptions
+from proxy.net.acceptor import Acceptor
 from proxy.net.channel import Channel
 from proxy.net.poller import Poller
+from proxy.net.tcp import TcpTransport
 from raftstate.model.rows.intention import Intention
 from raftstate.model.values.identity import Identity
 from tests.support.inbound import Caller, InboundHttp
@@ -150,7 +153,6 @@ def permissive(rig_policy: Callable[[], Policy]) -> Callable[[Request], Decision
 async def rig(app: App | None = None, policy: Policy = ALLOW_ALL, **options: Any) -> AsyncIterator[Rig]:
     """Client -> filter -> app, on loopback."""
     app = app or App()
-    loop = asyncio.get_running_loop()
     server = await asyncio.start_server(app.handle, "127.0.0.1", 0)
     app.port = server.sockets[0].getsockname()[1]
 
@@ -164,19 +166,21 @@ async def rig(app: App | None = None, policy: Policy = ALLOW_ALL, **options: Any
         return made
 
     stats = HttpCounters()
-    options.setdefault("linger_s", 0.2)
     options.setdefault("sweep_s", 0.02)
     http = InboundHttp(HttpOptions(service="db", **options), identifies_caller=True)
     made: Rig
 
-    class Accepted(SocketChannel):
-        def connection_made(self, transport: asyncio.BaseTransport) -> None:
-            super().connection_made(transport)
-            decide = permissive(lambda: made.policy)
-            http.serve(self, Caller(WEB, dial, decide, stats, "ab" * 32))
+    def accept(fd: int, address: tuple[Any, ...]) -> None:
+        channel = SocketChannel()
+        TcpTransport(poller, channel).accepted(fd, address)
+        http.serve(channel, Caller(WEB, dial, permissive(lambda: made.policy), stats, "ab" * 32))
 
-    listener = await loop.create_server(lambda: as_protocol(Accepted()), "127.0.0.1", 0)
-    made = Rig(http, app, stats, listener.sockets[0].getsockname()[1], policy)
+    sock = socket.create_server(("127.0.0.1", 0), backlog=4096)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    sock.setblocking(False)
+    listener = Acceptor(poller, sock, accept)
+    listener.start()
+    made = Rig(http, app, stats, sock.getsockname()[1], policy)
     try:
         yield made
     finally:

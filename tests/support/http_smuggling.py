@@ -31,7 +31,7 @@ async def is_refused(data: bytes, pieces: int) -> None:
 
     With ``pieces`` 1 it is sent byte by byte (in chunks if it is long), and with 0 all at once.
     """
-    async with rig(policy=POLICY, linger_s=10) as r:  # a slow machine may take its time to send it
+    async with rig(policy=POLICY) as r:
         answer = await r.exchange(data, pieces=997 if pieces and len(data) > 3000 else pieces)
         statuses = re.findall(rb"HTTP/1\.1 (\d+) ", answer)
         assert len(statuses) == 1, answer

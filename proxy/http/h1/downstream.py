@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from proxy.channels.socket_channel import SocketChannel
-from proxy.errors import StreamClosed
+from proxy.errors import StreamClosed, Truncated
 from proxy.http.body import BodyTransform, transformed_piece
 from proxy.http.client import Client
 from proxy.http.errors import BadRequest, OutOfMemoryBudget, describe_failure, stream_timeout_reply, timeout_reply
@@ -98,7 +98,7 @@ class Http1Connection(RequestReader):
         If the response has not started, the client gets the local reply; otherwise the connection is aborted.
         """
         exchange = self._exchange
-        if exchange is None or self._closing:
+        if exchange is None or self._done:
             return 0
         reply = self._pipeline.on_policy_change(exchange)
         if reply is None:
@@ -199,7 +199,7 @@ class Http1Connection(RequestReader):
         self._client_full = False
         if self._server is not None:
             self._server.channel.resume_reading()
-        if not self._closing:
+        if not self._done:
             self._advance()
 
     # Requests
@@ -231,7 +231,7 @@ class Http1Connection(RequestReader):
 
     def _resume(self, exchange: Exchange, reply: LocalReply | None) -> None:
         message = self._active
-        if message is None or self._closing:
+        if message is None or self._done:
             return
         self._connecting = False
         if reply is None:
@@ -378,6 +378,8 @@ class Http1Connection(RequestReader):
         timeouts = exchange.timeouts
         expired = timeouts.expired(self._now()) if timeouts is not None else NOT_EXPIRED
         service = exchange.service_name(self._options.service)
+        if self._client_full:
+            self._stalled = False  # it is the client that pauses. If it has gone, the data in transit will show that.
         if exchange.status and (self._stalled or expired != NOT_EXPIRED):
             if timeouts is None or self._stalled or (expired == IDLE and self._client_full):
                 self._record_disconnect()  # the client has gone, or has stopped reading
@@ -402,9 +404,14 @@ class Http1Connection(RequestReader):
         self._pipeline = self._manager.pipeline
         self._reply(LocalReply(408, HEADERS_TIMEOUT, "the request's headers took too long"))
 
+    def _is_responding(self) -> bool:
+        return self._server is not None and self._server.busy and self._server.head is not None
+
     def _half_close_upstream(self) -> None:
         server = self._server
-        if server is not None and self._request_sent and server.end_requests() and server.head is not None:
+        if server is None or not (self._request_sent or self._is_responding()):
+            return
+        if server.end_requests() and server.head is not None:
             # A client that has disconnected, rather than half-closed, is noticed only when the app sends more data.
             self._stalled = True
             self.deadline = min(self.deadline, self._deadline_after(self._options.half_close_timeout_s))
@@ -508,9 +515,9 @@ class Http1Connection(RequestReader):
                 self._close()
             else:
                 self._update_state()
-        elif server.head is not None or (
-            self._connection_auth and server.request_count > 1 and not server.response_began
-        ):
+        elif server.head is not None:
+            self.terminate(error or Truncated("connection closed"))
+        elif self._connection_auth and server.request_count > 1 and not server.response_began:
             self.terminate(error)
         elif isinstance(error, OutOfMemoryBudget):
             self._manager.burst_log.warning(f"{self._options.service!r}: {error}")

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 
+from proxy.channels.socket_channel import close_gracefully
 from proxy.http.client import Client
 from proxy.http.h1.parser import SLICE_BYTES, Message, RequestParser
 from proxy.http.manager import ConnectionManager
@@ -17,12 +18,6 @@ from proxy.net.channel import NO_PEER, Channel, Data
 from proxy.net.protocol import ChannelProtocol
 
 log = logging.getLogger("lictor.proxy.http")
-
-LINGER_S_MAX = 30.0
-"""How long a client may keep sending on a closing connection.
-
-Some clients read the response only after finishing an upload.
-"""
 
 
 class RequestReader(ChannelProtocol):
@@ -51,9 +46,6 @@ class RequestReader(ChannelProtocol):
         self._client_ended = False
         self._draining = manager.draining
         """Whether the connection closes after the next response."""
-        self._closing = False
-        self._lingers_until = NEVER
-        """The deadline for resetting a closing connection."""
         self._tunnelled = False
         self._awaiting_head = False
         """Whether the current deadline is the timeout for receiving a request head."""
@@ -85,6 +77,10 @@ class RequestReader(ChannelProtocol):
         """Close the upstream connection of the active request, if there is one."""
         raise NotImplementedError
 
+    def _is_responding(self) -> bool:
+        """Whether the final response to the active request has begun."""
+        raise NotImplementedError
+
     def _half_close_upstream(self) -> None:
         """Half-close the upstream connection: no more requests follow, and the client may be gone. Idempotent."""
         raise NotImplementedError
@@ -109,8 +105,7 @@ class RequestReader(ChannelProtocol):
 
     def write(self, data: Data) -> None:
         """Receive request bytes."""
-        if self._closing:
-            self.deadline = min(self._deadline_after(self._options.linger_s), self._lingers_until)
+        if self._done:
             return
         try:
             if self._backlog or len(data) > SLICE_BYTES or self._blocked():
@@ -126,17 +121,14 @@ class RequestReader(ChannelProtocol):
     def write_eof(self) -> None:
         """Handle EOF from the client."""
         self._client_ended = True
-        if self._closing:
-            self._finish()
-        else:
-            self._update_state()
+        self._update_state()
 
     # For the connection's owner
 
     def drain(self) -> None:
         """Close when idle."""
         self._draining = True
-        if self._active is None and not self._parser.head_started and not self._closing and not self._tunnelled:
+        if self._active is None and not self._parser.head_started and not self._done and not self._tunnelled:
             self._close()
 
     def retire(self) -> None:
@@ -147,9 +139,7 @@ class RequestReader(ChannelProtocol):
 
     def expire(self) -> None:
         """Handle a deadline that has passed."""
-        if self._closing:
-            self.terminate()
-        elif self._active is not None:
+        if self._active is not None:
             self._deadline_passed(self._active)
         elif self._parser.head_started:
             self._head_timed_out()
@@ -168,7 +158,7 @@ class RequestReader(ChannelProtocol):
     def _pump(self) -> None:
         """Parse as much of the backlog as possible."""
         backlog = self._backlog
-        while backlog and not self._closing and not self._blocked():
+        while backlog and not self._done and not self._blocked():
             data = backlog.popleft()
             if len(data) > SLICE_BYTES:
                 view = memoryview(data)
@@ -189,7 +179,7 @@ class RequestReader(ChannelProtocol):
     def _process_requests(self) -> None:
         """Activate the next requests, and forward the active one's new data."""
         messages = self._parser.messages
-        while not self._closing:
+        while not self._done:
             if self._active is None:
                 if not messages or self._client_full:
                     break
@@ -204,7 +194,7 @@ class RequestReader(ChannelProtocol):
 
     def _update_state(self) -> None:
         """Decide from the current state whether to read and whether to close, and set the deadline."""
-        if self._done or self._closing:
+        if self._done:
             return
         active, parser = self._active, self._parser
         if not self._backlog:
@@ -216,7 +206,7 @@ class RequestReader(ChannelProtocol):
                     self._awaiting_head = True
                     self.deadline = self._deadline_after(self._options.head_timeout_s)
             elif self._client_ended and active is not None:
-                if not active.complete:
+                if not active.complete and not self._is_responding():  # a client may give up a rejected upload
                     self.terminate()
                     return
                 if not parser.messages and not parser.after_upgrade:
@@ -234,32 +224,21 @@ class RequestReader(ChannelProtocol):
     # Closing
 
     def _close(self) -> None:
-        """Stop sending, and discard the client's data until it closes too."""
-        if self._closing:
-            return
-        self._closing = True
-        self._backlog.clear()
-        self._parser.messages.clear()
-        self._parser.release()
-        self._drop_server()
-        self._channel.write_eof()
-        if self._client_ended:
+        """Release everything. The channel still delivers what was written."""
+        if not self._done:
             self._finish()
-            return
-        self.deadline = self._deadline_after(self._options.linger_s)
-        self._lingers_until = self._deadline_after(LINGER_S_MAX)
-        if self._reading_paused:
-            self._reading_paused = False
-            self._channel.resume_reading()
+            close_gracefully(self._channel)
 
     def _finish(self) -> None:
-        """Release everything: both directions have ended, or the connection is lost."""
+        """Release everything: the connection is closing or lost."""
         if self._done:
             return
-        self._done = self._closing = True
+        self._done = True
         self._active = None
         self._connecting = False
         self.deadline = NEVER
+        self._backlog.clear()
+        self._parser.messages.clear()
         self._drop_server()
         self._parser.release()
 

@@ -6,11 +6,11 @@ understands.
 
 from __future__ import annotations
 
-import asyncio
 from typing import Final, Protocol
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
+from proxy.channels.socket_channel import close_gracefully
 from proxy.http.errors import BadResponse, DiscardedResponse, OutOfMemoryBudget
 from proxy.http.h1.head import Http1Request, Http1Response, protocols, read_response_head, trailer_lines
 from proxy.http.h1.head_rewriter import PARTIAL_HEAD_BYTES_MAX, HeadRewriter, InvalidHead, may_be_rewritten
@@ -118,7 +118,6 @@ class UpstreamConnection(ChannelProtocol):
         """The received part of an incomplete head; None if it is unknown or too long to keep."""
         self._rewriter: HeadRewriter | None = None
         """A head that llhttp rejected, and that may be rewritten once it is complete."""
-        self._linger_timer: asyncio.TimerHandle | None = None
         self._scanner = HeadScanner(options.response_head_bytes_max, options.response_header_count_max)
         self._scanned: Http1Response | None = None
         """The real head, while llhttp parses the placeholder :data:`_CHUNKED_HEAD`."""
@@ -170,9 +169,8 @@ class UpstreamConnection(ChannelProtocol):
         self._mark_closed()
         if self.busy:
             self.channel.abort()
-        elif self.channel is not NO_PEER:
-            self.channel.write_eof()
-            self._linger_timer = asyncio.get_running_loop().call_later(self._options.linger_s, self.channel.abort)
+        else:
+            close_gracefully(self.channel)
 
     def _mark_closed(self) -> None:
         self.lost = True
@@ -357,8 +355,6 @@ class UpstreamConnection(ChannelProtocol):
 
     def write_eof(self) -> None:
         """Handle EOF from the server."""
-        if self._linger_timer is not None:
-            self._linger_timer.cancel()
         if self.lost:
             return
         if self.busy and self._until_eof and self.head is not None:
@@ -372,8 +368,6 @@ class UpstreamConnection(ChannelProtocol):
 
     def abort(self, error: Exception | None = None) -> None:
         """Handle the loss of the connection."""
-        if self._linger_timer is not None:
-            self._linger_timer.cancel()
         self._fail(error)
 
     def pause_reading(self) -> None:
@@ -387,7 +381,7 @@ class UpstreamConnection(ChannelProtocol):
             return
         self._mark_closed()
         if error is None and not self.busy:
-            self.channel.write_eof()
+            close_gracefully(self.channel)
         else:
             self.channel.abort(error)
         self._owner.server_lost(self, error)

@@ -55,7 +55,6 @@ class Http2Connection(StreamRelay):
         options = manager.options
         endpoint = Http2Endpoint(
             client=False,
-            linger_s=options.linger_s,
             list_bytes_max=options.head_bytes_max,
             settings_timeout_s=options.settings_timeout_s,
             streams_max=options.streams_max,
@@ -340,7 +339,7 @@ class Http2Connection(StreamRelay):
         if not self._draining:
             self.deadline = self._idle_deadline()
         elif self._drain_acknowledged:
-            self._endpoint.close_gracefully()
+            self._endpoint.close_with_goaway()
             self._finish()
         else:
             self._await_drain_ack()

@@ -9,6 +9,7 @@ from typing import Final
 
 from h2.errors import ErrorCodes
 
+from proxy.channels.socket_channel import close_gracefully
 from proxy.errors import ProxyError
 from proxy.http.h2.core import Http2Core
 from proxy.http.h2.errors import Http2Error
@@ -57,7 +58,6 @@ class Http2Endpoint(StreamPeer):
         self,
         *,
         client: bool,
-        linger_s: float,
         list_bytes_max: int,
         on_events: Callable[[Http2Endpoint, list[Event]], None],
         on_end: Callable[[Http2Endpoint, Exception | None], None],
@@ -74,9 +74,6 @@ class Http2Endpoint(StreamPeer):
         self.full = False
         """Whether the channel is applying backpressure, so that no DATA frames are produced."""
         self._controls_while_full = 0
-        self._linger_s = linger_s
-        self._linger_timer: asyncio.TimerHandle | None = None
-        """Aborts the channel when the peer does not end the connection after we have."""
         self._settings_timeout_s = settings_timeout_s
         """Set to 0 once the timer below has started."""
         self._settings_timer: asyncio.TimerHandle | None = None
@@ -181,7 +178,7 @@ class Http2Endpoint(StreamPeer):
             self._controls_while_full += 1
         return self._controls_while_full <= _CONTROL_WHILE_FULL_MAX
 
-    def close_gracefully(self) -> None:
+    def close_with_goaway(self) -> None:
         """Close after the last stream, with a GOAWAY from which the peer learns which streams it may safely retry."""
         if not self.closed:
             self.flush()
@@ -189,12 +186,11 @@ class Http2Endpoint(StreamPeer):
             self.close()
 
     def close(self) -> None:
-        """Flush and half-close. The connection is aborted if the peer does not close its side in time."""
+        """Flush, and close the channel gracefully."""
         if not self.closed:
             self.flush()
             self._release()
-            self.channel.write_eof()
-            self._linger_timer = asyncio.get_running_loop().call_later(self._linger_s, self.channel.abort)
+            close_gracefully(self.channel)
 
     def terminate(self, error: Exception | None = None) -> None:
         """Drop the connection immediately."""
@@ -247,12 +243,10 @@ class Http2Endpoint(StreamPeer):
         """Handle EOF from the peer, which in HTTP/2 ends the connection."""
         on_end = self._on_end
         self.close()
-        self._stop_linger_timer()
         on_end(self, None)
 
     def abort(self, error: Exception | None = None) -> None:
         """Handle the loss of the connection."""
-        self._stop_linger_timer()
         if not self.closed:
             on_end = self._on_end
             self._release()
@@ -262,11 +256,6 @@ class Http2Endpoint(StreamPeer):
         if self._settings_timer is not None:
             self._settings_timer.cancel()
             self._settings_timer = None
-
-    def _stop_linger_timer(self) -> None:
-        if self._linger_timer is not None:
-            self._linger_timer.cancel()
-            self._linger_timer = None
 
     def pause_reading(self) -> None:
         self.full = True

@@ -157,6 +157,8 @@ class StreamExchange(Exchange):
         """How many times a server returned the request unprocessed."""
         self.to_server: list[Part] = []
         self.to_client: list[Part] = []
+        self.reset_code: int | None = None
+        """Set if the server has failed within its response. The client's stream is reset after ``to_client``."""
         self.pending_output: Part | None = None
         """Transformed response data that has not been sent to the client yet."""
         self.transform_budget = TURN_BYTES

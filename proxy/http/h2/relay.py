@@ -215,8 +215,10 @@ class StreamRelay(ExchangeOwner):
             exchange.client_stream_id,
         ):
             self._response_sent(exchange)
-        else:
-            self._update_memory_usage(exchange)
+            return
+        self._update_memory_usage(exchange)
+        if exchange.reset_code is not None and not exchange.finished:
+            self._reset_after_queued_data(exchange, exchange.reset_code)
 
     def _update_memory_usage(self, exchange: StreamExchange) -> None:
         """Charge the exchange's buffers to the memory budget; drop it if its initial window exceeds the budget."""
@@ -326,6 +328,13 @@ class StreamRelay(ExchangeOwner):
             # The server does not want the rest of the request, but its response still goes to the client.
             exchange.request_forwarded = True
             return
+        self._reset_after_queued_data(exchange, code)
+
+    def _reset_after_queued_data(self, exchange: StreamExchange, code: ErrorCodes | int) -> None:
+        """Reset the client's stream once it has all that the server has sent."""
+        if exchange.to_client and exchange.response_transform is None:
+            exchange.reset_code = int(code)
+            return
         self._record_abort(exchange)
         self._endpoint.reset(exchange.client_stream_id, code)
         self._remove(exchange)
@@ -355,9 +364,7 @@ class StreamRelay(ExchangeOwner):
             exchange.request_forwarded = True  # complete, but the client has not read all of it yet
             return
         if not exchange.received.grpc:
-            self._record_abort(exchange)
-            self._endpoint.reset(exchange.client_stream_id, code)
-            self._remove(exchange)
+            self._reset_after_queued_data(exchange, code)
             return
         reply = exchange.pipeline.on_local_reply(exchange, reply)
         exchange.grpc_status = grpc_status_of(reply.status)

@@ -48,7 +48,6 @@ class Http2UpstreamConnection(Upstream):
     def __init__(
         self,
         *,
-        linger_s: float,
         on_end: Callable[[Http2UpstreamConnection, Exception | None], None],
         on_settings: Callable[[], None] | None = None,
         settings_timeout_s: float = SETTINGS_TIMEOUT_S,
@@ -80,7 +79,6 @@ class Http2UpstreamConnection(Upstream):
         self._now = 0.0
         self.endpoint = Http2Endpoint(
             client=True,
-            linger_s=linger_s,
             list_bytes_max=list_bytes_max,
             settings_timeout_s=settings_timeout_s,
             memory=memory,

@@ -116,20 +116,20 @@ async def test_thousands_of_slow_heads_stay_within_the_budget() -> None:
 
 async def test_a_new_request_is_rejected_while_memory_is_low() -> None:
     made = Filter(100_000)
-    _, filling = made.connect()
+    early, filling = made.connect()
     filling.write(HEAD + b"a: " + b"x" * 12_000)
     filling.write(b"x" * 14_000)
-    made.memory.hold(60_000)
+    made.memory.hold(30_000)
     assert made.memory.is_low
     late, connection = made.connect()
     connection.write(HEAD)
     assert late.status == 503
     filling.write(b"x" * 100)
-    assert filling in made.side.connections, "it may go on"
+    assert not early.status, "it may go on"
     whole, _ = await made.asked(), None
     assert whole[1].got.startswith(b"GET / "), "what arrives whole holds nothing"
     await made.side.close()
-    assert made.memory.used == 60_000
+    assert made.memory.used == 30_000
 
 
 async def test_accounted_memory_matches_actual_use() -> None:
@@ -328,7 +328,7 @@ async def test_a_pooled_connection_holds_no_memory_between_responses() -> None:
         def server_backpressure(self, upstream: UpstreamConnection, full: bool) -> None: ...
 
     memory = MemoryBudget(1 << 20)
-    upstream = UpstreamConnection(Nobody(), HttpOptions(linger_s=0.0), memory)
+    upstream = UpstreamConnection(Nobody(), HttpOptions(), memory)
     upstream.channel = Wire()
     upstream.begin(Http1Request(b"GET", b"/", http10=False, keep_alive=True), keep_client=True)
     upstream.write(ANSWER)

@@ -91,7 +91,7 @@ class Fleet(Cluster):
         return [one.key.instance for one in instances for _ in range(one.active)]
 
     def make(self, name: str) -> Http2UpstreamConnection:
-        link = Http2UpstreamConnection(linger_s=0.01, on_end=lambda link, error: self.links.pop(name, None) and None)
+        link = Http2UpstreamConnection(on_end=lambda link, error: self.links.pop(name, None) and None)
         end = self.ends[name] = End(client=False) if self.far is End else Sink()
         link.attach(end)
         return link
