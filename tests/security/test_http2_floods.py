@@ -22,6 +22,7 @@ from tests.security.support_http2_floods import (
     both,
 )
 from tests.support.http2_cases import PING, SETTINGS
+from tests.support.virtual_time import in_virtual_time
 
 CONTROLS = 1000
 """Pings and settings that are answered to an end that reads nothing."""
@@ -45,6 +46,7 @@ BEYOND = struct.pack(">L", (1 << 31) - 1)
         "DATA after the end",
     ],
 )
+@in_virtual_time
 async def test_rapid_reset(direction: str, how: str) -> None:
     """By resets of its own, and by those that it makes us send."""
     async with attacked(direction) as v:
@@ -71,6 +73,7 @@ async def test_rapid_reset(direction: str, how: str) -> None:
 
 @both
 @pytest.mark.parametrize("how", ["a field's name", "no method", "a length and no body", "a body that is too long"])
+@in_virtual_time
 async def test_flood_of_malformed_requests(direction: str, how: str) -> None:
     """None of them is asked for; each counts as a stream that is reset."""
     malformed = {"a field's name": ASKED + b"\x00\x01X\x01y", "no method": b"\x84\x86"}
@@ -93,6 +96,7 @@ async def test_flood_of_malformed_requests(direction: str, how: str) -> None:
 
 
 @both
+@in_virtual_time
 async def test_occasional_resets_are_not_treated_as_a_flood(direction: str) -> None:
     async with attacked(direction) as v:
         for _ in range(v.side.options.resets_max + 100):
@@ -106,6 +110,7 @@ async def test_occasional_resets_are_not_treated_as_a_flood(direction: str) -> N
 
 @both
 @pytest.mark.parametrize("state", ["answered", "old"])
+@in_virtual_time
 async def test_cancelling_established_streams_spares_the_others(direction: str, state: str) -> None:
     """A proxy puts many clients' streams on one connection, and cancels all those of a client that leaves."""
     async with attacked(direction) as v:
@@ -127,6 +132,7 @@ async def test_cancelling_established_streams_spares_the_others(direction: str, 
 
 @both
 @pytest.mark.parametrize("piece", [0, 100, 16384])
+@in_virtual_time
 async def test_endless_header_block(direction: str, piece: int) -> None:
     async with attacked(direction) as v:
         v.send(frame(1, 0, v._next, ASKED) + frame(9, 0, v._next, bytes(piece)) * 1000)
@@ -139,6 +145,7 @@ async def test_endless_header_block(direction: str, piece: int) -> None:
 
 
 @both
+@in_virtual_time
 async def test_header_decompression_bomb(direction: str) -> None:
     """A few bytes that name one large entry of the table again and again."""
     async with attacked(direction) as v:
@@ -159,6 +166,7 @@ async def test_header_decompression_bomb(direction: str) -> None:
 
 
 @both
+@in_virtual_time
 async def test_an_oversized_frame_is_rejected_before_it_arrives(direction: str) -> None:
     async with attacked(direction) as v:
         v.send(b"\xff\xff\xff\x00\x00\x00\x00\x00\x01")
@@ -167,6 +175,7 @@ async def test_an_oversized_frame_is_rejected_before_it_arrives(direction: str) 
 
 @both
 @pytest.mark.parametrize("control", [PING, SETTINGS])
+@in_virtual_time
 async def test_pings_and_settings(direction: str, control: bytes) -> None:
     async with attacked(direction) as v:
         kind = control[3]
@@ -181,6 +190,7 @@ async def test_pings_and_settings(direction: str, control: bytes) -> None:
 
 
 @both
+@in_virtual_time
 async def test_ping_flood_from_an_upstream_peer(direction: str) -> None:
     """An app or an instance that makes us answer and reads nothing."""
     async with attacked(direction) as v:
@@ -205,6 +215,7 @@ async def test_ping_flood_from_an_upstream_peer(direction: str) -> None:
     ],
     ids=["priority", "unknown", "a window that is gone", "a reset of what is gone", "pong", "settings' ack"],
 )
+@in_virtual_time
 async def test_frames_that_need_no_reply_are_neither_answered_nor_buffered(direction: str, nothing: bytes) -> None:
     async with attacked(direction) as v:
         sent, passed = v.client.bytes, v.far.bytes

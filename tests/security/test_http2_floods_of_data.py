@@ -16,11 +16,13 @@ from tests.security.support_http2_floods import (
     attacked,
     both,
 )
+from tests.support.virtual_time import in_virtual_time
 from tests.unit.proxy.http.h2.support_inbound import DENIED
 
 
 @both
 @pytest.mark.parametrize("size", [0, 1])
+@in_virtual_time
 async def test_data_in_very_small_pieces(direction: str, size: int) -> None:
     async with attacked(direction) as v:
         stream_id = v._next
@@ -37,6 +39,7 @@ async def test_data_in_very_small_pieces(direction: str, size: int) -> None:
 
 
 @both
+@in_virtual_time
 async def test_data_beyond_an_exhausted_window(direction: str) -> None:
     async with attacked(direction) as v:
         v.send(v.requests(1, end=False))
@@ -47,6 +50,7 @@ async def test_data_beyond_an_exhausted_window(direction: str) -> None:
 
 
 @both
+@in_virtual_time
 async def test_data_and_headers_on_closed_streams(direction: str) -> None:
     """A stream is reset once for it; what comes after that is neither answered nor kept (RFC 9113, section 5.1)."""
     async with attacked(direction) as v:
@@ -62,6 +66,7 @@ async def test_data_and_headers_on_closed_streams(direction: str) -> None:
 
 @pytest.mark.slow
 @both
+@in_virtual_time
 async def test_flood_of_requests_with_local_replies(direction: str) -> None:
     """Whoever is denied, or gets nobody, asks again and again and reads no answer."""
     async with attacked(direction, DENIED) as v:
@@ -75,6 +80,7 @@ async def test_flood_of_requests_with_local_replies(direction: str) -> None:
 
 
 @both
+@in_virtual_time
 async def test_a_client_that_never_reads_its_responses(direction: str) -> None:
     """A window of 0 on all streams, each with a long answer."""
     async with attacked(direction) as v:
@@ -100,6 +106,7 @@ async def test_a_client_that_never_reads_its_responses(direction: str) -> None:
 
 
 @both
+@in_virtual_time
 async def test_flood_of_informational_responses(direction: str) -> None:
     async with attacked(direction) as v:
         v.send(v.requests(1))
@@ -125,6 +132,7 @@ class Asked(list[Any]):
 @both
 @pytest.mark.parametrize("whose", ["the client", "the far end"])
 @pytest.mark.parametrize("by", ["WINDOW_UPDATE", "SETTINGS"])
+@in_virtual_time
 async def test_small_window_updates_are_processed_in_one_pass(direction: str, whose: str, by: str) -> None:
     async with attacked(direction) as v:
         v.send(v.requests(50))

@@ -5,10 +5,14 @@ from __future__ import annotations
 import asyncio
 import functools
 import selectors
-from collections.abc import Callable, Coroutine
-from typing import Any
+import sys
+import time
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
+from typing import Any, TypeVar
 
 STARTED_AT = 1000.0
+T = TypeVar("T")
 
 
 class VirtualClock:
@@ -27,6 +31,30 @@ class VirtualClock:
         self.now += seconds
 
 
+@contextmanager
+def _replacing_monotonic(clock: VirtualClock) -> Iterator[None]:
+    """Make ``time.monotonic`` read this clock, also in the proxy's modules that have imported it by name."""
+    real, replacement = time.monotonic, clock.monotonic
+    _swap_monotonic(real, replacement)
+    try:
+        yield
+    finally:
+        _swap_monotonic(replacement, real)
+
+
+def _swap_monotonic(old: Callable[[], float], new: Callable[[], float]) -> None:
+    for names in _namespaces(len(sys.modules)):
+        for name in ("monotonic", "_monotonic"):
+            if names.get(name) is old:
+                names[name] = new
+
+
+@functools.lru_cache(1)
+def _namespaces(module_count: int) -> list[dict[str, Any]]:
+    """Return the globals of ``time`` and of the proxy's modules. An import invalidates the cached list."""
+    return [vars(module) for name, module in list(sys.modules.items()) if name == "time" or name.startswith("proxy.")]
+
+
 class _Selector(selectors.DefaultSelector):
     def __init__(self, clock: VirtualClock) -> None:
         super().__init__()
@@ -38,10 +66,12 @@ class _Selector(selectors.DefaultSelector):
         return []
 
 
-class _Loop(asyncio.SelectorEventLoop):
-    def __init__(self) -> None:
-        self.clock = VirtualClock()
-        super().__init__(_Selector(self.clock))
+class VirtualLoop(asyncio.SelectorEventLoop):
+    """A loop without threads, whose selector advances its clock."""
+
+    def __init__(self, clock: VirtualClock, selector: selectors.BaseSelector) -> None:
+        self.clock = clock
+        super().__init__(selector)
 
     def time(self) -> float:
         return self.clock.now
@@ -52,13 +82,18 @@ class _Loop(asyncio.SelectorEventLoop):
 
         return self.create_task(call())
 
+    def run(self, main: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine with ``time.monotonic`` on this loop's clock, and close the loop."""
+        with _replacing_monotonic(self.clock), asyncio.Runner(loop_factory=lambda: self) as runner:
+            return runner.run(main)
+
 
 def in_virtual_time(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
     """Run an async test on an event loop that skips to its next timer. It has neither sockets nor threads."""
 
     def run(**arguments: Any) -> None:
-        with asyncio.Runner(loop_factory=_Loop) as runner:
-            runner.run(test(**arguments))
+        clock = VirtualClock()
+        VirtualLoop(clock, _Selector(clock)).run(test(**arguments))
 
     return functools.update_wrapper(run, test)
 
@@ -66,5 +101,5 @@ def in_virtual_time(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[
 def loop_clock() -> VirtualClock:
     """Return the running loop's clock. Its ``sleep`` stalls the loop."""
     loop = asyncio.get_running_loop()
-    assert isinstance(loop, _Loop)
+    assert isinstance(loop, VirtualLoop)
     return loop.clock

@@ -10,6 +10,7 @@ import pytest
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from tests.support.http_filter import App, Rig, Seen, policy_of, rig, simple, undated
 from tests.support.promises import PATIENCE_S
+from tests.support.socket_time import in_socket_time
 from tests.unit.proxy.http.h1.support_inbound import GET, replies, wait_for
 
 ONLY_PUBLIC = policy_of(
@@ -88,6 +89,7 @@ async def test_the_authorized_path_is_the_forwarded_path() -> None:
         assert r.app.seen[0].target == "/x/..//public/%61?q=/../", "without permissions nothing is rewritten"
 
 
+@in_socket_time
 async def test_pipelined_requests_are_answered_in_order() -> None:
     async def slow_first(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if seen.target == "/0":
@@ -179,6 +181,7 @@ async def test_a_large_body_is_not_held_in_memory_when_the_app_does_not_read() -
         assert len(r.app.seen[0].body) == size
 
 
+@in_socket_time
 async def test_a_large_response_is_not_held_when_the_client_does_not_read() -> None:
     written = 0
 
@@ -386,6 +389,7 @@ async def test_http10_closes_unless_keep_alive_is_requested() -> None:
         assert undated(data) == b"HTTP/1.1 200 OK\r\nconnection: close\r\n\r\nabc"
 
 
+@in_socket_time
 async def test_a_slow_head_gets_a_408_and_an_idle_connection_closes() -> None:
     async with rig(head_timeout_s=0.3) as r:
         reader, writer = await r.connect()

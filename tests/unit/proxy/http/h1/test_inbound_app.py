@@ -11,6 +11,7 @@ import pytest
 
 from tests.support.http_filter import App, Seen, rig
 from tests.support.promises import PATIENCE_S, promptly
+from tests.support.socket_time import in_socket_time
 from tests.unit.proxy.http.h1.support_inbound import GET, replies, wait_for
 
 
@@ -78,6 +79,7 @@ async def test_an_app_that_is_down_is_a_503() -> None:
         assert json.loads(replies(data)[0][2]) == {"error": "'db' cannot be reached"}
 
 
+@in_socket_time
 async def test_a_slow_app_is_a_504() -> None:
     never = asyncio.Event()
 
@@ -92,6 +94,7 @@ async def test_a_slow_app_is_a_504() -> None:
 
 
 @pytest.mark.slow
+@in_socket_time
 async def test_an_endless_response_times_out_but_a_long_upload_does_not() -> None:
     async def trickle(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 100000\r\n\r\n")
@@ -243,6 +246,7 @@ async def test_a_client_that_reads_only_after_its_upload_gets_an_early_response(
         writer.close()
 
 
+@in_socket_time
 async def test_an_event_stream_ends_with_its_client_whatever_the_app_does() -> None:
     over = asyncio.Event()
 
@@ -259,6 +263,7 @@ async def test_an_event_stream_ends_with_its_client_whatever_the_app_does() -> N
         over.set()
 
 
+@in_socket_time
 async def test_a_half_closed_client_keeps_receiving_a_streaming_response() -> None:
     async def events(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n0")

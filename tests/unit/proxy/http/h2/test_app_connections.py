@@ -17,9 +17,11 @@ from proxy.http.h2.downstream import GOAWAY_RETRIES_MAX
 from proxy.http.h2.frames import STREAM_ID_MAX
 from proxy.router.h2_app import STREAMS_BEFORE_SETTINGS
 from tests.support.sidecars import until
+from tests.support.virtual_time import in_virtual_time
 from tests.unit.proxy.http.h2.support_inbound import ALLOWED, DENIED, setting
 
 
+@in_virtual_time
 async def test_an_app_that_sends_goaway_finishes_its_streams_and_is_redialled() -> None:
     async with setting() as s:
         s.request()
@@ -37,6 +39,7 @@ async def test_an_app_that_sends_goaway_finishes_its_streams_and_is_redialled() 
         assert app.ended, "the old connection ends with its last stream"
 
 
+@in_virtual_time
 async def test_streams_unprocessed_at_goaway_are_retried_or_returned_to_the_caller() -> None:
     async with setting() as s:
         short, long = s.request(end=False), s.request(end=False)
@@ -57,6 +60,7 @@ async def test_streams_unprocessed_at_goaway_are_retried_or_returned_to_the_call
         assert s.client.of(h2.events.ResponseReceived)[0].stream_id == short
 
 
+@in_virtual_time
 async def test_retries_to_an_app_that_always_sends_goaway_are_limited() -> None:
     async with setting() as s:
         s.request()
@@ -68,6 +72,7 @@ async def test_retries_to_an_app_that_always_sends_goaway_are_limited() -> None:
 
 
 @pytest.mark.parametrize("limit", [1, 4, 10, 100])
+@in_virtual_time
 async def test_requests_beyond_an_apps_stream_limit_use_more_connections(limit: int) -> None:
     async with setting(streams_max=limit) as s:
         for _ in range(104):
@@ -90,6 +95,7 @@ async def test_requests_beyond_an_apps_stream_limit_use_more_connections(limit: 
         assert len(s.apps) <= -(-104 // limit) + 1, "the connections are kept"
 
 
+@in_virtual_time
 async def test_an_app_that_accepts_no_streams_is_left_to_the_caller_to_retry() -> None:
     async with setting(streams_max=0) as s:
         s.request()
@@ -101,6 +107,7 @@ async def test_an_app_that_accepts_no_streams_is_left_to_the_caller_to_retry() -
         assert (reset.stream_id, reset.error_code) == (3, 7), "REFUSED_STREAM, once the app's settings are known"
 
 
+@in_virtual_time
 async def test_requests_wait_until_the_app_sends_its_stream_limit() -> None:
     async with setting() as s:
         await s.step()  # our settings are known
@@ -117,6 +124,7 @@ async def test_requests_wait_until_the_app_sends_its_stream_limit() -> None:
         assert not s.client.of(h2.events.StreamReset)
 
 
+@in_virtual_time
 async def test_a_refused_stream_goes_to_another_connection_while_others_are_served() -> None:
     """Some apps count a stream for a moment longer than we do."""
     async with setting() as s:
@@ -132,6 +140,7 @@ async def test_a_refused_stream_goes_to_another_connection_while_others_are_serv
         assert not s.client.of(h2.events.StreamReset)
 
 
+@in_virtual_time
 async def test_requests_wait_for_a_free_stream_when_the_app_accepts_no_more_connections() -> None:
     async with setting(streams_max=1, connections_max=1) as s:
         for path in ("/a", "/b", "/c"):
@@ -146,6 +155,7 @@ async def test_requests_wait_for_a_free_stream_when_the_app_accepts_no_more_conn
         assert s.counters.requests == {("POST", 200, "app"): 3}
 
 
+@in_virtual_time
 async def test_cancelled_requests_that_wait_for_an_app_are_released() -> None:
     def decide(request: Request) -> Decision:
         return DENIED if request.path == "/denied" else ALLOWED
@@ -166,6 +176,7 @@ async def test_cancelled_requests_that_wait_for_an_app_are_released() -> None:
         assert len(s.connection._waiting) == 1
 
 
+@in_virtual_time
 async def test_an_app_connection_that_runs_out_of_stream_ids_is_replaced() -> None:
     async with setting() as s:
         s.request()
@@ -182,6 +193,7 @@ async def test_an_app_connection_that_runs_out_of_stream_ids_is_replaced() -> No
         assert first.ended
 
 
+@in_virtual_time
 async def test_losing_the_app_causes_a_502_or_a_reset() -> None:
     async with setting() as s:
         s.request("/begun")
@@ -197,6 +209,7 @@ async def test_losing_the_app_causes_a_502_or_a_reset() -> None:
         assert answers == {1: "200", 3: "502"}
 
 
+@in_virtual_time
 async def test_a_slow_app_is_a_504_and_an_idle_connection_ends() -> None:
     async with setting(response_timeout_s=0.02, idle_timeout_s=0.05) as s:
         s.request()
@@ -211,6 +224,7 @@ async def test_a_slow_app_is_a_504_and_an_idle_connection_ends() -> None:
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
+@in_virtual_time
 async def test_a_grpc_stream_fails_if_it_times_out_but_not_if_it_is_cancelled(is_cancelled: bool) -> None:
     grpc = ("content-type", "application/grpc")
     async with setting(response_timeout_s=60 if is_cancelled else 0.3) as s:

@@ -24,9 +24,11 @@ from proxy.net.channel import Channel
 from raftstate.model.rows.intention import Permission
 from tests.support.inbound import Caller, InboundHttp2
 from tests.support.sidecars import until
+from tests.support.virtual_time import in_virtual_time
 from tests.unit.proxy.http.h2.support_inbound import ALLOWED, DENIED, WEB, Sink, frames, setting
 
 
+@in_virtual_time
 async def test_a_request_and_its_response() -> None:
     async with setting() as s:
         forged = [
@@ -50,6 +52,7 @@ async def test_a_request_and_its_response() -> None:
         assert s.counters.requests == {("POST", 200, "app"): 1}
 
 
+@in_virtual_time
 async def test_request_trailers_are_forwarded_unless_permissions_applied() -> None:
     decided = Decision(True, None, "test", (Permission("allow"),))
     for decision, passed in ((ALLOWED, True), (decided, False)):
@@ -63,6 +66,7 @@ async def test_request_trailers_are_forwarded_unless_permissions_applied() -> No
             assert app.of(h2.events.StreamEnded)
 
 
+@in_virtual_time
 async def test_denial_responses_for_grpc_and_plain_http2() -> None:
     async with setting(lambda _: DENIED, linger_s=0.02) as s:
         s.request("/a", ("content-type", "application/grpc+proto"), end=False)
@@ -75,6 +79,7 @@ async def test_denial_responses_for_grpc_and_plain_http2() -> None:
         assert s.apps == []
 
 
+@in_virtual_time
 async def test_bytes_are_acknowledged_only_after_they_are_forwarded() -> None:
     async with setting() as s:
         s.request(end=False)
@@ -100,6 +105,7 @@ async def test_bytes_are_acknowledged_only_after_they_are_forwarded() -> None:
         assert app.of(h2.events.DataReceived)[-1].data == b"x"
 
 
+@in_virtual_time
 async def test_a_stalled_client_blocks_only_its_own_responses() -> None:
     async with setting() as s:
         s.request()
@@ -119,6 +125,7 @@ async def test_a_stalled_client_blocks_only_its_own_responses() -> None:
         assert s.client.sent - before > 60_000
 
 
+@in_virtual_time
 async def test_ping_replies_to_a_client_that_never_reads_are_bounded() -> None:
     async with setting() as s:
         await s.step()
@@ -131,6 +138,7 @@ async def test_ping_replies_to_a_client_that_never_reads_are_bounded() -> None:
         assert s.client.sent < 100 * 100 * 17
 
 
+@in_virtual_time
 async def test_a_response_before_the_end_of_the_request_ends_both() -> None:
     async with setting(linger_s=1.0) as s:
         s.request(end=False)
@@ -144,6 +152,7 @@ async def test_a_response_before_the_end_of_the_request_ends_both() -> None:
         assert app.of(h2.events.StreamReset)
 
 
+@in_virtual_time
 async def test_a_client_may_end_or_reset_a_request_after_an_early_response() -> None:
     async with setting() as s:
         for number in range(250):
@@ -162,6 +171,7 @@ async def test_a_client_may_end_or_reset_a_request_after_an_early_response() -> 
 
 
 @pytest.mark.parametrize("trailers", [False, True])
+@in_virtual_time
 async def test_a_request_that_ends_after_its_response_is_followed_by_a_frame(trailers: bool) -> None:
     async with setting() as s:
         stream_id = s.request(end=False)
@@ -177,6 +187,7 @@ async def test_a_request_that_ends_after_its_response_is_followed_by_a_frame(tra
         assert len(s.client.of(h2.events.PingReceived)) == 1, "curl 7.88 would wait forever"
 
 
+@in_virtual_time
 async def test_an_upload_that_is_abandoned_after_its_response_is_not_reported(caplog) -> None:
     async with setting() as s:
         stream_id = s.request("/a", ("content-length", "100"), end=False)
@@ -188,6 +199,7 @@ async def test_an_upload_that_is_abandoned_after_its_response_is_not_reported(ca
         assert "malformed" not in caplog.text
 
 
+@in_virtual_time
 async def test_never_indexed_headers_stay_never_indexed_in_both_directions() -> None:
     secret: Any = NeverIndexedHeaderTuple("x-token", "secret")
     async with setting() as s:
@@ -204,6 +216,7 @@ async def test_never_indexed_headers_stay_never_indexed_in_both_directions() -> 
             assert [type(field) for field in came.headers if field[0] == "x-token"] == [NeverIndexedHeaderTuple]
 
 
+@in_virtual_time
 async def test_a_local_reply_declares_no_body_if_the_window_has_no_room_for_it() -> None:
     async with setting(lambda _: DENIED) as s:
         s.client.conn.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 0})
@@ -216,6 +229,7 @@ async def test_a_local_reply_declares_no_body_if_the_window_has_no_room_for_it()
         assert s.client.of(h2.events.StreamEnded)
 
 
+@in_virtual_time
 async def test_a_response_to_a_request_that_the_app_stopped_ends_the_clients_stream_too() -> None:
     async with setting(linger_s=0.02) as s:
         stream_id = s.request(end=False)
@@ -235,6 +249,7 @@ async def test_a_response_to_a_request_that_the_app_stopped_ends_the_clients_str
         assert s.counters.requests == {("POST", 200, "app"): 1}
 
 
+@in_virtual_time
 async def test_a_complete_response_is_kept_even_if_the_app_then_refuses_the_stream() -> None:
     async with setting() as s:
         stream_id = s.request(end=False)
@@ -251,6 +266,7 @@ async def test_a_complete_response_is_kept_even_if_the_app_then_refuses_the_stre
         assert s.counters.requests == {("POST", 200, "app"): 1}
 
 
+@in_virtual_time
 async def test_the_stream_timeout_runs_from_the_end_of_the_request_to_the_end_of_the_response() -> None:
     loop = asyncio.get_running_loop()
     async with setting(response_timeout_s=0.1) as s:
@@ -314,18 +330,20 @@ def test_arbitrary_frames_are_handled_cleanly(pieces: list[bytes]) -> None:
     asyncio.run(fuzz(pieces))
 
 
-async def test_a_peer_that_stays_open_after_our_close_is_aborted_after_a_timeout() -> None:
-    async with setting(linger_s=0.02) as s:
+@in_virtual_time
+async def test_the_connections_to_the_app_close_with_the_clients() -> None:
+    async with setting() as s:
         s.request()
         await s.step()
         (app,) = s.apps
         s.connection.receiver.write_eof()
         assert s.done
         assert s.client.ended
-        await until(lambda: app.aborted)
+        assert app.aborted
         assert not s.client.aborted  # it had ended before us
 
 
+@in_virtual_time
 async def test_a_request_that_races_the_drain_goaway_is_served() -> None:
     async with setting() as s:
         await s.step()
@@ -341,12 +359,14 @@ async def test_a_request_that_races_the_drain_goaway_is_served() -> None:
         assert s.client.ended
 
 
+@in_virtual_time
 async def test_a_client_that_does_not_acknowledge_a_drain_is_closed_after_a_timeout() -> None:
     async with setting(linger_s=0.02) as s:
         s.connection.drain()
         await until(lambda: s.client.ended)
 
 
+@in_virtual_time
 async def test_a_peer_that_closes_in_time_is_not_aborted() -> None:
     async with setting(linger_s=0.02) as s:
         s.connection.drain()

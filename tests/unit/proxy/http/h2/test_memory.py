@@ -10,6 +10,7 @@ from hyperframe.frame import DataFrame, PingFrame, SettingsFrame
 from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES
 from proxy.http.h2.exchange import COALESCE_BYTES, Part, ReplayBuffer, add_data
 from proxy.net.memory_budget import MemoryBudget
+from tests.support.virtual_time import in_virtual_time
 from tests.unit.proxy.http.h2.support_inbound import Setting, setting
 
 
@@ -22,6 +23,7 @@ def upload(s: Setting, size: int = STREAM_WINDOW_BYTES) -> int:
     return stream_id
 
 
+@in_virtual_time
 async def test_buffered_memory_is_counted_and_released() -> None:
     async with setting() as s:
         memory = s.side.memory
@@ -49,6 +51,7 @@ async def test_buffered_memory_is_counted_and_released() -> None:
         assert memory.used == 0
 
 
+@in_virtual_time
 async def test_streams_over_the_budget_are_dropped_and_new_ones_refused_while_memory_is_low() -> None:
     async with setting() as s:
         memory = s.side.manager.memory = MemoryBudget(300_000)
@@ -62,6 +65,7 @@ async def test_streams_over_the_budget_are_dropped_and_new_ones_refused_while_me
         assert memory.used == 0
 
 
+@in_virtual_time
 async def test_only_the_stream_whose_initial_window_exceeds_the_budget_is_dropped() -> None:
     async with setting() as s:
         memory = s.side.manager.memory = MemoryBudget(200_000)
@@ -79,6 +83,7 @@ async def test_only_the_stream_whose_initial_window_exceeds_the_budget_is_droppe
         assert s.apps[0].of(h2.events.StreamReset)
 
 
+@in_virtual_time
 async def test_large_heads_count_against_the_budget() -> None:
     async with setting() as s:
         for _ in range(4):
@@ -92,6 +97,7 @@ async def test_large_heads_count_against_the_budget() -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1])
+@in_virtual_time
 async def test_many_small_frames_are_coalesced_into_few_objects(size: int) -> None:
     async with setting() as s:
         stream_id = upload(s, 65535)
@@ -124,6 +130,7 @@ def test_coalescing_preserves_bytes_window_and_end_of_stream() -> None:
     assert replay.size == 0
 
 
+@in_virtual_time
 async def test_an_app_that_provokes_replies_but_never_reads_is_disconnected() -> None:
     for frame in (PingFrame(0, b"12345678"), SettingsFrame(0)):
         async with setting() as s:

@@ -17,12 +17,14 @@ from proxy.errors import StreamRefused
 from proxy.http.h2.frames import PREFACE
 from proxy.http.h2.upstream import Http2UpstreamConnection
 from proxy.mux.frames import DENIED, DRAINING
+from tests.support.virtual_time import in_virtual_time
 from tests.unit.proxy.http.h2.support_inbound import Sink, frames
 from tests.unit.proxy.http.h2.support_outbound import Aim, Links, setting
 
 GRPC = (("content-type", "application/grpc"), ("te", "trailers"))
 
 
+@in_virtual_time
 async def test_the_plan_is_applied_to_request_and_response() -> None:
     async with setting(aim=Aim()) as s:
         await s.request(("x-forwarded-client-cert", "forged"))
@@ -35,6 +37,7 @@ async def test_the_plan_is_applied_to_request_and_response() -> None:
         assert s.fleet.statuses == [("a", 200)]
 
 
+@in_virtual_time
 async def test_an_unprocessed_request_is_replayed_on_another_instance() -> None:
     async with setting() as s:
         stream_id = await s.request(end=False)
@@ -54,6 +57,7 @@ async def test_an_unprocessed_request_is_replayed_on_another_instance() -> None:
         assert s.fleet.retries._tokens == 100, "it cost nobody anything"
 
 
+@in_virtual_time
 async def test_a_request_excluded_by_goaway_is_not_lost_and_others_continue() -> None:
     async with setting() as s:
         await s.request()
@@ -67,6 +71,7 @@ async def test_a_request_excluded_by_goaway_is_not_lost_and_others_continue() ->
         assert s.fleet.ends["a"].ended, "the link ended with its last stream"
 
 
+@in_virtual_time
 async def test_a_request_too_large_to_buffer_is_returned_as_unprocessed() -> None:
     async with setting() as s:
         stream_id = await s.request(end=False)
@@ -85,6 +90,7 @@ async def test_a_request_too_large_to_buffer_is_returned_as_unprocessed() -> Non
 
 
 @pytest.mark.parametrize(("method", "again"), [("GET", True), ("POST", False)])
+@in_virtual_time
 async def test_a_request_that_an_app_may_have_seen_is_retried_if_idempotent(method: str, again: bool) -> None:
     async with setting() as s:
         await s.request(method=method)
@@ -96,6 +102,7 @@ async def test_a_request_that_an_app_may_have_seen_is_retried_if_idempotent(meth
         assert ("b" in s.fleet.ends) is again
 
 
+@in_virtual_time
 async def test_a_route_can_retry_on_resets_statuses_and_grpc_statuses() -> None:
     async with setting(aim=Aim(retry_resets=True)) as s:
         await s.request()
@@ -119,6 +126,7 @@ async def test_a_route_can_retry_on_resets_statuses_and_grpc_statuses() -> None:
         assert s.fleet.statuses == [("a", 503), ("b", 200)]
 
 
+@in_virtual_time
 async def test_reset_codes_are_propagated_both_ways() -> None:
     async with setting() as s:
         await s.request()
@@ -132,6 +140,7 @@ async def test_reset_codes_are_propagated_both_ways() -> None:
         assert s.side.in_flight == 0
 
 
+@in_virtual_time
 async def test_losing_a_link_mid_response_ends_a_grpc_call_with_a_status() -> None:
     async with setting() as s:
         for extra in (GRPC, ()):
@@ -147,6 +156,7 @@ async def test_losing_a_link_mid_response_ends_a_grpc_call_with_a_status() -> No
         assert (reset.stream_id, reset.error_code) == (3, ErrorCodes.INTERNAL_ERROR)
 
 
+@in_virtual_time
 async def test_a_complete_response_is_delivered_after_its_link_is_lost() -> None:
     async with setting() as s:
         s.client.conn.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 0})
@@ -163,6 +173,7 @@ async def test_a_complete_response_is_delivered_after_its_link_is_lost() -> None
         assert s.client.of(h2.events.StreamEnded)
 
 
+@in_virtual_time
 async def test_unreachable_and_refusing_instances_are_skipped() -> None:
     async with setting("abc") as s:
         s.fleet.down.add("a")
@@ -178,6 +189,7 @@ async def test_unreachable_and_refusing_instances_are_skipped() -> None:
         assert s.statuses() == ["200", "403"]
 
 
+@in_virtual_time
 async def test_an_only_instance_is_dialed_again_if_its_sidecar_is_restarting() -> None:
     async with setting("a") as s:
         await s.request()
@@ -187,6 +199,7 @@ async def test_an_only_instance_is_dialed_again_if_its_sidecar_is_restarting() -
         assert s.statuses() == ["200"]
 
 
+@in_virtual_time
 async def test_a_missing_response_and_an_idle_stream_time_out() -> None:
     async with setting("a", response_timeout_s=0.02) as s:
         await s.request()
@@ -232,6 +245,7 @@ async def test_a_missing_response_and_an_idle_stream_time_out() -> None:
         assert dict(s.client.of(h2.events.TrailersReceived)[0].headers)["grpc-status"] == "4"
 
 
+@in_virtual_time
 async def test_the_request_timeout_includes_connection_time(monkeypatch: pytest.MonkeyPatch) -> None:
     made = asyncio.Event()
     connect = Links.connect
@@ -253,6 +267,7 @@ async def test_the_request_timeout_includes_connection_time(monkeypatch: pytest.
         await s.step()
 
 
+@in_virtual_time
 async def test_bytes_are_acknowledged_only_after_they_are_forwarded() -> None:
     async with setting("a") as s:
         stream_id = await s.request(end=False)
@@ -269,6 +284,7 @@ async def test_bytes_are_acknowledged_only_after_they_are_forwarded() -> None:
         assert s.statuses() == ["200"]
 
 
+@in_virtual_time
 async def test_draining_ends_with_the_last_stream_and_reports_unprocessed_streams() -> None:
     async with setting("a") as s:
         await s.request()

@@ -11,6 +11,7 @@ from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES
 from proxy.http.h2.streams import Window
 from proxy.http.h2.window_growth import GROWTH_RTT_S_MIN, STREAM_WINDOW_BYTES_MAX
 from proxy.net.memory_budget import MIN_WINDOW_BYTES, ProcessMemory
+from tests.support.virtual_time import in_virtual_time
 from tests.unit.proxy.http.h2.support_inbound import Setting, setting
 
 ROUND_TRIP_S = 26 * GROWTH_RTT_S_MIN
@@ -42,6 +43,7 @@ async def upload(s: Setting, stream_id: int, round_trips: int, *, app_reads: boo
         (1 << 30, False, STREAM_WINDOW_BYTES),
     ],
 )
+@in_virtual_time
 async def test_the_window_of_a_distant_client_grows_while_the_app_keeps_up(
     limit: int, app_reads: bool, largest: int
 ) -> None:
@@ -58,6 +60,7 @@ async def test_the_window_of_a_distant_client_grows_while_the_app_keeps_up(
         assert memory.granted == 0
 
 
+@in_virtual_time
 async def test_credit_is_returned_when_the_connection_is_lost() -> None:
     async with setting() as s:
         memory = s.side.memory
@@ -69,6 +72,7 @@ async def test_credit_is_returned_when_the_connection_is_lost() -> None:
         assert memory.granted == 0
 
 
+@in_virtual_time
 async def test_without_credit_to_spare_a_window_shrinks_but_keeps_moving_and_recovers() -> None:
     async with setting() as s:
         memory = s.side.memory
