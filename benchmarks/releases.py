@@ -190,14 +190,14 @@ def instructions(releases: Releases) -> Iterator[Sequence[Load]]:
     """Instructions of pairs of sidecars. Calls are made one at a time, so that no two share a system call."""
     with contextlib.ExitStack() as stack:
         counter = Callgrind(Path(stack.enter_context(tempfile.TemporaryDirectory())))
-        tcp_targets = stack.enter_context(_pairs(releases, "tcp", launcher=counter.launcher))
+        targets = stack.enter_context(_pairs(releases, "tcp", "http", launcher=counter.launcher))
         grpc_targets, call = stack.enter_context(_grpc_pairs(releases, launcher=counter.launcher))
 
         def count(what: str, target: data_plane.Target, load: Callable[[], int]) -> Figures:
             return {f"instructions per {what}": counter.per_call([process.pid for process in target.processes], load)}
 
-        def over_tcp(what: str, close: bool, release: Release) -> Figures:
-            target = tcp_targets[release, "tcp"]
+        def over(protocol: str, unit: str, release: Release) -> Figures:
+            target, what, close = targets[release, protocol], f"{protocol.upper()} {unit}", unit == "connection"
             url = f"http://127.0.0.1:{target.port}/"
             data_plane.wait_for_response(url)
             return count(what, target, lambda: traffic.wrk(url, 5, connections=1, close=close).requests)
@@ -205,7 +205,8 @@ def instructions(releases: Releases) -> Iterator[Sequence[Load]]:
         def over_grpc(release: Release) -> Figures:
             return count("gRPC call", grpc_targets[release], partial(call, release, 500, 1))
 
-        yield [partial(over_tcp, "TCP request", False), partial(over_tcp, "TCP connection", True), over_grpc]
+        loads = [partial(over, protocol, unit) for protocol in ("tcp", "http") for unit in ("request", "connection")]
+        yield [*loads, over_grpc]
 
 
 class Agents:
