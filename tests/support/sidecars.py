@@ -128,7 +128,7 @@ class Member:
         # Not those that sidecars choose themselves: who still calls another test's at its port would call ours.
         public, *ports = free_ports(1 + len(upstreams))
         bound = tuple((name, host, port) for name, port in zip(upstreams, ports, strict=True))
-        options = SidecarOptions(public_port=public, upstreams=bound, admin_port=0, **(more or {}))
+        options = SidecarOptions(**{"public_port": public, "upstreams": bound, "admin_port": 0, **(more or {})})
         self.group = WorkerGroup(options, workers) if workers else None
         self.sidecar = Proxy(options)
         """The sidecar of this process; unused where there is a group of workers."""

@@ -28,6 +28,7 @@ def _previous_release(initials: str) -> Part:
     return Part(f"previous-release-{initials}", command=command + ' --passed-files "$PASSED_FILES"')
 
 
+_TRANSFERS = "python -m tests.property.transfers"
 PARTS = (
     Part("quick", command="pytest"),
     Part("merge", command="pytest --tier merge -m 'not smoke'"),
@@ -41,6 +42,7 @@ PARTS = (
     Part("new-slow-raft-seeds", command='python -m tests.simulation.run --slow --seeds 500 --start "$(date +%s)"'),
     Part("new-cluster-seeds", command="python -m tests.simulation.cluster search --minutes 8"),
     Part("new-fleet-seeds", command="python -m tests.simulation.fleet search --seeds 3000"),
+    Part("new-transfer-seeds", command=f"{_TRANSFERS} --seeds 3000 && {_TRANSFERS} --seeds 500 --envoy"),
     Part("old-releases", files=_e2e("mixed_* *upgrade* rollback feature_level *_released replaced_code versions")),
     *map(_previous_release, ("a-d", "e", "f-l", "m-r", "s-z")),
     Part("envoy", files=_e2e("envoy* both_proxies")),
