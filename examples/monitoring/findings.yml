@@ -39,6 +39,11 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "the clock of {{ $labels.node }} reads <now>, by which the certificates of <servers> have expired, so requests through {{ $labels.node }} fail", action: "lictor status shows the details; correct this host's clock, preferably with NTP. If it is right, check the servers' clocks and logs"}
+      - alert: LictorFindingElectionSlow
+        expr: 'lictor_finding{code="election-slow", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "a majority of the servers is running with its data (<servers>), but has not elected a leader yet. Writes fail until it has; mesh traffic is not affected", action: "lictor status shows the details; check the servers' disks and CPU load, and the network and the firewall between their RPC ports. They elect a leader automatically, so do not recover the cluster"}
       - alert: LictorFindingQuorumLost
         expr: 'lictor_finding{code="quorum-lost", severity="problem"}'
         for: 1m

@@ -434,7 +434,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     translate_wan_addrs: Annotated[bool, Setting(consul="translate_wan_addrs")] = False
     """Whether DNS and the API return the WAN addresses of other datacenters' nodes and services."""
     fault_injection: bool = False
-    """Enables `lictor cluster partition`; loopback clusters only."""
+    """Enables `lictor cluster partition` and `cluster slow`; loopback clusters only."""
     log_level: Annotated[Literal["debug", "info", "warning", "error"], RELOADS] = "info"
     """The lowest level that is logged."""
     leaf_ttl_s: Annotated[float, Setting(LEAF_TTL_S_MIN, YEAR_S, "connect.ca_config.leaf_cert_ttl")] = 72 * 3600.0

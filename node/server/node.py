@@ -19,7 +19,7 @@ from node.backend.acl.tokens import AgentTokens, TokenResolver, create_token_res
 from node.backend.overload.limits import ConfiguredLimits
 from node.backend.protocol.access_settings import AccessDefaults, access_defaults
 from node.backend.protocol.ca_rpcs import GetCaSchedules
-from node.backend.protocol.consensus_rpcs import BeginRepair, GetConsensus, GetUnreachable
+from node.backend.protocol.consensus_rpcs import BeginRepair, GetConsensus, GetSyncTime, GetUnreachable, SlowDown
 from node.backend.protocol.host_rpcs import AwaitHeartbeat, Expel
 from node.backend.protocol.operator_rpcs import (
     AddPeer,
@@ -116,6 +116,7 @@ from node.server.migration.handover_deadlines import enforce_deadlines
 from node.server.migration.worker_job import MigrationWorker
 from node.server.rpc.methods import ServerRpc
 from node.server.rpc.query_failover import QueryExecutor
+from node.server.simulated_slowness import slow_down
 from node.server.traffic.shared_limits import SharedLimits
 from node.tasks import Tasks
 from proxy.net.jobs import Job, Work
@@ -467,6 +468,8 @@ class ServerNode:
         self.consensus = ConsensusMonitor(self.replica, self.directory, self.peers, self.nodes.server_names)
         handlers.add(GetUnreachable, self.peers.unreachable)
         handlers.add(GetConsensus, self.consensus.report)
+        handlers.add(GetSyncTime, self.consensus.sync_time)
+        handlers.add(SlowDown, partial(slow_down, self.replica, self.transport, self.nodes.server_names))
         handlers.add(SealKey, keys.seal)
         handlers.add(OpenKeys, keys.open)
         handlers.add(ShareLimits, SharedLimits().run)
@@ -611,7 +614,7 @@ class ServerNode:
             accept_raft=self._accept_raft,
             blocked=self.faults.blocks,
             is_banned=self.expulsion.is_banned,
-            has_leader=lambda: self.replica.leader is not None,
+            raft_state=self.consensus.own_state,
             is_restore_pending=self._files.restore_pending.exists,
             cluster_id=lambda: self.replica.cluster_id,
             joining=self._join_endpoint(),

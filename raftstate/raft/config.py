@@ -40,6 +40,8 @@ class RaftConfig:
     """
     inflight_bytes_max: int = 4 * 1024 * 1024
     snapshot_chunks_inflight: int = 4
+    check_after_rounds: int = 3
+    """After this many replies to heartbeats, and none to the data in flight, a check is sent (see `progress.py`)."""
     apply_batch: int = 128
     apply_bytes: int = 256 * 1024
     """How many entries and bytes are applied before yielding to the loop. A larger entry is applied alone."""

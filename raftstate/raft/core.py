@@ -379,7 +379,7 @@ class RaftCore(Stalls):
 
     def round_trip_s(self) -> dict[str, float]:
         """How long a recent heartbeat to each other member took; empty unless this server is the leader."""
-        return {peer: progress.round_trip_s for peer, progress in self._progress.items()}
+        return {peer: progress.round_trip_s() for peer, progress in self._progress.items()}
 
     def last_contact_s(self) -> dict[str, float]:
         """The seconds since each other member last responded; empty unless this server is the leader."""

@@ -18,9 +18,6 @@ import msgspec
 
 from raftstate.raft.config import RaftConfig
 
-CHECK_AFTER_ROUNDS = 3
-"""After this many replies to heartbeats, and none to the data in flight, a check is sent."""
-
 
 class SnapshotSend(msgspec.Struct):
     """A snapshot that is being sent to one follower.
@@ -114,8 +111,7 @@ class Progress(msgspec.Struct):
     stalled_rounds: int = 0
     """The number of heartbeat replies since the follower's last reply to an append or a chunk."""
     commit_sent: int = 0
-    round_trip_s: float = 0.0
-    """How long the last timed heartbeat and its reply took. It includes queues on the link, but no disk."""
+    _last_round_trip_s: float = 0.0
     _timed_round: tuple[int, float] | None = None
     _inflight: deque[tuple[int, int]] = msgspec.field(default_factory=deque)
     """(last index, bytes) of the appends in flight. Indexes increase, and lie between `match` and `next`."""
@@ -147,15 +143,21 @@ class Progress(msgspec.Struct):
     def heartbeat_answered(self, round_: int, now: float) -> None:
         """Record the reply to a heartbeat."""
         if self._timed_round is not None and round_ >= self._timed_round[0]:
-            self.round_trip_s = now - self._timed_round[1]
+            self._last_round_trip_s = now - self._timed_round[1]
             self._timed_round = None
+
+    def round_trip_s(self) -> float:
+        """How long a heartbeat and its reply take, at least. That includes the link's queues, but no disk."""
+        if self._timed_round is None:
+            return self._last_round_trip_s
+        return max(self._last_round_trip_s, self.heard_at - self._timed_round[1])
 
     def is_check_due(self) -> bool:
         """Record a reply to a heartbeat, and return whether a check should be sent."""
         if self.snapshot is None and not self.probing and self.match == self.next - 1:
             return False
         self.stalled_rounds += 1
-        if self.stalled_rounds < CHECK_AFTER_ROUNDS:
+        if self.stalled_rounds < self.config.check_after_rounds:
             return False
         self.stalled_rounds = 0
         return True
@@ -218,7 +220,7 @@ class Progress(msgspec.Struct):
         """Send nothing more until a check has shown what arrived. The next reply to a heartbeat triggers it."""
         self.probe()
         self.probe_sent = True
-        self.stalled_rounds = CHECK_AFTER_ROUNDS
+        self.stalled_rounds = self.config.check_after_rounds
         self.disconnected = True
         self.confirmed = False
         self._timed_round = None

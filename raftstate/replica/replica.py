@@ -86,7 +86,7 @@ class Replica:
         self.timeout_multiplier: Callable[[], float] = lambda: 1.0
         """See `RaftCore.timeout_multiplier`. Set it before `start`."""
         self._driver: Driver | None = None
-        self._syncs = GroupSync()
+        self.syncs = GroupSync()
         self._tasks: set[asyncio.Task[None]] = set()
         self._writes, self._conditions = PendingWrites(clock), Conditions()
         self.reads = ReadBarriers(
@@ -157,14 +157,14 @@ class Replica:
         self._core.stabilization_s = lambda: self.stabilization_s()  # noqa: PLW0108 - it may be set later
         self._core.timeout_multiplier = self.timeout_multiplier
         self._core.stall_notice_sent_at = lambda: self._stall_notifier.sent_at
-        self._syncs.open()
+        self.syncs.open()
         self._loop = asyncio.get_running_loop()  # cached: each lookup costs a system call
         self._driver = Driver(
             self._core,
             self._journal,
             self._loop,
             clock=self._clock,
-            run_sync=self._syncs.run,
+            run_sync=self.syncs.run,
             send=self._send,
             after=self._after_pump,
             on_failure=self._fail,
@@ -190,7 +190,7 @@ class Replica:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         self._fail_waiters(Stopped("this server is stopping: try another one"))
-        await self._syncs.close(self._journal.close)
+        await self.syncs.close(self._journal.close)
 
     def _fail(self, error: BaseException) -> None:
         self.failure = error

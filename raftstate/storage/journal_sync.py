@@ -19,8 +19,10 @@ import errno
 import logging
 import resource
 import time
+from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
 from typing import Protocol
 
 from raftstate.errors import RaftError
@@ -45,6 +47,8 @@ timings of other syncs include scheduling delay.
 """
 _MEDIAN_S_MIN, _MEDIAN_S_MAX = INLINE_S_MAX / 8, INLINE_S_MAX * 2
 _STEP = 1 / 16
+RECENT_S = 60.0
+"""Older syncs say nothing about the disk."""
 
 SyncDone = Callable[[BaseException | None], None]
 
@@ -85,7 +89,11 @@ class GroupSync:
         self._median_s = INLINE_S_MAX
         """The approximate median of inline sync times. An unmeasured disk is assumed to be fast."""
         self._syncs_since_probe = 0
-        self._last_sync_s = 0.0
+        self._recent = deque([(0.0, 0.0)] * 3, maxlen=3)
+        """How long each of the last syncs took, and when it ended."""
+        self._simulated_delay_s = 0.0
+        self._delayed: tuple[asyncio.TimerHandle, Callable[[], None]] | None = None
+        """The sync that is waiting for the simulated delay."""
         self._idle: asyncio.Event = asyncio.Event()
         self._idle.set()
 
@@ -104,6 +112,10 @@ class GroupSync:
         with the group durable, or raises JournalFailed, and `done` is not called.
         """
         self._started_at = started_at = time.monotonic()
+        if self._simulated_delay_s:
+            self._idle.clear()
+            self._delay(partial(self._in_thread, group.sync, done))
+            return False
         previous_requests, self._requests_seen = self._requests_seen, self._load.requests
         # If requests have arrived, more may follow, and an inline sync would delay them.
         run_inline = (
@@ -163,12 +175,36 @@ class GroupSync:
             aio.close()
             self._in_thread(lambda: disk.sync_data(fd), lambda sync_error: self._synced(group, sync_error, done))
 
+    def recent_sync_s(self) -> float:
+        """Return the median duration of the last three syncs, or that of the sync in flight if it is stuck."""
+        now = time.monotonic()
+        durations = sorted(elapsed_s if now - ended_at < RECENT_S else 0.0 for elapsed_s, ended_at in self._recent)
+        in_flight_s = 0.0 if self._idle.is_set() else now - self._started_at
+        return max(durations[1], in_flight_s if in_flight_s > THREAD_FALLBACK_S else 0.0)
+
+    def simulate_delay(self, delay_s: float) -> None:
+        """Make each sync take this much longer, including one that is waiting already. For local clusters only."""
+        self._simulated_delay_s = delay_s
+        if self._delayed is not None:
+            timer, start = self._delayed
+            timer.cancel()
+            self._delay(start)
+
+    def _delay(self, start: Callable[[], None]) -> None:
+        def on_timer() -> None:
+            self._delayed = None
+            start()
+
+        wait_s = max(0.0, self._started_at + self._simulated_delay_s - time.monotonic())
+        self._delayed = (self._loop.call_later(wait_s, on_timer), start)
+
     async def idle(self) -> None:
         """Return once no sync is in flight."""
         await self._idle.wait()
 
     async def close(self, final: Callable[[], None] = lambda: None) -> None:
         """Wait for any sync in flight, run `final` off the loop, and release all resources."""
+        self.simulate_delay(0.0)
         await self.idle()
         try:
             await asyncio.get_running_loop().run_in_executor(self._thread, final)
@@ -203,7 +239,7 @@ class GroupSync:
         done(error)
 
     def _may_sync_inline(self) -> bool:
-        if self._last_sync_s > SLOW_SYNC_S:
+        if self._recent[-1][0] > SLOW_SYNC_S:
             return False
         if self._median_s <= INLINE_S_MAX:
             return True
@@ -214,7 +250,7 @@ class GroupSync:
         """Record and return how long the group that just finished took to write and sync."""
         now = time.monotonic()
         elapsed_s = now - self._started_at
-        self._last_sync_s = elapsed_s
+        self._recent.append((elapsed_s, now))
         _SYNC.labels().observe(elapsed_s)
         if elapsed_s > SLOW_SYNC_S:
             self._use_thread_until = now + THREAD_FALLBACK_S

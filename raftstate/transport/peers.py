@@ -18,6 +18,7 @@ import logging
 import ssl
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import closing, suppress
+from functools import partial
 from typing import Any
 
 from raftstate.backoff import Backoff
@@ -34,6 +35,7 @@ from raftstate.transport.link import (
     with_length,
 )
 from raftstate.transport.notice_link import ALPN_NOTICES, NoticeLink
+from raftstate.transport.slow_receiver import FULL_SPEED, LinkSpeed, SlowReceiver
 
 log = logging.getLogger(__name__)
 
@@ -95,6 +97,8 @@ class TlsPeerTransport:
         self.notice_context: ssl.SSLContext | None = None
         """Like `context`, for links that offer `ALPN_NOTICES`. Without it, no stall notices are sent."""
         self.fault_filter = fault_filter
+        self.link_speeds: Mapping[str, LinkSpeed] = {}
+        """The simulated speed of the link from each peer. It applies only with a `fault_filter`."""
         self.addresses_of = addresses_of
         self.frames_dropped = 0
         self._rejection_reason = rejection_reason
@@ -209,7 +213,9 @@ class TlsPeerTransport:
 
     def incoming(self, peer: str, protocol: str = ALPN_RAFT) -> Receiver:
         """Return a protocol for a connection that `peer` dialled. The caller has checked its ALPN and certificate."""
-        return Receiver(
+        slow_receiver = partial(SlowReceiver, lambda: self.link_speeds.get(peer, FULL_SPEED))
+        receiver: Callable[..., Receiver] = Receiver if self.fault_filter is None else slow_receiver
+        return receiver(
             peer,
             self._frame_bytes_max,
             on_frame=self._received,

@@ -100,7 +100,7 @@ class ReplicaCluster:
         driver.stop()
         replica._stall_notifier.stop()
         # What a sync under way has begun may land or not; here it lands, since the file is real.
-        await replica._syncs.close()
+        await replica.syncs.close()
 
     async def leader(self, timeout_s: float = PATIENCE_S) -> Replica:
         async with asyncio.timeout(timeout_s):

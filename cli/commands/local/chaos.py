@@ -45,7 +45,8 @@ def _minutes(text: str) -> float:
     Flag(
         "faults",
         f"faults to inject (default {DEFAULT_FAULTS}, plus link in a federation, and "
-        "kill-app,pause-app,kill-sidecar,stop-instance with -config); skew, load and stall are optional",
+        "kill-app,pause-app,kill-sidecar,stop-instance with -config); skew, load, stall, slow-disk and slow-link are "
+        "optional",
         "LIST",
     ),
     Flag("servers", "number of servers in the temporary cluster (default 3)", "N", parse=whole_number),
@@ -197,9 +198,10 @@ def _use_config_file(layout: Layout, args: Args, options: Options) -> None:
     if config.acl_enabled:
         raise CliError(f"{file} enables ACLs, but the clients of a run have no token: set acl_enabled = false")
     faults = _possible_faults(args, options.faults, len(config.nodes))
-    if {*_PARTITIONS, "stall"} & set(faults) and not config.fault_injection:
+    if {*_PARTITIONS, "stall", "slow-disk", "slow-link"} & set(faults) and not config.fault_injection:
         raise CliError(
-            f"stalls and partitions need fault_injection = true in [cluster] of {file}. Set it, or choose -faults"
+            f"slow faults, stalls and partitions need fault_injection = true in [cluster] of {file}. Set it, or "
+            "choose -faults"
         )
     adopt(layout, file, placement)
 
@@ -232,6 +234,8 @@ def _with_services(args: Args, topology: Topology, options: Options) -> Options:
 
     cluster = next(iter(topology.clusters.values()))
     options = replace(options, faults=_possible_faults(args, options.faults, len(cluster.names)))
+    if "slow-link" in options.faults and len(cluster.servers) < 2:
+        raise UsageError("-faults: slow-link needs at least two servers")
     has_apps = all(map(apps_of, topology.clusters.values()))
     if has_apps and args.given("config") and not args.given("faults"):
         options = replace(options, faults=options.faults + SERVICE_FAULTS)

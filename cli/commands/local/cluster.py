@@ -294,8 +294,11 @@ def status(args: Args) -> int:
         _print_workloads(workloads)
         _note_stopped(supervisor, states)
         _note_partition(supervisor.layout, supervisor.partitioned_nodes())
+        heal_command = f"lictor cluster heal{dir_argument_of(supervisor.layout)}"
+        for name, slowness in supervisor.slow_servers().items():
+            note(f"{name} is slow: {slowness}. To undo it: {heal_command}")
         for fault in CallFaults(supervisor).current():
-            note(f"Fault {fault}. To undo it: lictor cluster heal{dir_argument_of(supervisor.layout)}")
+            note(f"Fault {fault}. To undo it: {heal_command}")
         if denied_node := next((node for node in nodes if node.denied), None):
             note(f"Note: term and applied index are hidden: {denied_node.error} Give a token: -token-file FILE")
     return int(DEAD in states.values())

@@ -18,6 +18,7 @@ from cli.errors import UsageError
 from cli.local.cluster.call_faults import CallFault, CallFaults, isolation
 from cli.local.cluster.datacenters import full_name
 from cli.local.cluster.processes import DEAD, PAUSED
+from cli.local.cluster.slowness import DELAY_S_MAX, DISK_S_MAX, FULL_SPEED, bandwidth
 from cli.local.cluster.supervisor import STOP_TIMEOUT_S, Supervisor
 from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
 from cli.terminal.output import echo, note
@@ -96,6 +97,35 @@ def partition(args: Args) -> None:
     echo(f"Partitioned: {', '.join(names)}")
 
 
+_SLOWNESS_FIELDS = {"disk": "disk_s", "bandwidth": "bits_per_s", "delay": "delay_s"}
+
+
+@commands.add(
+    "cluster slow",
+    Flag("disk", "add this much time to each sync of the Raft log, up to 1h", "TIME", duration),
+    Flag("bandwidth", "limit each Raft link to this rate in each direction, such as 10mbit", "RATE", bandwidth),
+    Flag("delay", "add this much latency to each Raft link in each direction, up to 10s", "TIME", duration),
+    *DIR_AND_TOKEN_FLAGS,
+    arguments="NAME…",
+    details="An omitted flag keeps its value, and 0 restores the full speed. So does lictor cluster heal.",
+    example="-disk 400ms server-1 server-2",
+)
+def slow(args: Args) -> None:
+    """Slow down the disks of these servers, or their links to the other servers."""
+    changes = {field: args.value(flag) for flag, field in _SLOWNESS_FIELDS.items() if args.given(flag)}
+    if not changes:
+        raise UsageError("choose what to slow down: -disk, -bandwidth or -delay")
+    for flag, limit_s in (("disk", DISK_S_MAX), ("delay", DELAY_S_MAX)):
+        if args.seconds(flag, 0.0) > limit_s:
+            raise UsageError(f"-{flag}: the limit is {limit_s:g}s")
+    for (supervisor, name), label in targets_of(args):
+        if label != name and supervisor.config.datacenter in args.positional and name not in supervisor.servers:
+            continue  # the argument is a whole datacenter
+        slowness = supervisor.slow_servers().get(name, FULL_SPEED)._replace(**changes)
+        supervisor.slow_down({name: slowness})
+        echo(f"{label}: {slowness}")
+
+
 @commands.add(
     "cluster heal",
     Flag("nodes", "undo only the partition of nodes", switch=True),
@@ -104,12 +134,17 @@ def partition(args: Args) -> None:
     example="-dir lictor-data",
 )
 def heal(args: Args) -> None:
-    """Undo every partition, and every fault between services."""
+    """Undo every partition, slow disk and slow link, and every fault between services."""
     federation = federation_of(args)
     supervisors = list(federation.supervisors.values()) if federation else [supervisor_of(args)]
     for supervisor in supervisors:
         supervisor.heal()
-        for cleared in () if args.boolean("nodes") else CallFaults(supervisor).clear_all():
+        if args.boolean("nodes"):
+            continue
+        if slow_servers := supervisor.slow_servers():
+            supervisor.slow_down(dict.fromkeys(slow_servers, FULL_SPEED))
+            echo(f"At full speed again: {', '.join(slow_servers)}")
+        for cleared in CallFaults(supervisor).clear_all():
             echo(f"Cleared {cleared}")
     remaining = []
     for state, word, verb in ((DEAD, "down", "start"), (PAUSED, "paused", "resume")):

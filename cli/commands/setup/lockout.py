@@ -10,7 +10,7 @@ from cli.commands.setup.services import SHARED_DIRECTORY, sidecar_units
 from cli.terminal.output import note
 from node.agent.servers.clone_guard import reject_known_copy
 from node.agent.servers.known_servers import KnownServers
-from node.backend.protocol.consensus_rpcs import ServerState
+from node.backend.protocol.consensus_rpcs import ACCEPTING, ServerState
 from node.backend.rpc.join import server_addresses
 from node.backend.rpc.server_probe import probe_context, probe_server
 from node.config.settings import ClusterConfig, NodeConfig
@@ -64,7 +64,7 @@ def reject_if_locked_out(config: ClusterConfig, node: NodeConfig, directory: Pat
     states = {asyncio.run(probe).state for probe in probes} - {ServerState.UNREACHABLE, ServerState.LOOKS_EXPIRED}
     if states == {ServerState.FINDS_EXPIRED}:
         raise LockedOut(EXPIRED)
-    if states and states.isdisjoint((ServerState.UP, ServerState.HAS_LEADER)):
+    if states and states.isdisjoint(ACCEPTING):
         raise LockedOut(OTHER_CA if states == {ServerState.UNTRUSTED} else REJECTED)
 
 

@@ -89,7 +89,7 @@ def lines(report: Report) -> list[str]:
         f"  leaders    {len(terms)} terms had a leader",
         "  reads      " + ", ".join(f"{count} {mode}" for mode, count in sorted(reads.items())),
         f"  writes     {len(writes) - unknown_count} acknowledged, {unknown_count} of unknown outcome, longest gap "
-        f"{gaps[0].length_s:.2f} s",
+        f"{gaps[0].length_s:.2f} s without a write",
     ]
     if remote := Counter(op.kind == READ for op in history.operations if op.is_remote and op.completed):
         out.append(f"  remote     {remote[True]} reads and {remote[False]} acknowledged writes crossed a link")

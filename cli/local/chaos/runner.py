@@ -20,10 +20,18 @@ from cli.local.chaos.service_faults import SERVICE_FAULTS
 from cli.local.chaos.system_faults import SmallDisks, clock_skew_prefix
 from cli.local.chaos.topology import Topology, qualified
 from cli.local.chaos.workload import Client, Recorder
+from cli.local.cluster.slowness import FULL_SPEED, Slowness
 from cli.local.cluster.supervisor import Supervisor
 
 LEADER_POLL_S = 0.1
 NodeAction = Callable[[str], object]
+SLOW_FAULTS = {
+    "slow-disk": (Slowness(disk_s=0.1), Slowness(disk_s=0.4), Slowness(disk_s=1.0)),
+    "slow-link": (Slowness(bits_per_s=1e6), Slowness(bits_per_s=10e6, delay_s=0.05), Slowness(delay_s=0.2)),
+}
+"""How slow the servers may become."""
+OVERLAPPING_FAULTS = ("kill", "pause", "partition", "one-way", "stall")
+"""A slow fault ends with one of these, if the run has any, so that a slow cluster has to elect a leader."""
 FAULT_KINDS = (
     "kill",
     "pause",
@@ -35,6 +43,7 @@ FAULT_KINDS = (
     "link",
     "load",
     "stall",
+    *SLOW_FAULTS,
     *SERVICE_FAULTS,
 )
 
@@ -43,8 +52,8 @@ FAULT_INTERVAL_S = (0.8, 2.5)
 FAULT_DURATION_S = (0.5, 3.5)
 
 STALL_S = 3.0
-LINK_CUT_FACTOR = 2.0
-"""Multiplies the duration of ``link`` faults, so that some end before they are detected and some after."""
+DURATION_FACTORS = {"link": 2.0, "slow-disk": 2.0, "slow-link": 2.0}
+"""These faults last longer, so that some end before they are detected and some after."""
 SKEWS_S = (-120.0, -5.0, 5.0, 120.0)
 """The clock skews to inject. Node certificates tolerate a skew of five minutes."""
 
@@ -119,25 +128,41 @@ class Faults:
         while True:
             await asyncio.sleep(self.rng.uniform(*FAULT_INTERVAL_S))
             kind = self.rng.choice(kinds_for_turn(self.options.faults, len(self.injected)))
-            duration_s = self.rng.uniform(*FAULT_DURATION_S) * (LINK_CUT_FACTOR if kind == "link" else 1)
-            if kind == "stall":
-                duration_s = STALL_S
+            duration_s = self._duration_s(kind)
             if self.recorder.now_s() + duration_s > until_s:
                 return
             if self.topology.federation:
                 self.datacenter = self.rng.choice(list(self.topology.clusters))
-            nodes = await self._targets(kind)
-            names = qualified(nodes, self.datacenter)
-            begin_s = self.recorder.now_s()
-            self.log(f"{begin_s:6.1f} s  {kind} {', '.join(names)} for {duration_s:.1f} s")
-            try:
-                await self._inject(kind, nodes)
-                await asyncio.sleep(duration_s)
-            finally:
-                await self._undo(kind, nodes)
-                self.injected.append(Fault(kind, tuple(names), begin_s, self.recorder.now_s()))
+            await self._run_fault(kind, duration_s, until_s)
             if not await self.caller.recovered():
                 self.log("Calls have not recovered from this fault, and their failures may count for the next one.")
+
+    def _duration_s(self, kind: str) -> float:
+        duration_s = self.rng.uniform(*FAULT_DURATION_S) * DURATION_FACTORS.get(kind, 1.0)
+        return STALL_S if kind == "stall" else duration_s
+
+    async def _disturb_slow_cluster(self, until_s: float) -> None:
+        kinds = [kind for kind in self.options.faults if kind in OVERLAPPING_FAULTS]
+        if not kinds:
+            return
+        kind = self.rng.choice(kinds)
+        duration_s = self._duration_s(kind)
+        if self.recorder.now_s() + duration_s <= until_s:
+            await self._run_fault(kind, duration_s, until_s)
+
+    async def _run_fault(self, kind: str, duration_s: float, until_s: float) -> None:
+        nodes = await self._targets(kind)
+        names = qualified(nodes, self.datacenter)
+        begin_s = self.recorder.now_s()
+        self.log(f"{begin_s:6.1f} s  {kind} {', '.join(names)} for {duration_s:.1f} s")
+        try:
+            await self._inject(kind, nodes)
+            await asyncio.sleep(duration_s)
+            if kind in SLOW_FAULTS:
+                await self._disturb_slow_cluster(until_s)
+        finally:
+            await self._undo(kind, nodes)
+            self.injected.append(Fault(kind, tuple(names), begin_s, self.recorder.now_s()))
 
     async def _targets(self, kind: str) -> list[str]:
         if kind in SERVICE_FAULTS:
@@ -147,6 +172,9 @@ class Faults:
             return servers
         if kind == "stall":  # even a majority may stall without an election
             return sorted(self.rng.sample(servers, self.rng.randint(1, len(servers))))
+        if kind in SLOW_FAULTS:  # often all of them, as with shared storage
+            count = self.rng.choice((len(servers), self.rng.randint(1, len(servers))))
+            return sorted(self.rng.sample(servers, count))
         minority = (len(servers) - 1) // 2
         targets = self.rng.sample(servers, self.rng.randint(1, max(1, minority)))
         if self.rng.random() < 0.5:
@@ -162,6 +190,9 @@ class Faults:
             return
         if kind in ("partition", "one-way"):
             await asyncio.to_thread(self.cluster.partition, nodes, one_way=kind == "one-way")
+            return
+        if kind in SLOW_FAULTS:
+            await asyncio.to_thread(self.cluster.slow_down, dict.fromkeys(nodes, self.rng.choice(SLOW_FAULTS[kind])))
             return
         if kind == "link":
             await asyncio.to_thread(self.topology.cut_links, self.datacenter)
@@ -190,6 +221,9 @@ class Faults:
             return
         if kind in ("partition", "one-way", "link"):
             await asyncio.to_thread(self.topology.heal)
+            return
+        if kind in SLOW_FAULTS:
+            await asyncio.to_thread(self.cluster.slow_down, dict.fromkeys(nodes, FULL_SPEED))
             return
         if kind == "load":
             assert self._load is not None

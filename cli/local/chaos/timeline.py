@@ -35,6 +35,8 @@ FAULTS = {
     "link": ("#e84393", "links cut"),
     "load": ("#ff7f6b", "overloaded"),
     "stall": ("#b9770e", "stalled"),
+    "slow-disk": ("#6e2c00", "slow disk"),
+    "slow-link": ("#af7ac5", "slow links"),
     "kill-app": ("#ff3b30", "app killed"),
     "pause-app": ("#f5b041", "app paused"),
     "kill-sidecar": ("#a04000", "sidecar killed"),

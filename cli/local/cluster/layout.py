@@ -125,6 +125,11 @@ class Layout:
         """The file that lists the nodes isolated by `lictor cluster partition`, one per line."""
         return self.directory / PARTITION_FILE
 
+    @property
+    def slowness(self) -> Path:
+        """The file with the slow disks and links of `lictor cluster slow`."""
+        return self.directory / "run" / "slow.json"
+
     def pending_block(self, name: str) -> Path:
         """Return the file with the peers that a paused node must ignore once it is resumed."""
         return self.directory / "run" / f"{name}.block"

@@ -6,7 +6,7 @@ import json
 import signal
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,6 +19,7 @@ from cli.local.cluster.layout import Layout
 from cli.local.cluster.ownership import claim, node_paths
 from cli.local.cluster.ports import require_free_ports
 from cli.local.cluster.processes import DEAD, PAUSED, RUNNING, Process, descendants, kill_all, spawn, stop_all
+from cli.local.cluster.slowness import FULL_SPEED, Slowness, incoming_links, read_slowness, write_slowness
 from node.config.local_cluster import Placement
 from node.host.files import update_private
 from node.host.installation import LICTOR
@@ -140,6 +141,7 @@ class Supervisor:
         dead_nodes = [name for name in names if self.state(name) == DEAD]
         if not others_run and all(self.state(name) == DEAD for name in self.names):
             self.layout.partition.unlink(missing_ok=True)  # the partition ended when the processes exited
+            self.layout.slowness.unlink(missing_ok=True)
         require_free_ports(self.config.nodes[name] for name in dead_nodes)
         claim(self.layout, node_paths(self.layout, self.config))
         ensure_local_pki(self.config)
@@ -186,6 +188,7 @@ class Supervisor:
                     raise CliError(f"{name} exited during startup. The end of its log:\n{self.log_tail(name)}")
                 if self.has_leader(name) if leader else self.api(name, 0.0).is_reachable():
                     pending.remove(name)
+                    self._restore_slowness(name)
                     report(f"{name} is ready ({time.monotonic() - started_at:.1f} s)")
             if not pending:
                 return
@@ -213,6 +216,7 @@ class Supervisor:
         if (pending := self.layout.pending_block(name)).exists():
             peers, one_way = json.loads(pending.read_text())
             self.block(name, peers, one_way=one_way)
+        self._restore_slowness(name)
 
     def _signal(self, name: str, number: signal.Signals, state: str) -> None:
         processes = self._process_tree(name)
@@ -269,25 +273,55 @@ class Supervisor:
         self.layout.partition.unlink(missing_ok=True)
 
     def block(self, name: str, peers: Sequence[str], *, one_way: bool = False) -> None:
-        """Set the peers that a node must ignore; a paused node gets them from `resume`.
-
-        This retries, because a new process may not be listening yet.
-        """
+        """Set the peers that a node must ignore; a paused node gets them from `resume`."""
         pending = self.layout.pending_block(name)
         if self.state(name) == PAUSED:
             pending.write_text(json.dumps([list(peers), one_way]))
             return
+        self._tell(name, lambda api: api.operator.partition(peers, one_way=one_way))
+        pending.unlink(missing_ok=True)
+
+    def _tell(self, name: str, request: Callable[[Api], None]) -> None:
+        """Send a request to a node. This retries, because a new process may not be listening yet."""
         for _ in polls(LISTEN_TIMEOUT_S):
             try:
-                self.api(name, 3.0).operator.partition(peers, one_way=one_way)
+                request(self.api(name, 3.0))
             except NoAgent as error:
                 if self.state(name) != RUNNING:
                     raise
                 last_error = error
             else:
-                pending.unlink(missing_ok=True)
                 return
         raise last_error
+
+    # -- slow disks and links ---------------------------------------------------------------------------------------
+
+    def slow_servers(self) -> dict[str, Slowness]:
+        """Return the servers that have a slow disk or slow links."""
+        return read_slowness(self.layout.slowness)
+
+    def slow_down(self, changes: Mapping[str, Slowness]) -> None:
+        """Set how slow these servers are. That outlasts their restarts. Raises UserFacingError."""
+        if others := [name for name in changes if name not in self.servers]:
+            raise UsageError(f"{others[0]} is not a server. To delay a service's calls, use: lictor cluster fault")
+        if len(self.servers) < 2 and any(item.bits_per_s or item.delay_s for item in changes.values()):
+            raise UsageError("this cluster has only one server, so it has no Raft links to slow down")
+        slow = {**self.slow_servers(), **changes}
+        for name in self.servers:
+            if self.state(name) == RUNNING:
+                self._send_slowness(name, slow)
+        write_slowness(self.layout.slowness, slow)
+        if not self.slow_servers() and PAUSED not in map(self.state, self.servers):
+            self.layout.slowness.unlink()
+
+    def _restore_slowness(self, name: str) -> None:
+        """Update a server that was down or paused."""
+        if name in self.servers and self.layout.slowness.exists():
+            self._send_slowness(name, self.slow_servers())
+
+    def _send_slowness(self, name: str, slow: Mapping[str, Slowness]) -> None:
+        links = incoming_links(name, self.servers, slow)
+        self._tell(name, lambda api: api.operator.slow_down(slow.get(name, FULL_SPEED).disk_s, links))
 
     # -- status -----------------------------------------------------------------------------------------------------
 

@@ -38,6 +38,7 @@ from node.backend.interface import (
 from node.backend.overload.limits import is_limited
 from node.backend.protocol import wire
 from node.backend.protocol.callers import current_caller
+from node.backend.protocol.consensus_rpcs import SlowDown
 from node.backend.protocol.declarations import Retry, call_operator, decode_rpc, spec_of, with_request_id
 from node.backend.protocol.levels import check_leader, level_error, needed_by_encoded
 from node.backend.protocol.operator_rpcs import Block, GetKnownServers, RaiseFeatureLevel
@@ -429,6 +430,8 @@ class RpcBackend:
         if rpc_name == Block.spec.name:
             request = decode_rpc(Block, params)
             return {"Blocked": self._faults.block(request.peers, one_way=request.one_way)}
+        if rpc_name == SlowDown.spec.name:
+            raise Refused("only servers have a Raft disk and links to slow down", http_status=400)
         if rpc_name == GetKnownServers.spec.name:
             servers = [{"Node": name, "Address": address} for name, address in self.link.known.current().items()]
             return {"Servers": servers, "Connected": self.link.server}

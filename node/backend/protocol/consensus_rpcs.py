@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import Annotated
+
+import msgspec
 
 from node.backend.protocol.declarations import (
     OPERATOR_READ,
@@ -24,6 +27,17 @@ class LaggingServer(Wire, frozen=True):
     entries: int
     seconds: float
     """For how long it has lacked the oldest of them."""
+
+
+SLOW_AFTER_S = 0.2
+"""A disk's syncs or a link's round trips count as slow if they take longer than this."""
+
+
+class SlowServer(Wire, frozen=True):
+    """A server whose syncs, or whose round trips to the leader, take this long."""
+
+    node: str
+    seconds: float
 
 
 class StrayServer(Wire, frozen=True):
@@ -58,6 +72,10 @@ class ServerState(StrEnum):
 
     HAS_LEADER = "has-leader"
     UP = "up"
+    ELECTING = "electing"
+    """It is a voter with its data, and has no leader."""
+    SLOW_DISK = "slow-disk"
+    """Like `ELECTING`, and its disk is slow."""
     BANS = "bans"
     """The node is `BANNED`."""
     FINDS_EXPIRED = "finds-expired"
@@ -68,6 +86,11 @@ class ServerState(StrEnum):
     """It closes the connection for another reason."""
     UNTRUSTED = "untrusted"
     UNREACHABLE = "unreachable"
+
+
+VOTING = (ServerState.HAS_LEADER, ServerState.ELECTING, ServerState.SLOW_DISK)
+ACCEPTING = (ServerState.UP, *VOTING)
+"""The states of a server that runs, and accepts the node."""
 
 
 class ProbedServer(Wire, frozen=True):
@@ -91,6 +114,8 @@ class Consensus(Wire, frozen=True):
     strays: tuple[StrayServer, ...] = ()
     blocked: tuple[BlockedPath, ...] = ()
     repairs: tuple[RepairRecord, ...] = ()
+    slow_disks: tuple[SlowServer, ...] = ()
+    slow_links: tuple[SlowServer, ...] = ()
 
 
 class GetConsensus(OperatorRpc[Consensus], frozen=True):
@@ -111,3 +136,24 @@ class GetUnreachable(OperatorRpc[dict[str, float]], frozen=True):
     """Return for how many seconds one server has failed to connect to others, by Raft ID."""
 
     spec = Spec("raft.unreachable", Callers.SERVERS, OPERATOR_READ, Retry.SAFE)
+
+
+class GetSyncTime(OperatorRpc[float], frozen=True):
+    """Return how many seconds one server's recent syncs took."""
+
+    spec = Spec("raft.sync_time", Callers.SERVERS, OPERATOR_READ, Retry.SAFE)
+
+
+class SlowLink(Wire, frozen=True):
+    """A simulated link in one direction. A bandwidth of 0 is unlimited."""
+
+    bytes_per_second: Annotated[float, msgspec.Meta(ge=0, le=1e12)] = 0.0
+    delay_seconds: Annotated[float, msgspec.Meta(ge=0, le=10)] = 0.0
+
+
+class SlowDown(OperatorRpc[None], frozen=True):
+    """Delay the receiving server's syncs, and the Raft traffic from these servers. It replaces the previous call."""
+
+    spec = Spec("faults.slow", Callers.NOBODY, OPERATOR_WRITE, Retry.IDEMPOTENT)
+    disk_seconds: float = 0.0
+    links: dict[str, SlowLink] = {}

@@ -144,7 +144,7 @@ class Listener:
         accept_raft: RaftAccept | None = None,
         blocked: Callable[[str], bool] = lambda node: False,
         is_banned: Callable[[Peer], bool] = lambda peer: False,
-        has_leader: Callable[[], bool] = lambda: False,
+        raft_state: Callable[[], ServerState] = lambda: ServerState.UP,
         is_restore_pending: Callable[[], bool] = lambda: False,
         cluster_id: Callable[[], str] = lambda: "",
         joining: JoinEndpoint | None = None,
@@ -166,7 +166,7 @@ class Listener:
         self._on_connected = on_connected
         self._cluster_id = cluster_id
         self._is_banned = is_banned
-        self._has_leader = has_leader
+        self._raft_state = raft_state
         self._is_restore_pending = is_restore_pending
         self.context = context
         """Replaced when the certificate is renewed; applies to new handshakes."""
@@ -481,7 +481,7 @@ class Listener:
         elif self._blocked(peer.node):
             state = ServerState.UNREACHABLE
         else:
-            state = ServerState.HAS_LEADER if self._has_leader() else ServerState.UP
+            state = self._raft_state()
         transport.write(state.encode())
         transport.close()
 

@@ -1,4 +1,4 @@
-"""Measures on the leader for how long commits and followers have been stalled or disconnected.
+"""Measures on the leader for how long commits and followers have been stalled or disconnected, and what is slow.
 
 The size of a lag does not show that: a busy follower is always some entries behind, and a stuck one in an idle
 cluster may lack only one.
@@ -8,11 +8,23 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import deque
 from collections.abc import Callable
 
 import msgspec
 
-from node.backend.protocol.consensus_rpcs import BlockedPath, Consensus, GetConsensus, GetUnreachable, LaggingServer
+from node.backend.protocol.consensus_rpcs import (
+    SLOW_AFTER_S,
+    BlockedPath,
+    Consensus,
+    GetConsensus,
+    GetSyncTime,
+    GetUnreachable,
+    LaggingServer,
+    ServerState,
+    SlowServer,
+)
+from node.backend.protocol.declarations import A, OperatorRpc
 from node.errors import NodeError
 from node.server.backend.peers import PeerConnections, call_server
 from node.server.membership.directory import ServerDirectory
@@ -28,6 +40,8 @@ BLOCKED_AFTER_S = 30.0
 QUERY_TIMEOUT_S = 0.3
 DOWN_AFTER_S = 8.0
 """A server that is silent for longer is down, and not behind. One whose link keeps breaking is silent for less."""
+ROUND_TRIP_SAMPLES = 4
+"""A link is slow if this many samples in a row are. A single stall of either end spoils fewer."""
 
 
 class Stall(msgspec.Struct):
@@ -62,13 +76,18 @@ class ConsensusMonitor:
         self._commit = Stall()
         self._servers: dict[str, Stall] = {}
         self._responding_since: dict[str, float] = {}
+        self._round_trips_s: deque[dict[str, float]] = deque([{}] * ROUND_TRIP_SAMPLES, ROUND_TRIP_SAMPLES)
 
     async def run(self) -> None:
         """Take samples while this server leads. Runs forever."""
         for _ in rounds():
             await asyncio.sleep(SAMPLE_INTERVAL_S)
+            round_trips_s = {}
             if self._replica.is_leader:
-                self._sample(self._replica.status(), asyncio.get_running_loop().time())
+                status = self._replica.status()
+                self._sample(status, asyncio.get_running_loop().time())
+                round_trips_s = _round_trips_s(status)
+            self._round_trips_s.append(round_trips_s)
 
     def _sample(self, status: RaftStatus, now: float) -> None:
         if status.term != self._term:
@@ -89,6 +108,19 @@ class ConsensusMonitor:
         self._sample(self._replica.status(), now)
         return {server for server, stall in self._servers.items() if now - stall.since > STALLED_AFTER_S}
 
+    def own_state(self) -> ServerState:
+        """Return this server's reply to a probe."""
+        replica = self._replica
+        if replica.leader is not None:
+            return ServerState.HAS_LEADER
+        if not any(member.id == replica.id and member.voter for member in replica.current_members()):
+            return ServerState.UP
+        return ServerState.SLOW_DISK if replica.syncs.recent_sync_s() > SLOW_AFTER_S else ServerState.ELECTING
+
+    async def sync_time(self, request: GetSyncTime) -> float:
+        """Handle `GetSyncTime`."""
+        return self._replica.syncs.recent_sync_s()
+
     async def report(self, request: GetConsensus) -> Consensus:
         """Return the leader's view."""
         status = self._replica.status()
@@ -105,13 +137,19 @@ class ConsensusMonitor:
             for server, stall in self._servers.items()
             if server in stalled
         ]
+        blocked, sync_s = await asyncio.gather(self._blocked_paths(status, names, now), self._sync_times(status))
+        round_trip_s = {
+            server: min(sample.get(server, 0.0) for sample in self._round_trips_s) for server in status.round_trip_s
+        }
         return Consensus(
             leader=names.get(status.id, status.id),
             uncommitted_seconds=now - self._commit.since,
             waiting_for=tuple(waiting_for),
             lagging=tuple(lagging),
             strays=self._directory.strays(),
-            blocked=await self._blocked_paths(status, names, now),
+            blocked=blocked,
+            slow_disks=_slow_servers(sync_s, names),
+            slow_links=_slow_servers(round_trip_s, names),
             repairs=tuple(
                 msgspec.structs.replace(repair, node=names.get(repair.node, repair.node))
                 for repair in recent_repairs(self._replica.machine.store, time.time())
@@ -122,7 +160,7 @@ class ConsensusMonitor:
         """Ask the followers which others they cannot reach. Raft uses those paths only in an election."""
         steady = {server for server, since in self._responding_since.items() if now - since > BLOCKED_AFTER_S}
         followers = [member for member in status.members if member.id in steady and member.id != status.id]
-        reports = await asyncio.gather(*map(self._unreachable_from, followers))
+        reports = await asyncio.gather(*(self._ask(member, GetUnreachable(), {}) for member in followers))
         return tuple(
             BlockedPath(names[follower.id], names[peer.id], peer.address)
             for follower, unreachable_s in zip(followers, reports, strict=True)
@@ -130,14 +168,34 @@ class ConsensusMonitor:
             if unreachable_s.get(peer.id, 0.0) > BLOCKED_AFTER_S
         )
 
-    async def _unreachable_from(self, server: Member) -> dict[str, float]:
+    async def _sync_times(self, status: RaftStatus) -> dict[str, float]:
+        followers = [member for member in status.members if member.id != status.id]
+        replies = await asyncio.gather(*(self._ask(member, GetSyncTime(), 0.0) for member in followers))
+        sync_s = {member.id: reply for member, reply in zip(followers, replies, strict=True)}
+        return sync_s | {status.id: self._replica.syncs.recent_sync_s()}
+
+    async def _ask(self, server: Member, rpc: OperatorRpc[A], default: A) -> A:
         connection = self._peers.cached(server.id, server.address)
         if connection is None:
-            return {}
+            return default
         try:
-            return await call_server(connection, GetUnreachable(), QUERY_TIMEOUT_S)
-        except NodeError:  # it is busy, or runs a release up to 0.6.0
-            return {}
+            return await call_server(connection, rpc, QUERY_TIMEOUT_S)
+        except NodeError:  # it is busy, or its release lacks the RPC
+            return default
+
+
+def _round_trips_s(status: RaftStatus) -> dict[str, float]:
+    """Return the round trip times of the followers that are responding."""
+    return {
+        server: seconds
+        for server, seconds in status.round_trip_s.items()
+        if status.last_contact_s[server] < SAMPLE_INTERVAL_S
+    }
+
+
+def _slow_servers(seconds: dict[str, float], names: dict[str, str]) -> tuple[SlowServer, ...]:
+    slow = sorted(server for server in seconds if seconds[server] > SLOW_AFTER_S)
+    return tuple(SlowServer(names.get(server, server), seconds[server]) for server in slow)
 
 
 def _stored_index(status: RaftStatus, server: str) -> int:

@@ -42,6 +42,8 @@ class Faults:
         self._repairs: dict[Fault, Callable[[], None]] = {}
         self._flags: dict[tuple[str, str], list[Sequence[str]]] = {}
         """The faults of each pair of services. The last one is in effect."""
+        self._slowness: dict[str, list[dict[str, str]]] = {}
+        """The flags of each server's slow faults. The last value of a flag is in effect."""
         self._evidence: tuple[BaseException, Snapshot] | None = None
         """An exception during which faults were undone, and the mesh before that."""
 
@@ -131,9 +133,26 @@ class Faults:
 
         return self.inject(description, apply, repair)
 
+    def slow_down(self, description: str, server: str, flags: dict[str, str]) -> Fault:
+        """Run ``lictor cluster slow``. Undoing it leaves the server's other slow faults in effect."""
+        return self.inject(
+            description,
+            lambda: self._set_slowness(server, [*self._slowness.get(server, ()), flags]),
+            lambda: self._set_slowness(server, [item for item in self._slowness[server] if item is not flags]),
+        )
+
+    def _set_slowness(self, server: str, faults: list[dict[str, str]]) -> None:
+        values = {"-disk": "0", "-bandwidth": "0", "-delay": "0"}
+        for flags in faults:
+            values |= flags
+        self.cluster("slow", *(f"{flag}={value}" for flag, value in values.items()), server)
+        self._slowness[server] = faults
+
     def heal(self) -> None:
         """Undo every fault. The nodes come first, because the rest needs a quorum."""
         self._keep_evidence()
+        for server in [name for name, faults in self._slowness.items() if faults]:
+            self._set_slowness(server, [])
         down = [row for row in self.program.status() if row["state"] != "running"]
         if nodes := [row["name"] for row in down if "raft" in row]:
             self._isolate([])

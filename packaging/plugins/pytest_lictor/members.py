@@ -86,6 +86,18 @@ class Node(Member):
         """Cut it off from the nodes that are not partitioned. The test can still reach it."""
         return self._faults.partition_nodes([self.name])
 
+    def slow_disk(self, seconds: float) -> Fault:
+        """Make each sync of a server's Raft log take this much longer."""
+        return self._faults.slow_down(f"slow disk of {self}", self.name, {"-disk": f"{seconds:f}"})
+
+    def slow_link(self, *, bandwidth: str = "", seconds: float = 0.0) -> Fault:
+        """Limit a server's Raft links to a bandwidth such as ``"10mbit"``, or add latency in each direction."""
+        flags = {"-bandwidth": bandwidth, "-delay": f"{seconds:f}" if seconds else ""}
+        given = {flag: value for flag, value in flags.items() if value}
+        if not given:
+            raise MeshError("slow_link needs bandwidth, seconds or both")
+        return self._faults.slow_down(f"slow links of {self}", self.name, given)
+
     def run(self, *command: object, input: str = "", check: bool = True) -> subprocess.CompletedProcess[str]:
         """Run a ``lictor`` command against this node, such as ``run("kv get color")``."""
         __tracebackhide__ = True

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, cast
 
 from node.api.client.subject import Params, Read, Subject
@@ -49,6 +49,10 @@ class Operator(Subject):
     def partition(self, peers: Sequence[str], *, one_way: bool) -> None:
         """Cut the agent off from some nodes, to test a local cluster."""
         self._sender.put("/v1/operator/debug/partition", {"Peers": list(peers), "OneWay": one_way})
+
+    def slow_down(self, disk_s: float, links: Mapping[str, Mapping[str, float]]) -> None:
+        """Slow down a server's disk, and its links from other servers, to test a local cluster."""
+        self._sender.put("/v1/operator/debug/slow", {"DiskSeconds": disk_s, "Links": links})
 
     def stall(self, seconds: float) -> None:
         """Hold the agent's event loop, to test a local cluster."""

@@ -19,6 +19,7 @@ from node.api.http.responses.common import FreshnessRow
 from node.api.http.responses.respond import freshness, json_response
 from node.api.http.writes.writing import body_as, write
 from node.backend.overload.callers import load_request
+from node.backend.protocol.consensus_rpcs import SlowDown, SlowLink
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.levels import finalize_error
 from node.backend.protocol.load_rpcs import CALLERS_MAX, Load, ServerLoad
@@ -323,6 +324,28 @@ async def stall(ctx: Context, request: web.Request) -> web.StreamResponse:
     _require_fault_injection(ctx)
     body = await body_as(ctx, request, Stall)
     asyncio.get_running_loop().call_later(STALL_DELAY_S, _spin, body.seconds)
+    return json_response(True)
+
+
+class Slow(Wire, frozen=True):
+    """``PUT /v1/operator/debug/slow``."""
+
+    disk_seconds: Annotated[float, msgspec.Meta(ge=0, le=3600)] = 0.0
+    links: dict[str, SlowLink] = {}
+
+
+@routes.add("PUT", "/v1/operator/debug/slow", body=Slow, response=bool)
+async def slow(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Simulate a slow disk on this server, and slow Raft links from the named servers (local clusters only).
+
+    A request replaces the previous one, so an empty object restores the full speed.
+    """
+    _require_fault_injection(ctx)
+    body = await body_as(ctx, request, Slow)
+    try:
+        await call_operator(ctx.backend, SlowDown(body.disk_seconds, body.links))
+    except NodeError as error:
+        raise HttpError(error.http_status, str(error)) from error
     return json_response(True)
 
 

@@ -107,13 +107,21 @@ SERVERS_LOOK_EXPIRED = Code(
     "correct this host's clock, preferably with NTP. If it is right, check the servers' clocks and logs",
 )
 _REJECTED = [NODE_REJECTED, NODE_CERTIFICATE_EXPIRED, SERVERS_LOOK_EXPIRED]
+ELECTION_SLOW = Code(
+    "election-slow", "quorum", STOPPED,
+    "a majority of the servers is running with its data ({servers}), but has not elected a leader yet. Writes fail "
+    "until it has; mesh traffic is not affected",
+    "check the servers' disks and CPU load, and the network and the firewall between their RPC ports. They elect a "
+    "leader automatically, so do not recover the cluster",
+    explained_by=[(ANYWHERE, [NODE_EXPELLED, NODE_CUT_OFF])],
+)
 QUORUM_LOST = Code(
     "quorum-lost", "quorum", STOPPED,
     "{reason}. Writes will fail until a majority of the servers is running; mesh traffic is not affected",
     "on each of them: systemctl start lictor-agent; if they are running, check the network and the firewall between "
     "this host and their RPC port; " + _RECOVER,
     {Case.LOCAL: f"{_START_LOCAL}; {_RECOVER}"},
-    explained_by=[(ANYWHERE, [NODE_EXPELLED, NODE_CUT_OFF, *_REJECTED, LEADER_CANNOT_COMMIT])],
+    explained_by=[(ANYWHERE, [NODE_EXPELLED, NODE_CUT_OFF, *_REJECTED, LEADER_CANNOT_COMMIT, ELECTION_SLOW])],
 )
 TWO_LEADERS = Code(
     "two-leaders", "quorum", STOPPED,
@@ -134,6 +142,17 @@ SERVER_BEHIND = Code(
     "data and does not help to commit",
     "check its disk and its log, and that its network carries large packets (MTU)",
     explained_by=[(ANYWHERE, [LEADER_CANNOT_COMMIT])],
+)
+DISK_SLOW = Code(
+    "server-disk-slow", "server", WARNING,
+    "the disk of server {node} is slow: a sync takes {duration}. Writes and elections wait for a majority's disks",
+    "on {node}, check the disk's load and limits (iostat -x), or move the data directory to a faster disk",
+)
+LINK_SLOW = Code(
+    "server-link-slow", "server", WARNING,
+    "the link between server {node} and the leader {leader} is slow: a heartbeat and its reply take {duration}. "
+    "Writes and reads wait for the links to a majority",
+    "check the latency and the free bandwidth between these hosts, and their CPU load",
 )
 SERVER_REPAIRED = Code(
     "server-repaired", "server", WARNING,

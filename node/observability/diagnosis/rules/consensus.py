@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from node.backend.protocol.consensus_rpcs import Consensus, ServerState
+from node.backend.protocol.consensus_rpcs import ACCEPTING, SLOW_AFTER_S, VOTING, Consensus, ServerState
 from node.observability.diagnosis.catalog import cluster as codes
 from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import Finding
@@ -37,6 +37,27 @@ def lagging_servers(evidence: Evidence) -> Iterator[Finding]:
     for server in evidence.consensus.lagging:
         if server.node not in evidence.servers.non_voters:
             yield codes.SERVER_BEHIND(node=server.node, entries=server.entries, duration=duration(server.seconds))
+
+
+@rule
+def slow_servers(evidence: Evidence) -> Iterator[Finding]:
+    """Slow disks and links. Without a leader, the probes show only which disks are slow."""
+    consensus = evidence.consensus
+    for server in consensus.slow_disks:
+        yield codes.DISK_SLOW(node=server.node, duration=f"{server.seconds:.1f} s")
+    for probed in evidence.probed_servers:
+        if probed.state == ServerState.SLOW_DISK:
+            yield codes.DISK_SLOW(node=probed.node, duration=f"more than {SLOW_AFTER_S} s")
+    for server in consensus.slow_links:
+        yield codes.LINK_SLOW(node=server.node, leader=consensus.leader, duration=f"{server.seconds:.1f} s")
+
+
+@rule
+def slow_election(evidence: Evidence) -> Iterator[Finding]:
+    """Servers that have a quorum, but no leader yet. To recover the cluster then would lose writes."""
+    voting = [server.node for server in evidence.probed_servers if server.state in VOTING]
+    if 2 * len(voting) > len(evidence.probed_servers):
+        yield codes.ELECTION_SLOW(servers=voting)
 
 
 @rule
@@ -81,7 +102,7 @@ def excluded_node(evidence: Evidence) -> Iterator[Finding]:
         yield codes.NODE_EXPELLED(node=evidence.node)
     if servers := names(ServerState.HAS_LEADER):
         yield codes.NODE_CUT_OFF(node=evidence.node, servers=servers)
-    elif names(ServerState.UP):
+    elif names(*ACCEPTING):
         return
     elif servers := names(ServerState.FINDS_EXPIRED):
         yield codes.NODE_CERTIFICATE_EXPIRED(node=evidence.node, servers=servers, now=expiry_date(evidence.now))

@@ -315,4 +315,4 @@ async def test_a_journal_whose_snapshot_is_lost_is_refused(tmp_path: Path) -> No
         with pytest.raises(JournalDamaged, match="no snapshot covers"):
             await replica.start()
         replica._journal.close()
-        await replica._syncs.close()
+        await replica.syncs.close()

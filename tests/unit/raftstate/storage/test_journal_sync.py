@@ -327,3 +327,20 @@ async def test_a_slow_write_gets_the_thread_only_if_it_waited_for_the_disk(
     await run(syncs, following)
     assert following.steps[0] == first_step
     await syncs.close()
+
+
+async def test_a_simulated_delay_postpones_the_write_and_can_be_ended() -> None:
+    syncs = GroupSync(LoopLoad())
+    syncs.open()
+    syncs.simulate_delay(0.02)
+    assert await run(syncs, Spy()) is None
+    assert syncs.recent_sync_s() == 0.0, "one slow sync does not make a slow disk"
+    assert await run(syncs, Spy()) is None
+    assert syncs.recent_sync_s() > 0.015
+    syncs.simulate_delay(3600)
+    group = Spy()
+    assert not syncs.run(group, lambda error: None, inline=True)
+    await asyncio.sleep(0)
+    assert group.steps == []
+    await asyncio.wait_for(syncs.close(), 10)
+    assert group.steps == ["sync"]

@@ -7,6 +7,7 @@ import logging
 import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,9 @@ import pytest
 
 from raftstate.errors import RaftError
 from raftstate.raft.messages import BadMessage
+from raftstate.transport import peers
+from raftstate.transport.link import Receiver
+from raftstate.transport.slow_receiver import LinkSpeed
 from tests.support.raft_tls import TestCA, TlsNode
 
 Make = Callable[..., Any]
@@ -289,3 +293,32 @@ async def refused_thrice(node: TlsNode) -> None:
 
 def complaints(caplog: pytest.LogCaptureFixture) -> list[str]:
     return [r.getMessage() for r in caplog.records if r.levelno >= logging.WARNING]
+
+
+async def test_a_slow_link_delivers_a_large_message_late_and_in_parts(make: Make) -> None:
+    parts: list[str] = []
+    a, b = await linked(make, fault_filter=lambda peer, direction: False, on_part=parts.append)
+    b.transport.link_speeds = {"a": LinkSpeed(bytes_per_second=1e6, delay_seconds=0.05)}
+    began_at = asyncio.get_running_loop().time()
+    a.transport.send("b", bytes(100_000))
+    a.transport.send("b", b"next")
+    await b.until(lambda: len(b.heard) == 2)
+    assert asyncio.get_running_loop().time() - began_at >= 0.15
+    assert b.heard == [("a", bytes(100_000)), ("a", b"next")]
+    assert parts.count("a") >= 6
+
+
+async def test_a_handshake_may_take_longer_than_connecting(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(peers, "CONNECT_TIMEOUT_S", 0.2)
+    a, b = await make("a"), await make("b")
+    incoming = b.transport.incoming
+
+    def greets_late(*args: Any) -> Receiver:
+        receiver = incoming(*args)
+        greet = receiver.connection_made
+        monkeypatch.setattr(receiver, "connection_made", partial(asyncio.get_running_loop().call_later, 0.3, greet))
+        return receiver
+
+    monkeypatch.setattr(b.transport, "incoming", greets_late)
+    a.transport.set_peers({"b": b.address})
+    await a.until(lambda: a.transport.connected == {"b"})

@@ -35,7 +35,7 @@ def test_every_kind_of_fault_has_a_colour_of_its_own() -> None:
 
 def test_faults_hide_no_leader() -> None:
     svg = draw(_history([Fault(kind, tuple(NODES), 0.0, 10.0) for kind in FAULT_KINDS]), NODES)
-    bars, bands = _boxes(svg, " leads term "), [box for kind in FAULT_KINDS for box in _boxes(svg, f"{kind} server-")]
+    bars, bands = _boxes(svg, " leads term "), {box for kind in FAULT_KINDS for box in _boxes(svg, f"{kind} server-")}
     assert [bar[4] for bar in bars] == [TERM_COLOURS[1], TERM_COLOURS[2]]
     assert len(bands) == len(NODES) * len(FAULT_KINDS)
     for _, top, _, height, _ in bars:

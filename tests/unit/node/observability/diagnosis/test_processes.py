@@ -7,7 +7,7 @@ import pytest
 
 from cli.commands.check import cluster
 from cli.commands.check.diagnosis import diagnosed
-from node.backend.protocol.consensus_rpcs import ProbedServer, ServerState
+from node.backend.protocol.consensus_rpcs import Consensus, ProbedServer, ServerState, SlowServer
 from node.observability.diagnosis.evidence import Servers
 from tests.support.diagnosis import diagnose
 
@@ -52,6 +52,9 @@ def test_a_proxy_that_is_down_keeps_its_code_and_gets_the_cause(unit, remedy):
     [
         ("unreachable unreachable", "quorum-lost"),
         ("up rejects", "quorum-lost"),
+        ("up up", "quorum-lost"),
+        ("electing unreachable", "quorum-lost"),
+        ("electing electing", "election-slow"),
         ("bans has-leader", "node-expelled"),
         ("has-leader unreachable", "node-cut-off"),
         ("untrusted rejects", "node-rejected"),
@@ -64,6 +67,16 @@ def test_recovery_is_advised_only_if_the_others_may_be_lost(states, code):
     (problem,) = diagnose(node="a", probed_servers=probed, servers=Servers(lost_quorum="no leader")).problems
     assert problem.code == code
     assert ("raft recover" in problem.remedy) == (code == "quorum-lost")
+
+
+def test_slow_disks_and_links_are_named_with_and_without_a_leader():
+    consensus = Consensus("a", slow_disks=(SlowServer("a", 0.42),), slow_links=(SlowServer("b", 1.5),))
+    disk, link = sorted(diagnose(consensus=consensus).problems, key=lambda problem: problem.code)
+    assert "the disk of server a is slow: a sync takes 0.4 s" in disk.text
+    assert "between server b and the leader a is slow" in link.text
+    probed = [ProbedServer("a", "", ServerState.ELECTING), ProbedServer("b", "", ServerState.SLOW_DISK)]
+    found = diagnose(node="a", probed_servers=probed, servers=Servers(lost_quorum="no leader")).problems
+    assert [(problem.code, problem.node) for problem in found] == [("election-slow", ""), ("server-disk-slow", "b")]
 
 
 def test_lossy_links_are_listed_under_their_common_end():

@@ -125,6 +125,8 @@ function describeQuorum(state, all, leader) {
 const PROBED_STATES = {
   "has-leader": ["passing", "Up, with a leader"],
   up: ["passing", "Up"],
+  electing: ["passing", "Up"],
+  "slow-disk": ["warning", "Up, with a slow disk"],
   bans: ["warning", "Up, and has expelled this node"],
   rejects: ["warning", "Up, but rejects this node"],
   "finds-expired": ["warning", "Up, but finds this node's certificate expired"],
