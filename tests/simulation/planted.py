@@ -162,6 +162,14 @@ class CampaignsBeforeItsPromiseIsOver(RaftCore):
         self._deadline = min(self._deadline, self._clock() + 2 * self.config.heartbeat_s)
 
 
+class StopsCampaigningOnceRemoved(RaftCore):
+    """A leader that has appended its own removal never campaigns again, even if that entry is lost."""
+
+    @property
+    def _may_campaign(self) -> bool:
+        return self._is_voter
+
+
 class ReadsWithoutRound(RaftCore):
     """A consistent read is answered without asking a quorum."""
 

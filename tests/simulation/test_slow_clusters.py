@@ -7,6 +7,7 @@ import pytest
 from raftstate.raft.core import RaftCore
 from raftstate.raft.progress import Progress
 from tests.simulation.parts import Bugs
+from tests.simulation.planted import StopsCampaigningOnceRemoved
 from tests.simulation.run import report
 from tests.simulation.scenario import outcome_of, play
 from tests.simulation.slow import MBIT, SlowScenario, Speeds
@@ -83,12 +84,6 @@ class HearsOnlyWholeMessages(RaftCore):
 class CompactsWhatAFollowerNeeds(RaftCore):
     def _first_index_to_keep(self, index: int, snapshot_bytes: int, now: float) -> int:
         return self._start_within(index, self.config.trailing_bytes, self.config.trailing_entries)
-
-
-class StopsCampaigningOnceRemoved(RaftCore):
-    @property
-    def _may_campaign(self) -> bool:
-        return self._is_voter
 
 
 PLANTED = {

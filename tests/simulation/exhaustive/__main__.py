@@ -1,0 +1,35 @@
+"""Search the states of the Raft core: `python -m tests.simulation.exhaustive`. Exits with 1 on a violation."""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import math
+import sys
+
+from tests.simulation.exhaustive.profiles import PROFILES
+from tests.simulation.exhaustive.search import Search
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("profiles", nargs="*", metavar="PROFILE", help=f"default: all of {', '.join(PROFILES)}")
+    parser.add_argument("--cpu-seconds", type=float, default=300.0, help="shared equally by the profiles")
+    parser.add_argument("--depth", type=int, default=math.inf, help="the most moves in a sequence")
+    args = parser.parse_args()
+    names = args.profiles or list(PROFILES)
+    if unknown := set(names) - set(PROFILES):
+        parser.error(f"unknown profile: {', '.join(sorted(unknown))}")
+    gc.disable()  # a search frees nothing before its end
+    for name in names:
+        result = Search(PROFILES[name]).run(args.depth, args.cpu_seconds / len(names))
+        gc.collect()
+        print(f"{name}: {result.states} states, complete to depth {result.depth}", flush=True)
+        if result.violation:
+            print(f"VIOLATION: {result.violation}", *result.moves, sep="\n    ")
+            return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
