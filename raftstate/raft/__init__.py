@@ -16,6 +16,6 @@ learner     a member that gets the log but has no vote, until it has caught up (
 stall       a server runs, but its event loop is held. Its notices postpone timeouts (:mod:`raftstate.raft.stalls`)
 restore     a backup that replaces the state on all servers, as a series of entries (:mod:`raftstate.raft.restore`)
 
-The rules follow the Raft paper and Ongaro's thesis, and the flow control follows etcd's. ``docs/design/raft.md`` gives
-the reasons.
+The rules follow the Raft paper and Ongaro's thesis, and the flow control follows etcd's. The reasons are in
+``docs/design/raft.md``.
 """

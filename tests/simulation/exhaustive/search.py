@@ -129,8 +129,7 @@ class Search:
             yield TIME_OUT
         if leads:
             yield HEARTBEAT
-        if "stall" in self._profile.inputs:
-            yield Input("stall")
+        yield from self._common_inputs
 
     def _may_read(self, cluster: Cluster, at: int) -> bool:
         return "read" in self._profile.inputs and self._views[cluster.servers[at]].leads and not cluster.pending_read
