@@ -116,6 +116,22 @@ def test_faults_of_requests(mesh):
     assert api.get("/tea").text == "paid"
 
 
+def test_a_fault_that_meets_no_call_fails_the_test(mesh):
+    api = mesh.services["web"].upstream("api")
+    with mesh.fail("web", "api", path="/old"):
+        assert api.get("/new").status == 200
+    with mesh.fail("web", "api", path="/new"):
+        assert api.get("/new").status == 503
+    with mesh.reset("web", "db"), pytest.raises(ConnectionError), connect(mesh) as connection:
+        round_trip_s(connection)
+    mesh.delay("web", "db", 0.1, required=False).undo()
+    mesh.blackhole("web", "db")
+    assert [str(problem).partition(". ")[0] for problem in mesh.checks.run()] == [
+        "no call got the fault web -> api: fail /old with 503",
+        "no call got the fault web -> db: black-hole",
+    ]
+
+
 def test_a_connection_fault_expires(mesh):
     entry = {"Kind": "request-tests", "Name": "db", "Until": "1h", "Connections": [{"Action": "blackhole"}]}
     api = mesh.clients[0].api

@@ -53,7 +53,12 @@ def test_the_readmes_test_finds_the_retry_bug(tmp_path):
     assert text in (ROOT / "docs/tasks/explore-faults.md").read_text()
     (result,) = re.findall(r"\d+ of \d+ runs failed: .*", readme)
     report = run_pytest(tmp_path, text, ORDERS).stdout
-    assert f"AssertionError: {result}\n" in report, report
+    assert f"_\n{result}\n" in report, report
+    shown = re.search(rf"    {result}\n(.*?Logs:\n)", (ROOT / "docs/tasks/explore-faults.md").read_text(), re.DOTALL)[
+        1
+    ]
+    assert re.sub("(?m)^    ", "", shown).replace("test_orders", "test_it") in report, report
+    assert len(report.partition("= FAILURES =")[2].splitlines()) < 30, report
     assert "shop-1 | charging order" in report
     assert "POST /charges #1" in (tmp_path / "scratch/mesh0/exploration-1.html").read_text()
 
@@ -65,7 +70,9 @@ def test_the_fixed_shop_passes(tmp_path):
     text = "import pytest\n@pytest.mark.mesh(servers=1, clients=0)\n" + (ORDERS / "test_orders.py").read_text()
     done = run_pytest(tmp_path / "project", text, fixed)
     assert done.returncode == 0, done.stdout
-    assert "9 of 9 runs passed\nDependencies:\n  shop -> payments  tolerated: it is called again" in done.stdout
+    assert (
+        "runs passed\nDependencies:\n  shop -> payments  the test passed; the failed call was repeated" in done.stdout
+    )
 
 
 @pytest.mark.slow
@@ -105,6 +112,104 @@ def test_it(mesh):
     )
     done = run_pytest(tmp_path, text, ORDERS)
     assert done.returncode == 0, done.stdout
+
+
+UNSOUND_TESTS = """
+import pytest
+pytestmark = pytest.mark.mesh(servers=1, clients=0)
+@pytest.fixture(scope="module")
+def mesh(shared_mesh):
+    shared_mesh.service("payments", "python payments.py")
+    shared_mesh.service("shop", "python shop.py", upstreams=["payments"])
+    return shared_mesh
+def charges(mesh):
+    before = mesh.services["payments"].get().json()
+    mesh.services["shop"].endpoint.request("POST")
+    return mesh.services["payments"].get().json() - before
+def explore(mesh, check=lambda count: None, **options):
+    for run in mesh.explore(**options):
+        with run:
+            check(charges(mesh))
+
+def test_denied(mesh):
+    explore(mesh)
+def test_allowed(mesh):
+    mesh.allow("shop", "payments")
+    explore(mesh)
+def test_return(mesh):
+    for run in mesh.explore():
+        with run:
+            if charges(mesh) and run.faults:
+                return
+@pytest.mark.parametrize("leave", ["break", "skip"])
+def test_leaves_after_a_failure(mesh, leave):
+    for run in mesh.explore(faults="lost reply"):
+        with run:
+            assert charges(mesh) == 1
+        if run.faults:
+            break
+    if leave == "skip":
+        pytest.skip()
+def test_skip(mesh):
+    explore(mesh, lambda count: pytest.skip())
+def test_caught_clean_run(mesh):
+    with pytest.raises(ZeroDivisionError):
+        explore(mesh, lambda count: 1 / 0)
+def test_no_loop(mesh):
+    mesh.explore()
+def test_with(mesh):
+    with mesh.explore():
+        pass
+def test_budget(mesh):
+    with pytest.warns(UserWarning, match="ended early"):
+        explore_slowly(mesh)
+def test_strict_budget(mesh):
+    explore_slowly(mesh, strict=True)
+def explore_slowly(mesh, **options):
+    now = [0]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("pytest_lictor.explore.explorer.time", type("", (), {"monotonic": lambda: now[0]}))
+        for run in mesh.explore(**options):
+            with run:
+                charges(mesh)
+                now[0] += 1000 * len(run.faults)
+def test_unused_injection(mesh):
+    mesh.inject("shop -> payments, GET /old: reset")
+    charges(mesh)
+    mesh.heal()
+def test_injection_ended_by_an_expected_exception(mesh):
+    with pytest.raises(KeyError), mesh.inject("shop -> payments: down"):
+        raise KeyError
+def test_unused_replay(mesh):
+    explore(mesh, only="shop -> payments, GET /old: reset", recovery=0)
+def test_used_injection(mesh):
+    mesh.inject("shop -> payments: down")
+    assert charges(mesh) == 0
+"""
+VERDICTS = {
+    "denied": 'No intention allows shop -> payments. Add: mesh.allow("shop", "payments")',
+    "return": "left the loop of mesh.explore() before its end",
+    "leaves_after_a_failure[break]": "1 of 1 runs failed",
+    "leaves_after_a_failure[skip]": "1 of 1 runs failed",
+    "caught_clean_run": "ZeroDivisionError",
+    "no_loop": "made no run",
+    "with": "it needs a loop",
+    "strict_budget": "the exploration is incomplete",
+    "unused_injection": "no call got the fault shop -> payments, GET /old #1: reset",
+    "injection_ended_by_an_expected_exception": "no call got the fault shop -> payments: down",
+    "unused_replay": "no call got the fault shop -> payments, GET /old #1: reset",
+}
+
+
+@pytest.mark.slow
+def test_a_test_that_has_tested_nothing_fails(tmp_path):
+    report = run_pytest(tmp_path, UNSOUND_TESTS, ORDERS).stdout
+    _, *parts = re.split(r"^_+ test_(\S+) _+$", report.partition("short test summary")[0], flags=re.MULTILINE)
+    failures = dict(zip(parts[::2], parts[1::2], strict=True))
+    assert failures.keys() == VERDICTS.keys(), report
+    for name, message in VERDICTS.items():
+        assert message in failures[name], report
+    assert f"{len(VERDICTS)} failed, 3 passed, 1 skipped in" in report
 
 
 @pytest.mark.slow

@@ -63,7 +63,7 @@ def python(*arguments, **variables):
     return done.stdout.strip()
 
 
-@pytest.mark.parametrize("start", [SCRIPT, LICTOR[1:]])
+@pytest.mark.parametrize("start", [SCRIPT, LICTOR[1:], ("-m", "lictor")])
 def test_lictor_prefers_its_own_modules_and_passes_pythonpath_on(site, start):
     write_packages(site, "library", ["proxy"])
     assert python(*start, PYTHONPATH="project") == "lictor lictor python project"
@@ -93,6 +93,26 @@ def test_child_processes_find_an_installation_in_a_target_directory(site):
     assert python(*LICTOR[1:], PYTHONPATH=inherited).startswith("lictor lictor")
 
 
+def test_python_m_lictor_imports_nothing_from_the_current_directory(site):
+    write_packages(Path(), "project", ["cli", "csv"])
+    assert python("-m", "lictor") == "lictor lictor python None"
+
+
+@pytest.mark.parametrize("variables", [{"PYTHONPATH": "target"}, {}])
+def test_the_pytest_plugin_finds_an_installation_in_a_target_directory(site, variables):
+    shutil.copytree(ROOT / "packaging/plugins/pytest_lictor", site / "pytest_lictor")
+    site.rename("target")
+    plugin = """
+import pathlib, sys
+sys.path.append("target")
+from pytest_lictor.program import Program
+program = Program(pathlib.Path("mesh").absolute(), pathlib.Path("project").absolute(), {})
+print(program.run("version").stdout)
+program.close()
+"""
+    assert python("-Pc", plugin, **variables).startswith("lictor lictor python")
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["wheel", "editable"])
 def test_a_real_build_runs_beside_a_project(empty_site, tmp_path, kind):
@@ -108,5 +128,5 @@ def test_a_real_build_runs_beside_a_project(empty_site, tmp_path, kind):
     (empty_site / "shop.pth").write_text(f"{tmp_path / 'project'}\n{sysconfig.get_path('purelib')}")
     write_packages(empty_site, "library", ["proxy"])
     assert python("-c", "import cli, proxy; print(cli.OWNER, proxy.OWNER)") == "project library"
-    for start in (SCRIPT, LICTOR[1:]):
+    for start in (SCRIPT, LICTOR[1:], ("-m", "lictor")):
         assert "Usage: lictor connect" in python(*start, "connect", "-help", PYTHONPATH="project")

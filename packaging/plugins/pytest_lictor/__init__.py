@@ -15,10 +15,12 @@ if TYPE_CHECKING:
     from pytest_lictor.mesh import Mesh
     from pytest_lictor.program import MeshError
     from pytest_lictor.traffic import Call, Traffic
+    from pytest_lictor.verdict import ExplorationWarning
 
 __all__ = [
     "Call",
     "Endpoint",
+    "ExplorationWarning",
     "Fault",
     "Instance",
     "Mesh",
@@ -29,7 +31,9 @@ __all__ = [
     "Service",
     "Traffic",
 ]
-_MODULES = ("endpoint", "faults", "members", "mesh", "program", "traffic", "explore.runs")
+_MODULES = ("endpoint", "faults", "members", "mesh", "program", "traffic", "verdict", "explore.runs")
+EXPLORATION_SECTION = "mesh exploration"
+"""The title of an exploration's summary in pytest's report."""
 
 
 def __getattr__(name: str) -> object:

@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
 from http.client import HTTPConnection, HTTPMessage
 from json import dumps, loads
 from typing import Any
+
+Observer = Callable[[str, str], Callable[[int | None], None]]
+"""It is told a request's method and path. It returns a function that takes the status, or None without a response."""
+
+
+def unobserved(method: str, path: str) -> Callable[[int | None], None]:
+    return lambda status: None
 
 
 @dataclass(frozen=True)
@@ -33,6 +40,7 @@ class Endpoint:
     host: str
     port: int
     default_headers: Mapping[str, str] = field(default_factory=dict, repr=False, compare=False)
+    observe: Observer = field(default=unobserved, repr=False, compare=False)
 
     @classmethod
     def parse(cls, address: str, default_headers: Mapping[str, str] | None = None) -> Endpoint:
@@ -70,7 +78,15 @@ class Endpoint:
             sent.setdefault("Content-Type", "application/json")
         if isinstance(body, str):
             body = body.encode()
-        with closing(HTTPConnection(self.host, self.port, timeout=timeout)) as connection:
-            connection.request(method, f"/{path.removeprefix('/')}", body, sent)
-            with connection.getresponse() as response:
-                return Response(response.status, response.read(), response.headers)
+        path = f"/{path.removeprefix('/')}"
+        finish = self.observe(method, path)
+        status = None
+        try:
+            with closing(HTTPConnection(self.host, self.port, timeout=timeout)) as connection:
+                connection.request(method, path, body, sent)
+                with connection.getresponse() as response:
+                    content = response.read()
+                    status = response.status
+                    return Response(status, content, response.headers)
+        finally:
+            finish(status)

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Self
 
+from pytest_lictor.endpoint import Observer, unobserved
 from pytest_lictor.program import Program
 from pytest_lictor.report import Snapshot, take_snapshot
 from pytest_lictor.timeline import Timeline
@@ -39,6 +40,10 @@ class Faults:
         self.program = program
         self.timeline = timeline
         self.isolated_nodes: list[str] = []
+        self.injected = 0
+        """How many there have been."""
+        self.observer_of: Callable[[str], Observer] = lambda service: unobserved
+        """Returns who is told of the test's own requests to a service."""
         self._repairs: dict[Fault, Callable[[], None]] = {}
         self._flags: dict[tuple[str, str], list[Sequence[str]]] = {}
         """The faults of each pair of services. The last one is in effect."""
@@ -46,6 +51,10 @@ class Faults:
         """The flags of each server's slow faults. The last value of a flag is in effect."""
         self._evidence: tuple[BaseException, Snapshot] | None = None
         """An exception during which faults were undone, and the mesh before that."""
+
+    @property
+    def any_in_effect(self) -> bool:
+        return bool(self._repairs)
 
     def snapshot(self, failure: BaseException | None) -> Snapshot:
         """Return the mesh as it was at ``failure`` (by default, the last one) if that undid a fault, or as it is."""
@@ -73,6 +82,7 @@ class Faults:
         self._evidence = None
         self.timeline.add(description)
         apply()
+        self.injected += 1
         fault = Fault(description, self._undo)
         self._repairs[fault] = repair
         return fault
@@ -117,7 +127,13 @@ class Faults:
             self.cluster("heal", "-nodes")
         self.isolated_nodes = names
 
-    def between(self, description: str, pairs: Sequence[tuple[str, str]], *flags: str) -> Fault:
+    def between(
+        self,
+        description: str,
+        pairs: Sequence[tuple[str, str]],
+        *flags: str,
+        on_end: Callable[[], None] = lambda: None,
+    ) -> Fault:
         """Run ``lictor cluster fault`` for each pair. Undoing it brings back the pair's previous fault."""
 
         def apply() -> None:
@@ -130,6 +146,7 @@ class Faults:
                 remaining = [item for item in self._flags[pair] if item is not flags]
                 self.cluster("fault", *(remaining[-1] if remaining else ["-clear"]), *pair)
                 self._flags[pair] = remaining
+            on_end()
 
         return self.inject(description, apply, repair)
 

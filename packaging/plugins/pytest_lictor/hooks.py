@@ -2,17 +2,41 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from contextlib import nullcontext
 
 import pytest
 
+from pytest_lictor import EXPLORATION_SECTION
 from pytest_lictor.mesh import Mesh
-from pytest_lictor.plugin import EXPLORATION_SECTION, uses_mesh
+from pytest_lictor.verdict import ExplorationFailed, NotTested
+
+
+def uses_mesh(item: pytest.Item) -> bool:
+    return "start_mesh" in getattr(item, "fixturenames", ())
+
+
+def _raise_first(problems: Sequence[Exception]) -> None:
+    """Raise a failure of the application rather than one of the test, with the others as its notes."""
+    __tracebackhide__ = True
+    if problems:
+        first, *others = sorted(problems, key=lambda problem: not isinstance(problem, ExplorationFailed))
+        for other in others:
+            first.add_note(str(other))
+        raise first
+
+
+def _shorten(report: pytest.TestReport, raised: pytest.ExceptionInfo[BaseException]) -> None:
+    """Show only the message of an exception, and only its first line in pytest's summary."""
+    representation = raised.getrepr(style="value", chain=False)
+    if representation.reprcrash:
+        representation.reprcrash.message = str(raised.value).partition("\n")[0]
+    report.longrepr = representation
+    report.sections += [("also", note) for note in getattr(raised.value, "__notes__", ())]
 
 
 class Hooks:
-    """Reports on the meshes of a session, and heals them."""
+    """Gives the verdict on each test, reports on the meshes of a session, and heals them."""
 
     def __init__(self, config: pytest.Config) -> None:
         self._plugins = config.pluginmanager
@@ -36,25 +60,53 @@ class Hooks:
             return []
         return [mesh for mesh in self._meshes if mesh.is_running]
 
+    def _problems(self) -> list[Exception]:
+        return [problem for mesh in self._meshes for problem in mesh.checks.run()]
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_call(self) -> Generator[None, None, None]:
+        """Fail a test that has not tested what it says. No skip or other error hides a failure that it has found."""
+        __tracebackhide__ = True
+        try:
+            yield
+        except (pytest.skip.Exception, pytest.xfail.Exception):
+            _raise_first([problem for problem in self._problems() if isinstance(problem, ExplorationFailed)])
+            raise
+        except (Exception, pytest.fail.Exception) as error:
+            for problem in self._problems():
+                if isinstance(problem, ExplorationFailed):
+                    error.add_note(str(problem))
+            raise
+        _raise_first(self._problems())
+
     @pytest.hookimpl(wrapper=True, tryfirst=True)
     def pytest_runtest_makereport(
         self, item: pytest.Item, call: pytest.CallInfo[None]
     ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
         """Add what happened in the mesh to the report of a failure, and explorations to any report."""
         report = yield
+        if call.when == "setup" and not report.passed:
+            self._problems()  # the test does not run, so what its fixtures have injected stays unused
+        failure = call.excinfo.value if call.excinfo else None
+        explains_itself = isinstance(failure, ExplorationFailed | NotTested)
+        if report.failed and explains_itself and call.excinfo:
+            _shorten(report, call.excinfo)
         for mesh in self._meshes:
             report.sections += [(EXPLORATION_SECTION, text) for text in mesh.take_summaries()]
         for mesh in self._running_meshes(item):
-            if report.failed:
-                report.sections += mesh.report(call.excinfo.value if call.excinfo else None)
+            if report.failed and not explains_itself:
+                report.sections += mesh.report(failure)
         return report
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_teardown(self, item: pytest.Item) -> Generator[None, None, None]:
-        """Prepare the meshes that outlive a test for the next one."""
+        """Check what fixtures have done since the test, and prepare the meshes that outlive it for the next one."""
+        __tracebackhide__ = True
         try:
             yield
         finally:
+            problems = self._problems()
             for mesh in self._running_meshes(item):
                 mesh.heal()
-                mesh.timeline.clear()
+                mesh.forget_test()
+        _raise_first(problems)

@@ -109,6 +109,7 @@ class App(Member):
 
     def __init__(self, faults: Faults, name: str, statuses: Sequence[dict[str, Any]]) -> None:
         super().__init__(faults, name, [status["name"] for status in statuses])
+        self._service: str = statuses[0]["service"]
         self._port: int = statuses[0]["port"]
         self.upstreams = {name: Endpoint.parse(address) for name, address in statuses[0]["upstreams"].items()}
 
@@ -117,7 +118,7 @@ class App(Member):
         """The app's own address. Calls to it do not pass through the mesh."""
         if not self._port:
             raise MeshError(f"{self} has no port")
-        return Endpoint("127.0.0.1", self._port)
+        return Endpoint("127.0.0.1", self._port, observe=self._faults.observer_of(self._service))
 
     def url(self, path: str = "/") -> str:
         """Return the URL of a path at `endpoint`."""

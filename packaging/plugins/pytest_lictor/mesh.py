@@ -18,6 +18,8 @@ from pytest_lictor.members import App, Node, Service, words_of
 from pytest_lictor.program import MeshError, Program
 from pytest_lictor.timeline import Timeline
 from pytest_lictor.traffic import Traffic, getter
+from pytest_lictor.usage import Usage
+from pytest_lictor.verdict import Checks, NotTested
 
 if TYPE_CHECKING:
     from pytest_lictor.explore.explorer import Explorer
@@ -26,6 +28,9 @@ if TYPE_CHECKING:
 ELECTION_TIMEOUT_S = 30.0
 _ANY_PORT = 1
 """``-port-offset auto`` replaces the port of each app that it starts."""
+_RELAY_DEFAULTS = {"PGSSLMODE": "allow"}
+"""PostgreSQL's clients then try plaintext first, which the relay can read. If the relay declined TLS instead, it
+would lock out the clients that require it."""
 
 Party = App | str
 """A service or an instance, its name, or ``"*"``."""
@@ -53,7 +58,9 @@ class Mesh:
         self.timeline = Timeline()
         self.nodes: dict[str, Node] = {}
         self.services: dict[str, Service] = {}
-        self._program = Program(self.directory, Path(cwd).absolute())
+        self.checks = Checks()
+        """What the plugin verifies after each test."""
+        self._program = Program(self.directory, Path(cwd).absolute(), _RELAY_DEFAULTS if explore else {})
         self._faults = Faults(self._program, self.timeline)
         self._traffic_loop = BackgroundLoop()  # one for all traffic, because clients keep connections on it
         self.show_progress: Callable[[str], None] = lambda text: print(text, file=sys.stderr)  # noqa: T201
@@ -62,7 +69,7 @@ class Mesh:
             if explore:
                 from pytest_lictor.explore import explorer
 
-                self._explorer = explorer.Explorer(self.directory, self.services)
+                self._explorer = explorer.Explorer(self._faults, self.services, self.checks)
             self._start(config, servers, clients)
         except BaseException:
             self.close()
@@ -195,29 +202,70 @@ class Mesh:
     # Faults between services
 
     def delay(
-        self, source: Party, destination: Party, seconds: float, *, percent: float = 100, path: str = ""
+        self,
+        source: Party,
+        destination: Party,
+        seconds: float,
+        *,
+        percent: float = 100,
+        path: str = "",
+        required: bool = True,
     ) -> Fault:
         """Add latency to each round trip. ``percent`` and ``path`` select requests, so they need HTTP."""
         flags = (f"-delay={seconds:f}s", f"-percent={percent}", f"-path={path}")
-        return self._between(f"delay by {seconds:g} s", source, destination, *flags)
+        return self._between(f"delay by {seconds:g} s", source, destination, flags, required)
 
     def fail(
-        self, source: Party, destination: Party, status: int = 503, *, percent: float = 100, path: str = ""
+        self,
+        source: Party,
+        destination: Party,
+        status: int = 503,
+        *,
+        percent: float = 100,
+        path: str = "",
+        required: bool = True,
     ) -> Fault:
         """Respond to HTTP requests with an error. For other protocols, use `reset`."""
         flags = (f"-status={status}", f"-percent={percent}", f"-path={path}")
-        return self._between(f"fail with {status}", source, destination, *flags)
+        effect = f"fail {path} with {status}" if path else f"fail with {status}"
+        return self._between(effect, source, destination, flags, required, fails_requests=percent == 100)
 
-    def reset(self, source: Party, destination: Party) -> Fault:
+    def reset(self, source: Party, destination: Party, *, required: bool = True) -> Fault:
         """Reset open and new connections."""
-        return self._between("reset", source, destination, "-reset")
+        return self._between("reset", source, destination, ["-reset"], required)
 
-    def blackhole(self, source: Party, destination: Party) -> Fault:
+    def blackhole(self, source: Party, destination: Party, *, required: bool = True) -> Fault:
         """Pass no data on open and new connections, so that calls hang."""
-        return self._between("black-hole", source, destination, "-blackhole")
+        return self._between("black-hole", source, destination, ["-blackhole"], required)
 
-    def _between(self, effect: str, source: Party, destination: Party, *flags: str) -> Fault:
-        return self._faults.between(f"{source} -> {destination}: {effect}", [(str(source), str(destination))], *flags)
+    def _between(
+        self,
+        effect: str,
+        source: Party,
+        destination: Party,
+        flags: Sequence[str],
+        is_required: bool,
+        *,
+        fails_requests: bool = False,
+    ) -> Fault:
+        """Inject a fault. If it is required, the test fails unless a call meets it."""
+        description = f"{source} -> {destination}: {effect}"
+        pair = (str(source), str(destination))
+        if not is_required:
+            return self._faults.between(description, [pair], *flags)
+        usage = Usage(self._program, *pair, must_fail_requests=fails_requests)
+
+        def check() -> None:
+            usage.end()
+            if usage.is_unused:
+                raise NotTested(
+                    f"no call got the fault {description}. The app must call the address in its environment.\n"
+                    "If the test expects no call, pass required=False."
+                )
+
+        fault = self._faults.between(description, [pair], *flags, on_end=usage.end)
+        self.checks.add(check)
+        return fault
 
     def heal(self) -> None:
         """Undo every fault, and start whatever is down."""
@@ -231,25 +279,28 @@ class Mesh:
         self,
         depth: int = 1,
         *,
-        faults: Sequence[str] = ("reset", "error", "lost reply"),
+        faults: str | Sequence[str] | None = None,
         budget: float = 120,
         recovery: float = 10,
+        strict: bool = False,
+        ignore: str | Sequence[str] = (),
         only: str = "",
         html: Path | str | None = None,
     ) -> Iterator[Run]:
         """Yield runs with up to ``depth`` faults each. Put the test in ``with run:``; the loop raises its failures.
 
-        ``budget`` limits the search, and ``recovery`` the wait for a clean run to pass. ``only`` replays one failure.
+        ``faults`` is ``"all"``, or their names. ``budget`` limits the search, and ``recovery`` the wait for a clean
+        run to pass. With ``strict``, an incomplete search fails instead of warning. ``ignore`` names calls to leave
+        alone, and ``only`` replays one failure.
         """
+        __tracebackhide__ = True
         explorer = self._required_explorer()
-        if only:
-            return explorer.replay(only)
-        search = explorer.new_search(depth, faults, budget, recovery)
-        return explorer.explore(search, Path(html) if html else None, self.show_progress)
+        options = explorer.options(depth, faults, budget, recovery, ignore, only)
+        return explorer.explore(options, Path(html) if html else None, self.show_progress, is_strict=strict)
 
     def inject(self, fault: str) -> Fault:
         """Fail one call, such as ``"shop -> db, COMMIT #2: lost reply"``. Calls count from now on."""
-        return self._required_explorer().inject(fault, self._faults)
+        return self._required_explorer().inject(fault)
 
     def _required_explorer(self) -> Explorer:
         if self._explorer is None:
@@ -260,6 +311,12 @@ class Mesh:
         """Return the results of the explorations since the last call."""
         summaries = self._explorer.summaries if self._explorer else []
         return [summaries.pop(0) for _ in range(len(summaries))]
+
+    def forget_test(self) -> None:
+        """Keep what has happened so far out of the next test's reports."""
+        self.timeline.clear()
+        if self._explorer:
+            self._explorer.relay.forget_calls()
 
     # Observing
 
@@ -279,7 +336,9 @@ class Mesh:
         if isinstance(target, Endpoint | App):
             target = target.url()
         function = getter(target, timeout) if isinstance(target, str) else target
-        return Traffic(function, self.timeline, self._traffic_loop, rate, concurrency, timeout)
+        traffic = Traffic(function, self.timeline, self._traffic_loop, rate, concurrency, timeout, self._faults)
+        self.checks.add(traffic.check)
+        return traffic
 
     def report(self, failure: BaseException | None = None) -> list[tuple[str, str]]:
         """Return titles and texts: the apps' logs, the timeline, ``lictor why`` for each upstream, the nodes' logs.

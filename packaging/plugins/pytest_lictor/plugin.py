@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from pytest_lictor import EXPLORATION_SECTION
+
 if TYPE_CHECKING:
     from pytest_lictor.mesh import Mesh
 
-EXPLORATION_SECTION = "mesh exploration"
 _RELAY_USE = re.compile(rb"\.(explore|inject)\(")
 
 
@@ -43,7 +44,7 @@ def start_mesh(
         pytest.hookimpl(wrapper=True)
     except TypeError:
         pytest.fail("Lictor's fixtures need a newer pytest and pluggy. Run: pip install 'pytest>=8'", pytrace=False)
-    from pytest_lictor.hooks import Hooks
+    from pytest_lictor.hooks import Hooks, uses_mesh
     from pytest_lictor.mesh import Mesh
 
     hooks = Hooks(pytestconfig)
@@ -79,10 +80,6 @@ def _start_marked(request: pytest.FixtureRequest, start: Callable[..., Mesh]) ->
     marker = request.node.get_closest_marker("mesh", pytest.mark.mesh.mark)
     options = {"explore": _needs_relay([request.node]), **marker.kwargs}
     return start(*marker.args, **options)
-
-
-def uses_mesh(item: pytest.Item) -> bool:
-    return "start_mesh" in getattr(item, "fixturenames", ())
 
 
 def _needs_relay(tests: Iterable[pytest.Item | pytest.Module]) -> bool:

@@ -7,11 +7,15 @@ import os
 import shlex
 import subprocess
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-LICTOR = (sys.executable, "-EPXlictor", "-m", "cli")
-"""It imports nothing from the current directory or ``PYTHONPATH``, which belong to the tested project."""
+_INSTALLATION = Path(__file__).absolute().parents[1]
+_IS_IN_TARGET = (_INSTALLATION / "_lictor").is_dir() and "_lictor" not in sys.modules
+"""After ``pip install --target``, Python has not run Lictor's launcher, and finds it only through ``PYTHONPATH``."""
+LICTOR = (sys.executable, "-Pm", "lictor") if _IS_IN_TARGET else (sys.executable, "-EPXlictor", "-m", "cli")
+"""If it can, it imports nothing from the current directory or ``PYTHONPATH``, which belong to the tested project."""
 COMMAND_TIMEOUT_S = 300.0
 
 
@@ -20,9 +24,10 @@ class MeshError(Exception):
 
 
 class Program:
-    """The commands of the cluster in ``directory``. They run in ``cwd``."""
+    """The commands of the cluster in ``directory``. They run in ``cwd``, and the apps inherit ``defaults``."""
 
-    def __init__(self, directory: Path, cwd: Path) -> None:
+    def __init__(self, directory: Path, cwd: Path, defaults: Mapping[str, str]) -> None:
+        self._defaults = defaults
         self.directory = directory
         self.cwd = cwd
         # The guard waits for a line or for the end of its pipe, which the kernel closes even after kill -9.
@@ -47,7 +52,11 @@ class Program:
     def _environment(self) -> dict[str, str]:
         """Return variables that lead to no other cluster, and with which ``python`` is the one that runs pytest."""
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(("LICTOR_", "CONSUL_"))}
-        return inherited | {
+        if _IS_IN_TARGET:
+            inherited["PYTHONPATH"] = os.pathsep.join(filter(None, (inherited.get("PYTHONPATH"), str(_INSTALLATION))))
+        return {
+            **self._defaults,
+            **inherited,
             "PATH": os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()]),
             "PYTHONUNBUFFERED": "1",
             "LICTOR_CLUSTER_DIR": str(self.directory),

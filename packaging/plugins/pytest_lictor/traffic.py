@@ -9,15 +9,17 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Self
+from typing import Protocol, Self
 from urllib.parse import urlsplit
 
 from pytest_lictor.background import BackgroundLoop
 from pytest_lictor.endpoint import Endpoint
 from pytest_lictor.program import MeshError
 from pytest_lictor.timeline import Timeline
+from pytest_lictor.verdict import NotTested
 
 _ERROR_CHARS_MAX = 160
+_USAGE = "Write: with mesh.traffic(…) as calls:"
 
 
 @dataclass(frozen=True)
@@ -31,6 +33,13 @@ class Call:
     """According to `time.monotonic`."""
     result: object = field(repr=False)
     """The response, or what the function returned."""
+
+
+class FaultCounts(Protocol):
+    injected: int
+
+    @property
+    def any_in_effect(self) -> bool: ...
 
 
 def getter(url: str, timeout_s: float) -> Callable[[], object]:
@@ -81,11 +90,16 @@ class Traffic:
         rate: float,
         concurrency: int,
         timeout_s: float,
+        faults: FaultCounts,
     ) -> None:
         if min(rate, concurrency, timeout_s) <= 0:
             raise MeshError("rate, concurrency and timeout must be above 0")
         self._function = function
         self._timeline = timeline
+        self._faults = faults
+        self._faults_before: int | None = None
+        """How many faults the mesh had had at the start, if none was in effect then."""
+        self._has_met_faults = False
         self._background_loop = loop
         self._test_loop: asyncio.AbstractEventLoop | None = None
         """With ``async with``, it runs the awaitables instead."""
@@ -108,7 +122,7 @@ class Traffic:
     def all(self) -> list[Call]:
         """The calls that have finished so far."""
         if self._threads[0].ident is None:
-            raise MeshError("this traffic has not started. Write: with mesh.traffic(…) as calls:")
+            raise MeshError(f"this traffic has not started. {_USAGE}")
         return list(self._calls)
 
     @property
@@ -157,6 +171,8 @@ class Traffic:
     def __enter__(self) -> Self:
         """Start, and wait for the first call, so that the test's first fault meets traffic."""
         self._timeline.add("traffic starts")
+        if not self._faults.any_in_effect:
+            self._faults_before = self._faults.injected
         for thread in self._threads:
             thread.start()
         with self._changed:
@@ -166,11 +182,19 @@ class Traffic:
     def __exit__(self, *exception: object) -> None:
         """Wait for the calls in flight. Those that hang count as failed."""
         self._stopped.set()
+        self._has_met_faults = self._faults_before not in (None, self._faults.injected)
         with self._changed:
             self._changed.wait_for(lambda: not self._in_flight, self._timeout_s)
             for number, started in list(self._in_flight.items()):
                 self._finish(number, Call("it has not returned", time.monotonic() - started, started, None))
         self._timeline.add(f"traffic ends: {len(self.failed)} of {len(self.all)} calls failed")
+
+    def check(self) -> None:
+        """Raise NotTested if it never ran, or if its calls failed even before the faults that they were to meet."""
+        if self._threads[0].ident is None:
+            raise NotTested(f"mesh.traffic() made no call. {_USAGE}")
+        if self._has_met_faults and not self.succeeded:
+            raise NotTested(f"no call of mesh.traffic() succeeded, not even before the faults: {self.all[0].error}")
 
     async def __aenter__(self) -> Self:
         self._test_loop = asyncio.get_running_loop()

@@ -9,7 +9,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from functools import partial
-from http.client import HTTPConnection
+from http.client import HTTPConnection, HTTPResponse, IncompleteRead
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import grpc
@@ -17,7 +17,8 @@ import pytest
 
 from node.waiting import wait_until
 from pytest_lictor import Endpoint
-from pytest_lictor.explore.calls import Edge, parse_faults
+from pytest_lictor.explore.baseline import Baseline
+from pytest_lictor.explore.calls import Edge, Status, parse_faults
 from pytest_lictor.explore.connection import Connection
 from pytest_lictor.explore.protocols.http1 import operation_of
 from pytest_lictor.explore.protocols.http2 import Http2
@@ -44,7 +45,11 @@ def inject(relay, fault):
 
 
 def names(recording):
-    return [f"{call.operation} #{call.number}" for call in recording.calls]
+    return [f"{call.operation} #{call.number}" for call in Baseline([()]).identify(recording.calls)]
+
+
+def results(recording):
+    return [(call.result, call.status) for call in recording.calls]
 
 
 @contextmanager
@@ -101,7 +106,9 @@ def web(relay):
         server.shutdown()
 
 
-@pytest.mark.parametrize(("kind", "seen", "executed"), [("reset", 0, 1), ("error", 503, 1), ("lost reply", 0, 2)])
+@pytest.mark.parametrize(
+    ("kind", "seen", "executed"), [("reset", 0, 1), ("error", 503, 1), ("error 429", 429, 1), ("lost reply", 0, 2)]
+)
 def test_http_faults_hit_one_call_of_a_connection(relay, web, kind, seen, executed):
     client, bodies = web
     recording = inject(relay, f"POST /orders/* #2: {kind}")
@@ -138,6 +145,93 @@ def test_ids_in_paths_are_masked(path, name):
     assert operation_of(b"GET", path.encode()).name == f"GET {name}"
 
 
+@pytest.mark.parametrize(
+    ("rest", "error"),
+    [
+        (b"Content-Length: 12\r\n\r\none\ntwo\nsix\n", IncompleteRead),
+        (b"Transfer-Encoding: chunked\r\n\r\nc\r\none\ntwo\nsix\n\r\n0\r\n\r\n", IncompleteRead),
+        (b"\r\none\ntwo\nsix\n", ConnectionResetError),
+    ],
+)
+def test_a_client_can_notice_a_cut_response(relay, rest, error):
+    recording = inject(relay, "GET /: cut reply")
+    with connection(relay) as (app, upstream), HTTPResponse(app) as response:
+        passes(app, upstream, b"GET / HTTP/1.1\r\n\r\n")
+        upstream.sendall(b"HTTP/1.1 200 OK\r\n" + rest)
+        upstream.close()
+        with pytest.raises(error):  # noqa: PT012
+            response.begin()
+            response.read()
+    assert not recording.unreached
+
+
+def test_a_cut_response_ends_after_a_line(relay):
+    inject(relay, "GET /: cut reply")
+    head = b"HTTP/1.1 200 OK\r\nContent-Length: 12\r\n\r\n"
+    with connection(relay) as (app, upstream):
+        passes(app, upstream, b"GET / HTTP/1.1\r\n\r\n")
+        upstream.sendall(head + b"one\ntwo\nsix\n")
+        assert receive(app, 1000) == head + b"one\n"
+
+
+def test_a_response_without_a_body_does_not_count_as_cut(relay):
+    recording = inject(relay, "GET /: cut reply")
+    with connection(relay) as (app, upstream):
+        passes(app, upstream, b"GET / HTTP/1.1\r\n\r\n")
+        upstream.sendall(b"HTTP/1.1 204 No Content\r\n\r\n")
+        assert is_reset(app)
+    assert "no call got the fault app -> up, GET / #1: cut reply" in recording.problem()
+
+
+def test_an_upstream_is_down_from_one_call_until_the_end_of_the_recording(relay, web):
+    client, bodies = web
+
+    def post(path):
+        with closing(client), suppress(OSError):  # each request has a new connection
+            client.request("POST", path, path)
+            return client.getresponse().read()
+
+    recording = inject(relay, "POST /b: down")
+    assert [post("/a"), post("/b"), post("/a")] == [b"ok", None, None]
+    relay.stop(recording)
+    recording = relay.start(parse_faults("app -> up: down"))
+    assert recording.unreached
+    assert post("/c") is None
+    assert not recording.unreached
+    relay.stop(recording)
+    assert post("/d") == b"ok"
+    assert bodies == [b"/a", b"/d"]
+
+
+@pytest.mark.parametrize(
+    ("reply", "result"),
+    [
+        (b"HTTP/1.1 204 OK\r\n\r\n", ("204", Status.SUCCEEDED)),
+        (b"HTTP/1.1 404 No\r\n\r\n", ("404", Status.REJECTED)),
+        (b"HTTP/1.1 403 No\r\n\r\n", ("403", Status.FAILED)),
+        (b"", ("no reply", Status.FAILED)),
+    ],
+)
+def test_the_outcome_of_a_call_is_recorded(relay, reply, result):
+    recording = relay.start(())
+    with connection(relay) as (app, upstream):
+        passes(app, upstream, b"GET / HTTP/1.1\r\n\r\n")
+        upstream.sendall(reply)
+        upstream.close()
+        assert receive(app, 1000) == reply
+    assert wait_until(lambda: results(recording) == [result], PATIENCE_S), results(recording)
+
+
+def test_a_connection_that_fails_before_its_first_call_is_recorded(relay):
+    recording = relay.start(())
+    with connection(relay) as (app, upstream):
+        passes(app, upstream, b"\0\0\0\x09\0\3\0\0\0")  # PostgreSQL's StartupMessage
+        upstream.close()
+        assert app.recv(1) == b""
+    assert wait_until(lambda: results(recording) == [("no reply", Status.FAILED)], PATIENCE_S)
+    assert names(recording) == ["connect #1"]
+
+
 def test_a_hang_lasts_until_the_run_ends(relay):
     recording = inject(relay, "GET /: hang")
     with connection(relay) as (app, upstream):
@@ -159,8 +253,8 @@ def test_an_app_that_gives_up_on_a_hang_closes_the_upstream(relay):
 @pytest.mark.parametrize(
     ("request_bytes", "reply", "reason"),
     [
-        (b"\x16\x03\x01\x00\x05\x01....", b"\x16\x03\x03", "TLS"),
-        (b"\0\0\0\x08\x04\xd2\x16\x2f", b"S", "TLS"),
+        (b"\x16\x03\x01\x00\x05\x01....", b"\x16\x03\x03", "ssl_disabled=True"),
+        (b"\0\0\0\x08\x04\xd2\x16\x2f", b"S", "sslmode=disable"),
         (b"GET / HTTP/1.1\r\nUpgrade: websocket\r\n\r\n", b"HTTP/1.1 101 OK\r\n\r\n\x81\x00", "upgrade"),
         (b"GET / HTTP/1.1\r\n\r\n", b"nonsense\r\n\r\n", "parsed"),
         (b"*2\r\n$9\r\nsubscribe\r\n$1\r\na\r\n", b"*0\r\n", "SUBSCRIBE"),
@@ -187,7 +281,16 @@ def test_an_unknown_protocol_has_requests_and_replies(relay):
         passes(app, upstream, b"incr a 1\n")
         upstream.sendall(b"2\n")
         assert is_reset(app)
-    assert names(recording) == ["incr #1", "incr #2"]
+    assert names(recording) == ["incr a #1", "incr a #2"]
+
+
+def test_a_mysql_query_is_named_by_its_text(relay):
+    recording = inject(relay, "request: reset")
+    with connection(relay) as (app, upstream):
+        passes(upstream, app, b"greeting")
+        app.sendall(b"\x12\0\0\0\3SELECT 7 FROM one")
+        assert is_reset(app)
+    assert names(recording) == ["SELECT ? FROM one #1"]
 
 
 def command(*words):
@@ -203,7 +306,17 @@ def test_a_redis_error_keeps_its_place_in_a_pipeline(relay):
         passes(upstream, app, b"%1\r\n+a\r\n*2\r\n:1\r\n$-1\r\n" + b">1\r\n+push\r\n" + b"$3\r\na\r\n\r\n")
         assert app.recv(100).startswith(b"-LOADING")
         assert upstream.recv(100) == command(b"PING")
-    assert names(recording) == ["GET #1", "INCR #1", "PING #1"]
+    assert names(recording) == ["GET a #1", "INCR a #1", "PING #1"]
+
+
+def test_redis_gets_a_chosen_error_and_a_cut_list(relay):
+    inject(relay, "SET a: error OOM; app -> up, LRANGE list:*: cut reply")
+    with connection(relay) as (app, upstream):
+        app.sendall(command(b"SET", b"a", b"1"))
+        assert app.recv(100).startswith(b"-OOM ")
+        passes(app, upstream, command(b"LRANGE", b"list:7", b"0", b"-1"))
+        upstream.sendall(b"*3\r\n:1\r\n:2\r\n:3\r\n")
+        assert receive(app, 100) == b"*3\r\n:1\r\n"
 
 
 def test_a_redis_transaction_is_one_call(relay):
@@ -213,7 +326,7 @@ def test_a_redis_transaction_is_one_call(relay):
         passes(upstream, app, b"+OK\r\n+QUEUED\r\n")
         upstream.sendall(b"*1\r\n:1\r\n")
         assert is_reset(app)
-    assert names(recording) == ["EXEC #1"]
+    assert names(recording) == ["EXEC INCR a #1"]
 
 
 @pytest.mark.parametrize(("kind", "executed"), [("reset", 2), ("error", 2), ("lost reply", 3), ("hang", 2)])
@@ -246,6 +359,29 @@ def test_grpc_faults_hit_one_call_of_a_channel(relay, kind, executed):
     assert seen == ["a", *["b"] * (executed - 1)]
 
 
+def test_a_grpc_stream_is_cut_or_gets_a_chosen_status(relay):
+    rows = grpc.unary_stream_rpc_method_handler(lambda request, context: iter([b"1", b"2", b"3"]))
+    recording = inject(relay, "pkg.Db/List #2: error not_found; app -> up, pkg.Db/List #3: cut reply")
+    with ThreadPoolExecutor(1) as threads:
+        server = grpc.server(threads, [grpc.method_handlers_generic_handler("pkg.Db", {"List": rows})])
+        port = relayed(relay, server.add_insecure_port("127.0.0.1:0"))
+        server.start()
+        with grpc.insecure_channel(f"127.0.0.1:{port}", [("grpc.enable_http_proxy", 0)]) as channel:
+
+            def read():
+                stream = channel.unary_stream("/pkg.Db/List")(b"", PATIENCE_S)
+                received = []
+                with suppress(grpc.RpcError):
+                    received.extend(stream)
+                return received, stream.code().name
+
+            assert read() == ([b"1", b"2", b"3"], "OK")
+            assert read() == ([], "NOT_FOUND")
+            assert read() in [([b"1"], "UNAVAILABLE"), ([], "UNAVAILABLE")]  # gRPC may drop what it has buffered
+        server.stop(None).wait()
+    assert [call.result for call in recording.calls] == ["OK", "injected: error NOT_FOUND", "injected: cut reply"]
+
+
 async def test_http2_is_detected_if_the_server_speaks_first():
     app, upstream = asyncio.StreamReader(), asyncio.StreamReader()
     upstream.feed_data(b"\0\0\0\4\0\0\0\0\0")  # SETTINGS
@@ -272,7 +408,7 @@ def test_postgres_faults(relay, tmp_path):
                 for _ in range(2):
                     db.execute("/* a */ insert INTO orders VALUES (%s)", [fault], prepare=True)
                 db.commit()
-            assert names(recording)[:3] == ["BEGIN #1", "INSERT #1", "INSERT #2"]
+            assert names(recording)[:3] == ["BEGIN #1", *(f"insert INTO orders VALUES ($1) #{n}" for n in (1, 2))]
             assert not recording.unreached
         with psycopg.connect(address) as db:
             assert db.execute("SELECT fault FROM orders").fetchall() == [("COMMIT: lost reply",)] * 2
@@ -282,3 +418,36 @@ def test_postgres_faults(relay, tmp_path):
                 copy.write_row(["copied"])
         with psycopg.connect(address) as db:
             assert db.execute("SELECT count(*) FROM orders").fetchone() == (3,)
+
+
+@pytest.mark.external
+def test_postgres_agrees_with_the_app_after_a_chosen_error(relay, tmp_path):
+    psycopg = pytest.importorskip("psycopg")
+    states = psycopg.pq.TransactionStatus
+
+    def is_ready():
+        with suppress(psycopg.OperationalError), psycopg.connect(address) as db:
+            return db.execute("CREATE TABLE orders (id int)")
+
+    with postgres_as(tmp_path) as port:
+        address = f"host=127.0.0.1 user=app dbname=postgres port={relayed(relay, port)}"
+        assert wait_until(is_ready, PATIENCE_S)
+        with closing(psycopg.connect(address, autocommit=True)) as db:
+            for call, state in (("INSERT", states.INERROR), ("COMMIT", states.IDLE)):
+                for prepare in (False, True):  # the simple and the extended protocol
+                    recording = inject(relay, f"{call}: error 40001")
+                    with pytest.raises(psycopg.errors.SerializationFailure):  # noqa: PT012
+                        for sql in ("BEGIN", "INSERT INTO orders VALUES (1)", "COMMIT"):
+                            db.execute(sql, prepare=prepare)
+                    assert db.info.transaction_status == state
+                    db.rollback()
+                    assert db.execute("SELECT count(*) FROM orders").fetchone() == (0,)
+                    assert results(recording)[-1] == ("ok", Status.SUCCEEDED)
+            recording = inject(relay, "SELECT generate_series(?): cut reply")
+            with pytest.raises(psycopg.errors.UndefinedTable):
+                db.execute("SELECT * FROM missing")
+            assert results(recording) == [("error 42P01", Status.FAILED)]
+            rows = []
+            with pytest.raises(psycopg.OperationalError):
+                rows.extend(db.cursor().stream("SELECT generate_series(1, 4)"))
+            assert rows == [(1,), (2,)]

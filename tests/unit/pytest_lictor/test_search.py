@@ -5,23 +5,28 @@ from __future__ import annotations
 import itertools
 import random
 from contextlib import suppress
+from dataclasses import replace
 
 import pytest
 
 from pytest_lictor.explore import summary
-from pytest_lictor.explore.calls import Edge, Kind, Operation, Recording, format_faults, parse_faults
+from pytest_lictor.explore.calls import Edge, RecordedCall, Selection, Status, format_faults, parse_faults
+from pytest_lictor.explore.effects import DEFAULT, Kind, parse_effects
+from pytest_lictor.explore.gaps import Unexplored, gaps_of
 from pytest_lictor.explore.page import page
-from pytest_lictor.explore.search import Outcome, Search, Verdict
-
-KINDS = (Kind.RESET, Kind.ERROR, Kind.LOST_REPLY)
+from pytest_lictor.explore.protocols.http1 import operation_of
+from pytest_lictor.explore.protocols.names import command, statement
+from pytest_lictor.explore.recording import Recording
+from pytest_lictor.explore.search import BASELINE_RUNS, Options, Outcome, Search, Verdict
 
 
 class Exploration:
     """Explores ``test(call)``, in which ``call(upstream)`` returns the call's fault. A run takes a second."""
 
-    def __init__(self, test, depth=1, budget_s=10_000):
+    def __init__(self, test, depth=1, faults=DEFAULT, **options):
         self.runs = 0
-        self.search = Search(depth, KINDS, budget_s, recovery_s=10, now=lambda: self.runs)
+        options.setdefault("budget_s", 10_000)
+        self.search = Search(Options(parse_effects(faults), depth, **options), now=lambda: self.runs)
         steps = self.search.steps()
         step = next(steps)
         with suppress(StopIteration):
@@ -29,20 +34,31 @@ class Exploration:
                 step = steps.send(self._run(test, step))
         self.failures = [format_faults(failure.faults) for failure in self.search.failures]
         self.failing_sets = [{fault.call.edge.upstream for fault in one.faults} for one in self.search.failures]
-        self.text = summary.summary(self.search, {})
+        self.verdicts = {trial.verdict for trial in self.search.trials}
+        gaps = list(gaps_of(self.search, Unexplored()))
+        self.doubts = {gap.title: gap.items for gap in gaps if gap.is_doubt}
+        self.text = summary.summary(self.search, gaps)
 
     def _run(self, test, step):
         self.runs += 1
         recording = Recording(step.faults)
 
-        def call(upstream, operation="GET /", caller="app"):
-            return recording.add(Edge(caller, upstream), Operation(operation, is_read=operation.startswith("GET")))
+        def call(upstream, request="GET /", caller="app", status=Status.SUCCEEDED):
+            method, _, path = request.encode().partition(b" ")
+            recorded = RecordedCall(Edge(caller, upstream), operation_of(method, path) if path else statement(method))
+            recording.add(recorded)
+            if recorded.effect:
+                recorded.affect()
+            recorded.reply(status, status.name)
+            return recorded.kind
 
+        call.step = step
+        error = None
         try:
             test(call)
-        except AssertionError as error:
-            return Outcome(recording.calls, not recording.unreached, error)
-        return Outcome(recording.calls, not recording.unreached)
+        except AssertionError as failure:
+            error = failure
+        return Outcome(recording.calls, recording.hits, not recording.unreached, error)
 
 
 def home_page(call):
@@ -71,9 +87,9 @@ def test_it_finds_exactly_the_minimal_failures_in_few_runs():
     assert done.runs < 100  # with the clean runs and the repetitions
     roles = {edge.upstream: role for edge, role in summary.dependencies(done.search).items()}
     assert roles["profile"].startswith("needed: ")
-    assert roles["bookmarks"] == "has a fallback: telemetry, trending"
+    assert roles["bookmarks"] == "the test passed; app then called telemetry, trending"
     assert roles["trending"] == "needed after a fault of app -> bookmarks"
-    assert roles["telemetry"] == "no retry or fallback, and the test accepts the result"
+    assert roles["telemetry"] == "the test passed"
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -97,21 +113,22 @@ def retried_write(call):
 
 def test_a_failure_says_how_to_replay_it():
     done = Exploration(retried_write)
-    first, _, replay = summary.failures(done.search).splitlines()
+    first, error, _, *calls, replay = summary.failures(done.search).splitlines()
     assert first == "1 of 3 runs failed: app -> db, COMMIT #1: lost reply"
+    assert error.startswith("    test_search.py:")
+    assert calls == ["      app -> db, COMMIT #1  injected: lost reply", "      app -> db, COMMIT #2  SUCCEEDED"]
     assert replay == '    Replay: mesh.explore(only="app -> db, COMMIT #1: lost reply")'
 
 
-def test_a_failure_that_does_not_repeat_is_only_listed():
+def test_a_failure_counts_even_if_it_does_not_repeat():
     runs = itertools.count()
 
     def test(call):
         call("db")
-        assert next(runs) not in (2, 4)
+        assert next(runs) != BASELINE_RUNS
 
-    done = Exploration(test)
-    assert done.failures == []
-    assert "Failed, but not each time (1):\n  app -> db, GET / #1: reset" in done.text
+    (failure,) = Exploration(test).search.failures
+    assert summary.title(failure) == "app -> db, GET / #1: reset (not each time)"
 
 
 @pytest.mark.parametrize(("broken_runs", "verdicts"), [(4, [Verdict.PASSED] * 3), (99, [Verdict.NO_RECOVERY])])
@@ -127,8 +144,8 @@ def test_clean_runs_wait_for_recovery(broken_runs, verdicts):
 
     done = Exploration(test)
     assert [trial.verdict for trial in done.search.trials] == verdicts
-    assert ("reset (the application did not recover)" in done.text) == (len(verdicts) == 1)
-    assert ("a later one passed (1)" in done.text) == (len(verdicts) == 3)
+    assert ("reset (the application did not recover)" in summary.failures(done.search)) == (len(verdicts) == 1)
+    assert ("a later one passed:" in done.text) == (len(verdicts) == 3)
 
 
 def test_an_app_that_never_reconnects_has_not_recovered_even_if_the_test_accepts_errors():
@@ -139,49 +156,253 @@ def test_an_app_that_never_reconnects_has_not_recovered_even_if_the_test_accepts
         is_broken = is_broken or bool(call("db"))
 
     message = summary.failures(Exploration(test).search)
-    assert "reset (the application did not recover)\n    AssertionError: clean runs no longer make" in message
+    assert "reset (the application did not recover)\n    AssertionError: this call no longer succeeds" in message
 
 
-def test_an_upstream_that_only_one_of_the_first_runs_calls_need_not_be_called_again():
+@pytest.mark.parametrize("afterwards", [Status.FAILED, Status.REJECTED, None])
+def test_each_call_of_the_baseline_must_succeed_again(afterwards):
+    status = Status.SUCCEEDED
+
+    def test(call):
+        nonlocal status
+        if call("db", "GET /first"):
+            status = afterwards
+        if status:
+            call("db", "GET /second", status=status)
+
+    done = Exploration(test)
+    assert done.verdicts == {Verdict.NO_RECOVERY}
+    assert "no longer succeeds in clean runs: app -> db, GET /second" in summary.failures(done.search)
+
+
+@pytest.mark.parametrize("asserts", [True, False])
+def test_an_app_whose_pool_keeps_one_broken_connection_has_not_recovered(asserts):
+    runs = itertools.count()
+    broken = set()
+
+    def test(call):
+        connection = next(runs) % 3
+        status = Status.FAILED if connection in broken else Status.SUCCEEDED
+        if call("db", status=status) is Kind.RESET:
+            broken.add(connection)
+        assert status is Status.SUCCEEDED or call.step.faults or not asserts
+
+    (failure,) = Exploration(test).search.failures
+    assert failure.verdict is Verdict.NO_RECOVERY
+
+
+def test_a_call_that_works_only_in_the_first_run_ends_the_search():
+    runs = itertools.count()
+    done = Exploration(lambda call: call("db", status=Status.FAILED if next(runs) else Status.SUCCEEDED))
+    assert done.search.has_broken_baseline
+
+
+def test_a_wrong_result_in_the_next_clean_run_is_a_doubt():
+    was_lost = False
+
+    def test(call):
+        nonlocal was_lost
+        is_wrong = was_lost
+        was_lost = call("db") is Kind.LOST_REPLY
+        assert not is_wrong
+
+    assert list(Exploration(test).doubts.values()) == [["app -> db, GET / #1: lost reply"]]
+
+
+def denied_database(call):
+    call("cache")
+    call("db", status=Status.FAILED)
+
+
+def test_a_call_that_always_fails_ends_the_search():
+    done = Exploration(denied_database)
+    assert done.search.has_broken_baseline
+    assert list(map(str, done.search.baseline.unanswered)) == ["app -> db, GET / #1"]
+    assert done.runs == BASELINE_RUNS
+
+
+@pytest.mark.parametrize(
+    ("options", "doubts"), [({"is_degraded": True}, 1), ({"ignored": [Selection.parse("app -> db, GET")]}, 0)]
+)
+def test_a_call_may_fail_if_the_test_says_so(options, doubts):
+    done = Exploration(denied_database, depth=2, **options)
+    assert done.text.startswith("3 of 3 runs passed")
+    assert len(done.doubts) == doubts
+
+
+def test_an_upstream_that_rejects_every_call_is_a_doubt():
+    done = Exploration(lambda call: call("api", status=Status.REJECTED))
+    assert done.doubts == {"No call succeeded in the clean runs": ["app -> api: REJECTED"]}
+
+
+def test_a_call_of_only_the_first_run_is_named():
+    runs = itertools.count()
+    done = Exploration(
+        lambda call: [next(runs) or call("api", "GET /settings"), call("api", f"GET /a/x{next(runs)}x")]
+    )
+    assert list(done.doubts.values()) == [["app -> api, GET /settings"]]
+
+
+def test_a_call_of_every_other_run_is_explored():
     runs = itertools.count()
 
     def test(call):
-        if next(runs) in (1, 2):  # the second clean run, and the first one with a fault
-            call("telemetry")
+        if next(runs) % 2:
+            assert not call("telemetry")
 
-    assert Exploration(test).search.trials[0].verdict is Verdict.PASSED
+    assert Exploration(test).failing_sets == [{"telemetry"}]
 
 
-def test_calls_whose_names_change_are_not_counted_as_passed():
+def test_a_slow_background_job_is_waited_for():
     runs = itertools.count()
-    done = Exploration(lambda call: call("api", f"GET /{next(runs)}"))
-    assert done.text.startswith("0 of 3 runs passed")
+
+    def test(call):
+        if next(runs) < BASELINE_RUNS or call.step.wait_s > 1 or call.step.pause_s >= 1:
+            call("queue")
+
+    assert Exploration(test).verdicts == {Verdict.PASSED}
+
+
+def test_a_call_that_never_returns_is_not_counted_as_passed():
+    runs = itertools.count()
+    done = Exploration(lambda call: next(runs) < BASELINE_RUNS and call("api"))
+    assert done.text.startswith("0 of 1 runs passed")
     assert not done.search.has_injected
+    assert done.search.must_happen(done.search.unreached[0])
+
+
+@pytest.mark.parametrize(
+    ("request_of", "name"),
+    [
+        ("GET /items/{item}", "GET /items/2"),
+        ("GET /items?id={item}", "GET /items?id=2"),
+        ("GET /items/{item}?nonce={run}", "GET /items/2"),
+    ],
+)
+def test_concurrent_calls_are_told_apart_by_their_values(request_of, name):
+    runs = itertools.count()
+
+    def test(call):
+        run = next(runs)
+        for item in random.Random(run).sample(range(3), 3):
+            assert not call("api", request_of.format(item=item, run=run)) or item != 2
+
+    done = Exploration(test)
+    assert done.failures == [f"app -> api, {name} #1: reset"]
+    assert done.verdicts == {Verdict.PASSED, Verdict.FAILED}
+
+
+@pytest.mark.parametrize(("path", "name"), [("/users/{}/cart", "/users/*/cart"), ("/users/x{}x/cart", "/users/**")])
+def test_values_that_vary_are_left_out(path, name):
+    runs = itertools.count()
+
+    def test(call):
+        call("api", "GET /users")
+        assert not call("api", "GET " + path.format(next(runs)))
+
+    assert Exploration(test).failures == [f"app -> api, GET {name} #1: reset"]
+
+
+def test_a_value_that_changes_only_later_is_left_out_too():
+    runs = itertools.count()
+
+    def test(call):
+        second = next(runs) // BASELINE_RUNS
+        call("api", f"GET /at/{second}0")
+        assert not call("api", f"GET /at/{second}1")
+
+    assert Exploration(test).failures == ["app -> api, GET /at/* #2: reset"]
+
+
+@pytest.mark.parametrize(
+    ("operation", "names"),
+    [
+        (
+            statement(b"/* id 1 */ select a1 FROM t\n WHERE b IN (1, 2) AND c = 'it''s; #3';", [b"\0\0\0\7"]),
+            ("select a1 FROM t WHERE b IN (?) AND c = ?", "select", "7]"),
+        ),
+        (statement(b"INSERT INTO t VALUES ($1, $2), ($3, $4)"), ("INSERT INTO t VALUES (?)", "insert", "(?)")),
+        (command("HGET", [b"user:42:cart", b"total"]), ("HGET user:*:cart", "hget", "user:42:cart [total]")),
+        (command("GET", [b"a; b #1\x1b\xff"]), ("GET a b %231?\ufffd", "get", "\ufffd")),
+        (operation_of(b"GET", b"/a?key=" + b"s" * 20), ("GET /a", "get /**", "/a?key=~")),
+    ],
+)
+def test_a_call_is_named_by_its_statement_key_or_path(operation, names):
+    usual, coarsest, part_of_finest = names
+    assert (operation.name, operation.names[-1]) == (usual, coarsest.upper())
+    assert part_of_finest in operation.names[0]
+    for name in operation.names:
+        (fault,) = parse_faults(f"a -> b, {name} #2: reset")
+        assert (fault.call.operation, fault.call.number) == (name, 2)
+
+
+def test_long_statements_keep_different_names():
+    names = {statement(b"SELECT " + b"column, " * 50 + b"id FROM " + table).name for table in (b"a", b"b")}
+    assert [len(name) <= 80 for name in names] == [True, True]
+
+
+def test_a_first_word_counts_all_statements_that_have_it():
+    recording = Recording(parse_faults("app -> db, SELECT #2: reset"))
+    for sql in (b"SELECT a FROM b", b"BEGIN", b"select c from d"):
+        recording.add(RecordedCall(Edge("app", "db"), statement(sql)))
+    assert [call.kind for call in recording.calls] == [None, None, Kind.RESET]
+
+
+def test_only_an_outage_finds_a_write_that_is_confirmed_after_three_failures():
+    def test(call):
+        if not call("db", "SELECT"):
+            assert not all(call("db", "INSERT") for _ in range(3))
+
+    assert Exploration(test, depth=2).failures == []
+    assert Exploration(test, faults=["all"]).failures == ["app -> db, INSERT #1: down"]
+
+
+def test_a_chosen_error_is_tried_only_where_it_can_occur():
+    done = Exploration(lambda call: call("api"), faults=["all", "Error 418", "error 40p01"])
+    effects = [str(trial.faults[0].effect) for trial in done.search.trials]
+    assert effects == ["reset", "error", "lost reply", "down", "error 404", "error 429", "error 418"]
+    assert done.doubts == {"No call can have this fault": ["error 40P01"]}
+
+
+def test_only_a_call_that_is_sent_again_is_called_repeated():
+    def test(call):
+        if call("db", "INSERT"):
+            call("db", "ROLLBACK")
+        if call("api"):
+            call("api")
+
+    roles = list(summary.dependencies(Exploration(test).search).values())
+    assert roles == ["the test passed", "the test passed; the failed call was repeated in 3 of 3 runs"]
 
 
 def test_the_budget_ends_the_search_and_the_rest_is_listed():
-    done = Exploration(lambda call: [call(name) for name in "abcd"], budget_s=6)
+    done = Exploration(lambda call: [call(name) for name in "abcd"], budget_s=BASELINE_RUNS + 4)
     assert done.text.startswith("2 of 2 runs passed, and more remain")
-    assert "Not tried, because the search ended early (10):\n  app -> a, GET / #1: lost reply" in done.text
+    (remaining,) = done.doubts.values()
+    assert (len(remaining), remaining[0]) == (10, "app -> a, GET / #1: lost reply")
 
 
 def test_the_page_marks_what_broke_the_test_and_keeps_names_as_text():
     def test(call):
         call("cache")
-        assert not call("db", "<script>"), "<script>"
+        assert not call("db", "a<script>"), "<script>"
 
-    html = page(Exploration(test).search, {Edge("app", "bank"): "TLS"})
+    search = Exploration(test).search
+    search.failures[0].outcome = replace(search.failures[0].outcome, logs="<script>")
+    html = page("test_it[<script>]", search, [Edge("app", "bank")], [])
+    assert "<title>test_it[" in html
+    assert "<details><summary>Logs" in html
     assert "<script" not in html
     assert [html.count(f'<path class="{name}"') for name in ("bad", "good", "dim")] == [1, 1, 1]
 
 
 def test_faults_are_parsed_as_they_are_printed():
-    text = "web -> api, GET /a:b,c #2: lost reply; api -> db, pkg.Db/Put #1: hang"
+    text = "web -> api, GET /a:b,c #2: lost reply; api -> db, pkg.Db/Put #1: error NOT_FOUND; api -> db: down"
     assert format_faults(parse_faults(text)) == text
     assert parse_faults("a->b,COMMIT: Reset") == parse_faults("a -> b, COMMIT #1: reset")
 
 
-@pytest.mark.parametrize("text", ["", "web -> api: reset", "web -> api, GET / #1: crash"])
+@pytest.mark.parametrize("text", ["", "web -> api: reset", "web -> api, GET / #1: crash", "a -> b, GET /: error 200"])
 def test_a_wrong_fault_is_explained(text):
     with pytest.raises(ValueError, match=r"Write, for example|Choose from"):
         parse_faults(text)

@@ -1,32 +1,18 @@
-"""The names of calls and of their faults, and which call gets which fault. Pure."""
+"""The record of a call, and the names of calls and faults. Pure."""
 
 from __future__ import annotations
 
 import re
-from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from enum import StrEnum
+from enum import Enum, auto
 from typing import NamedTuple
 
-_INJECTION = re.compile(r"(\S+) *-> *([^\s,]+), *((?:(?! #).)+?)(?: +#([1-9][0-9]*))? *: *([A-Za-z ]+)")
+from pytest_lictor.explore.effects import Codes, Effect, Kind, codes_of
 
-
-class Kind(StrEnum):
-    """What happens to a call. Only with a lost reply does it reach the upstream."""
-
-    RESET = "reset"
-    ERROR = "error"
-    LOST_REPLY = "lost reply"
-    HANG = "hang"
-
-    @classmethod
-    def parse(cls, text: str) -> Kind:
-        """Raises ValueError."""
-        try:
-            return cls(text.lower())
-        except ValueError:
-            raise ValueError(f"{text!r} is not a fault. Choose from: {', '.join(cls)}") from None
+_INJECTION = re.compile(r"(\S+?) *-> *([^\s,]+?)(?:, *((?:(?! #).)+?)(?: +#([1-9][0-9]*))?)? *: *([\w ]+)")
+TEST = "pytest"
+"""The caller of the requests that the test itself sends to an app."""
 
 
 class Edge(NamedTuple):
@@ -40,28 +26,99 @@ class Edge(NamedTuple):
 
 
 class Operation(NamedTuple):
-    """What a protocol knows about a request."""
+    """What a protocol knows about a request. A fault may use any of its names."""
 
     name: str
+    """Without the values that look as if they vary, such as ``GET /items/*``."""
+    finer: tuple[str, ...] = ()
+    """With those values, the most exact first: ``GET /items/7``."""
+    coarser: tuple[str, ...] = ()
+    """With less, the most exact first. For SQL, that is the first word."""
     kinds: frozenset[Kind] = frozenset(Kind)
     """The faults that it can have."""
+    codes: Codes | None = None
+    """The errors that can be chosen for it."""
     is_read: bool = False
     """Whether it is known to change nothing."""
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        return tuple(dict.fromkeys((*self.finer, self.name, *self.coarser)))
+
+
+CONNECT = Operation("connect", kinds=frozenset())
+"""Whatever prepares a connection for calls. It is recorded only if it fails."""
+
+
+class Status(Enum):
+    PENDING = auto()
+    SUCCEEDED = auto()
+    REJECTED = auto()
+    """The upstream works, and declined this request: a 404, or a violated constraint."""
+    FAILED = auto()
+
+
+@dataclass(eq=False)
+class RecordedCall:
+    """One call. The relay completes this record when the reply arrives, which may be after the run."""
+
+    edge: Edge
+    operation: Operation
+    status: Status = Status.PENDING
+    result: str = "no reply yet"
+    has_reply: bool = False
+    has_body: bool = False
+    """Whether the reply has something to cut."""
+    effect: Effect | None = None
+    """The fault that is planned for it."""
+    is_affected: bool = False
+    """Whether that fault has happened."""
+
+    @property
+    def kind(self) -> Kind | None:
+        return self.effect.kind if self.effect else None
+
+    def allows(self, effect: Effect) -> bool:
+        """Whether this request can have a fault, if its reply is suitable."""
+        if effect.code and codes_of(effect.code) is not self.operation.codes:
+            return False
+        return effect.kind in self.operation.kinds
+
+    def could_have_had(self, effect: Effect) -> bool:
+        if effect.kind is Kind.LOST_REPLY and not self.has_reply and self.status is not Status.PENDING:
+            return False
+        if effect.kind is Kind.CUT_REPLY and not self.has_body:
+            return False
+        return self.allows(effect)
+
+    def reply(self, status: Status, result: str) -> None:
+        self.has_reply = True
+        self.end(status, result)
+
+    def end(self, status: Status, result: str) -> None:
+        if not self.is_affected:
+            self.status = status
+            self.result = result
+
+    def affect(self) -> None:
+        """Record that its fault happens."""
+        self.end(Status.FAILED, f"injected: {self.effect}")
+        self.is_affected = True
 
 
 @dataclass(frozen=True)
 class CallId:
-    """A call, by a name that is the same in each run."""
+    """A call, by a name that is the same in each run. Without an operation, it stands for all calls of its edge."""
 
     edge: Edge
-    operation: str
-    number: int
-    """It counts the calls with this edge and operation, across replicas."""
-    kinds: frozenset[Kind] = field(default=frozenset(Kind), compare=False)
-    is_read: bool = field(default=False, compare=False)
+    operation: str = ""
+    number: int = 1
+    """It counts the calls of the edge that have this name, across replicas."""
+    masked: CallId | None = field(default=None, compare=False)
+    """The same call without its values, in case they vary after all."""
 
     def __str__(self) -> str:
-        return f"{self.edge}, {self.operation} #{self.number}"
+        return f"{self.edge}, {self.operation} #{self.number}" if self.operation else str(self.edge)
 
 
 @dataclass(frozen=True)
@@ -69,10 +126,10 @@ class Injection:
     """One fault of one call."""
 
     call: CallId
-    kind: Kind
+    effect: Effect
 
     def __str__(self) -> str:
-        return f"{self.call}: {self.kind}"
+        return f"{self.call}: {self.effect}"
 
 
 Faults = tuple[Injection, ...]
@@ -84,38 +141,34 @@ def format_faults(faults: Iterable[Injection]) -> str:
 
 def parse_faults(text: str) -> Faults:
     """The inverse of `format_faults`. A call without a number is the first. Raises ValueError."""
-    faults = []
-    for part in re.split(r";\s+", text.strip()):
-        match = _INJECTION.fullmatch(part)
+    return tuple(map(_parse_fault, re.split(r";\s+", text.strip())))
+
+
+def _parse_fault(text: str) -> Injection:
+    if match := _INJECTION.fullmatch(text):
+        caller, upstream, operation, number, effect = match.groups()
+        fault = Injection(CallId(Edge(caller, upstream), operation or "", int(number or 1)), Effect.parse(effect))
+        if operation or fault.effect.kind is Kind.DOWN:
+            return fault
+    raise ValueError(f"{text!r} does not name a fault. Write, for example: shop -> db, COMMIT #2: lost reply")
+
+
+class Selection(NamedTuple):
+    """The calls of an edge that have a name with this prefix."""
+
+    edge: Edge
+    prefix: str
+
+    def __str__(self) -> str:
+        return f"{self.edge}, {self.prefix}" if self.prefix else str(self.edge)
+
+    @classmethod
+    def parse(cls, text: str) -> Selection:
+        """Raises ValueError."""
+        match = re.fullmatch(r"(\S+?) *-> *([^\s,]+)(?:, *(.*?)(?: +#[0-9]+)?)?", text.strip())
         if not match:
-            raise ValueError(f"{part!r} does not name a fault. Write, for example: shop -> db, COMMIT #2: lost reply")
-        caller, upstream, operation, number, kind = match.groups()
-        faults.append(Injection(CallId(Edge(caller, upstream), operation, int(number or 1)), Kind.parse(kind)))
-    return tuple(faults)
+            raise ValueError(f"{text!r} does not name calls. Write, for example: web -> db, or web -> api, GET /jobs")
+        return cls(Edge(match[1], match[2]), match[3] or "")
 
-
-class Recording:
-    """The calls since some moment, and the faults that are planned for them."""
-
-    def __init__(self, faults: Faults) -> None:
-        self.calls: list[CallId] = []
-        """In the order in which they began."""
-        self.unreached = {fault.call: fault for fault in faults}
-        self._counts: Counter[tuple[Edge, str]] = Counter()
-
-    def add(self, edge: Edge, operation: Operation) -> Kind | None:
-        """Record a call that begins, and return its fault."""
-        self._counts[edge, operation.name] += 1
-        call = CallId(edge, operation.name, self._counts[edge, operation.name], operation.kinds, operation.is_read)
-        self.calls.append(call)
-        if call in self.unreached and self.unreached[call].kind in call.kinds:
-            return self.unreached.pop(call).kind
-        return None
-
-    def problem(self) -> str:
-        """Explain which faults were not injected; empty if all were."""
-        if not self.unreached:
-            return ""
-        calls = (f"\n  {call} ({', '.join(kind for kind in Kind if kind in call.kinds)})" for call in self.calls[:30])
-        seen = f"The calls, and their possible faults:{''.join(calls)}" if self.calls else "There was no call."
-        return f"no call got the fault {format_faults(self.unreached.values())}. {seen}"
+    def contains(self, call: RecordedCall) -> bool:
+        return call.edge == self.edge and any(name.startswith(self.prefix) for name in call.operation.names)

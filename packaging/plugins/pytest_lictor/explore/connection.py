@@ -8,9 +8,9 @@ import struct
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from pytest_lictor.explore.calls import Kind, Operation
+from pytest_lictor.explore.calls import CONNECT, Operation, RecordedCall, Status
 from pytest_lictor.explore.protocols import http1, postgres, redis
-from pytest_lictor.explore.protocols.base import Close, Protocol, Reset
+from pytest_lictor.explore.protocols.base import Begin, Close, Protocol, Reset
 from pytest_lictor.explore.protocols.pipe import Opaque, Pipe
 from pytest_lictor.explore.protocols.tcp import Tcp
 
@@ -46,13 +46,13 @@ def reset(writer: asyncio.StreamWriter) -> None:
 
 
 class Connection:
-    """``begin`` records a call and returns its fault. ``give_up`` is told why the rest is passed on unread."""
+    """``give_up`` is told why the rest is passed on unread."""
 
     def __init__(
         self,
         app: Streams,
         upstream: Streams,
-        begin: Callable[[Operation], Kind | None],
+        begin: Begin,
         give_up: Callable[[str], None],
     ) -> None:
         self._app = app[1]
@@ -62,6 +62,7 @@ class Connection:
         self._begin = begin
         self._give_up = give_up
         self._protocol: Protocol | None = None
+        self._has_calls = False
 
     async def run(self) -> None:
         try:
@@ -71,8 +72,28 @@ class Connection:
         except (Reset, OSError):
             reset(self._app)
         finally:
+            self._record_end()
             self._app.close()
             self._upstream.close()  # not a reset, which the sidecars could hold against the instance
+
+    def _begin_call(self, operation: Operation) -> RecordedCall:
+        self._has_calls = True
+        return self._begin(operation)
+
+    def _record_end(self) -> None:
+        """Record the calls that got no reply, or that the connection did not even get that far."""
+        has_app_left = self._requests.ended_at < self._replies.ended_at
+        if has_app_left and not (self._protocol and self._protocol.ALWAYS_REPLIES):
+            self._end_open_calls(Status.SUCCEEDED, "sent")
+            return
+        self._end_open_calls(Status.FAILED, "no reply")
+        if not self._has_calls and not self._replies.has_received:
+            self._begin(CONNECT).end(Status.FAILED, "no reply")
+
+    def _end_open_calls(self, status: Status, result: str) -> None:
+        for call in self._protocol.open_calls if self._protocol else ():
+            if call.status is Status.PENDING:
+                call.end(status, result)
 
     def end_hang(self) -> None:
         """Reset the connection if a call hangs on it."""
@@ -81,11 +102,12 @@ class Connection:
 
     async def _relay(self) -> None:
         try:
-            self._protocol = (await self._detect())(self._requests, self._replies, self._begin)
+            self._protocol = (await self._detect())(self._requests, self._replies, self._begin_call)
             await self._run_both(self._protocol.relay_requests, self._protocol.relay_replies)
         except (Opaque, ValueError, IndexError) as error:
             if self._replies.is_dropping or self._requests.is_dropping:
                 raise Reset from None
+            self._end_open_calls(Status.SUCCEEDED, "sent")
             self._give_up(str(error) if isinstance(error, Opaque) else "a message could not be parsed")
             await self._run_both(self._requests.copy_rest, self._replies.copy_rest)
 

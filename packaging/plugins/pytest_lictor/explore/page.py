@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from html import escape
 
 from pytest_lictor.explore import summary
 from pytest_lictor.explore.calls import CallId, Edge, Injection, format_faults
+from pytest_lictor.explore.gaps import Gap
 from pytest_lictor.explore.search import Search, Trial, Verdict
 
 _BOX_HEIGHT = 34
@@ -22,6 +23,7 @@ h1 { font-size: 1.5rem } h2 { font-size: 1.15rem; margin-top: 2rem } h3 { font-s
 table { border-collapse: collapse; width: 100% }
 th, td { text-align: left; vertical-align: top; padding: .35rem 1rem .35rem 0; border-bottom: 1px solid var(--line) }
 pre { background: #8881; padding: .75rem; white-space: pre-wrap; overflow-wrap: anywhere }
+summary { cursor: pointer; color: var(--dim) }
 svg { max-width: 100%; height: auto } rect { fill: Canvas; stroke: var(--dim) }
 text { fill: CanvasText; font: 13px monospace; text-anchor: middle; dominant-baseline: central }
 path { fill: none; stroke: currentColor; stroke-width: 1.5 } path.bad { stroke-width: 3.5 }
@@ -29,21 +31,24 @@ path.dim { stroke-dasharray: 5 4 } .bad { color: var(--bad) } .good { color: var
 """
 
 
-def page(search: Search, unexplored: Mapping[Edge, str]) -> str:
-    """Return the document."""
+def page(test: str, search: Search, upstreams: Sequence[Edge], gaps: Sequence[Gap]) -> str:
+    """Return the document for the test with this name."""
     headline = escape(summary.headline(search))
     roles = summary.dependencies(search)
-    parts = [f'<!doctype html><html lang="en"><meta charset="utf-8"><title>{headline}</title>']
-    parts += [f'<meta name="viewport" content="width=device-width"><style>{_STYLE}</style><h1>{headline}</h1>']
-    parts += _graph(search, list(dict.fromkeys([*roles, *unexplored])))
+    parts = [f'<!doctype html><html lang="en"><meta charset="utf-8"><title>{escape(test)}: {headline}</title>']
+    parts += [f'<meta name="viewport" content="width=device-width"><style>{_STYLE}</style>']
+    parts += [f'<p class="dim">{escape(test)}</p><h1>{headline}</h1>']
+    parts += _graph(search, list(dict.fromkeys([*roles, *upstreams])))
     for failure in search.failures:
         parts += [f'<h3 class="bad">{escape(summary.title(failure))}</h3>']
-        parts += [f"<pre>{escape(summary.details(failure))}</pre>"]
+        parts += [f"<pre>{escape(summary.details(failure, with_logs=False))}</pre>"]
+        if failure.outcome.logs:
+            parts += [f"<details><summary>Logs</summary><pre>{escape(failure.outcome.logs)}</pre></details>"]
     parts += ["<h2>Calls</h2><table>", *_call_rows(search), "</table><h2>Dependencies</h2><table>"]
     parts += [f"<tr><td>{escape(str(edge))}<td>{escape(role)}" for edge, role in roles.items()]
     parts += ["</table>"]
-    for name, items in summary.gaps(search, unexplored):
-        parts += [f"<h2>{escape(name)}</h2><ul>", *(f"<li>{escape(item)}" for item in items), "</ul>"]
+    for gap in gaps:
+        parts += [f"<h2>{escape(gap.title)}</h2><ul>", *(f"<li>{escape(item)}" for item in gap.items), "</ul>"]
     return "\n".join(parts)
 
 
@@ -98,10 +103,12 @@ def _edge_class(search: Search, edge: Edge) -> str:
 
 
 def _call_rows(search: Search) -> Iterator[str]:
-    yield "<tr><th>Call" + "".join(f"<th>{kind.capitalize()}" for kind in search.kinds)
-    calls: dict[CallId, None] = dict.fromkeys([*search.baseline, *(trial.faults[-1].call for trial in search.trials)])
+    tried = [trial.faults[-1] for trial in search.trials]
+    effects = [effect for effect in search.options.effects if any(fault.effect == effect for fault in tried)]
+    yield "<tr><th>Call" + "".join(f"<th>{effect}" for effect in effects)
+    calls: dict[CallId, None] = dict.fromkeys([*search.baseline.targets, *(fault.call for fault in tried)])
     for call in calls:
-        cells = (_cell(search, Injection(call, kind)) for kind in search.kinds)
+        cells = (_cell(search, Injection(call, effect)) for effect in effects)
         yield f"<tr><td>{escape(str(call))}{''.join(cells)}"
 
 

@@ -3,13 +3,23 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+import traceback
+from collections.abc import Iterable, Sequence
+from pathlib import PurePath
 from textwrap import indent
 
-from pytest_lictor.explore.calls import Edge, Faults, format_faults
-from pytest_lictor.explore.search import Search, Trial, Verdict
+from pytest_lictor.explore.baseline import Calls
+from pytest_lictor.explore.calls import Edge, Status, format_faults
+from pytest_lictor.explore.gaps import Gap, called_edges
+from pytest_lictor.explore.search import Outcome, Search, Trial, Verdict
 
 _LISTED_MAX = 5
+_CALLS_MAX = 10
+_DETAILED_FAILURES_MAX = 3
+_SUFFIXES = {
+    Verdict.NO_RECOVERY: " (the application did not recover)",
+    Verdict.INTERMITTENT: " (not each time)",
+}
 
 
 def headline(search: Search) -> str:
@@ -21,29 +31,64 @@ def headline(search: Search) -> str:
 
 
 def title(failure: Trial) -> str:
-    suffix = " (the application did not recover)" if failure.verdict is Verdict.NO_RECOVERY else ""
+    suffix = _SUFFIXES.get(failure.verdict, "")
+    if not failure.outcome.reached_faults:
+        suffix += " (not every fault had happened)"
     return format_faults(failure.faults) + suffix
 
 
-def details(failure: Trial) -> str:
-    """Return the error, how to replay it, and what the apps logged."""
-    error = failure.outcome.error
+def error_of(outcome: Outcome) -> str:
+    """Return the first line of a run's exception, after its place in the test's block."""
+    error = outcome.error
+    assert error is not None
     first_line = str(error).partition("\n")[0]
-    replay = f"Replay: mesh.explore(only={json.dumps(format_faults(failure.faults))})"
-    return f"{type(error).__name__}: {first_line}\n{replay}\n{failure.outcome.logs}".rstrip()
+    frames = traceback.extract_tb(error.__traceback__, limit=1)
+    place = "".join(f"{PurePath(frame.filename).name}:{frame.lineno}: " for frame in frames)
+    return f"{place}{type(error).__name__}: {first_line}"
+
+
+def call_table(calls: Calls) -> str:
+    """List calls with their results. Of many, it shows those around the first that failed."""
+    rows = [(str(id), call.result) for id, call in calls.items()]
+    failed = [index for index, call in enumerate(calls.values()) if call.status is Status.FAILED]
+    injected = [index for index, call in enumerate(calls.values()) if call.is_affected]
+    center = (injected or failed or [0])[0]
+    start = max(0, min(center - _CALLS_MAX // 2, len(rows) - _CALLS_MAX))
+    shown = rows[start : start + _CALLS_MAX]
+    width = max((len(name) for name, _ in shown), default=0)
+    lines = [f"{name:{width}}  {result}" for name, result in shown]
+    if start:
+        lines.insert(0, f"({start} earlier calls)")
+    if later := len(rows) - start - len(shown):
+        lines.append(f"({later} later calls)")
+    return "\n".join(_items(lines or ["none"]))
+
+
+def _replay(failure: Trial) -> str:
+    return f"Replay: mesh.explore(only={json.dumps(format_faults(failure.faults), ensure_ascii=False)})"
+
+
+def details(failure: Trial, *, with_logs: bool = True) -> str:
+    """Return the error, the calls and the log lines of that run, and how to replay it."""
+    lines = [error_of(failure.outcome), "Calls:", call_table(failure.calls)]
+    if with_logs and failure.outcome.logs:
+        lines += ["Logs:", indent(failure.outcome.logs, "  ")]
+    return "\n".join([*lines, _replay(failure)])
 
 
 def failures(search: Search) -> str:
-    """Return the message of a failed exploration."""
-    texts = [f"{title(failure)}\n{indent(details(failure), '    ')}" for failure in search.failures]
+    """Return the message of a failed exploration. The page has the details of all failures."""
+    texts = []
+    for index, failure in enumerate(search.failures):
+        text = details(failure) if index < _DETAILED_FAILURES_MAX else error_of(failure.outcome)
+        texts.append(f"{title(failure)}\n{indent(text, '    ')}")
     separator = " " if len(texts) == 1 else "\n"
     return f"{headline(search)}:{separator}" + "\n".join(texts)
 
 
 def dependencies(search: Search) -> dict[Edge, str]:
     """Say for each upstream that was called what its faults led to."""
-    calls = [*search.baseline, *(call for trial in search.trials for call in trial.outcome.calls)]
-    return {edge: _role(edge, search) for edge in dict.fromkeys(call.edge for call in calls)}
+    return {edge: _role(edge, search) for edge in called_edges(search)}
 
 
 def _role(edge: Edge, search: Search) -> str:
@@ -57,39 +102,49 @@ def _role(edge: Edge, search: Search) -> str:
     passed = [trial for trial in trials if trial.verdict is Verdict.PASSED]
     if not passed:
         return "unknown: no fault was injected"
-    reactions = [call.edge for trial in passed for call in trial.new_calls if call.edge.caller == edge.caller]
-    if others := dict.fromkeys(reaction.upstream for reaction in reactions if reaction != edge):
-        return f"has a fallback: {', '.join(others)}"
-    return "tolerated: it is called again" if reactions else "no retry or fallback, and the test accepts the result"
+    facts = ["the test passed"]
+    if repeated := sum(map(_has_repeated_call, passed)):
+        facts.append(f"the failed call was repeated in {repeated} of {len(passed)} runs")
+    if others := dict.fromkeys(upstream for trial in passed for upstream in _new_upstreams(trial)):
+        facts.append(f"{edge.caller} then called {', '.join(others)}")
+    return "; ".join(facts)
 
 
-def gaps(search: Search, unexplored: Mapping[Edge, str]) -> Iterator[tuple[str, list[str]]]:
-    """Yield a title and its items for everything that the search could not settle."""
+def _has_repeated_call(trial: Trial) -> bool:
+    """Whether the call of the last fault was made once more than without that fault."""
+    failed = trial.outcome.hits[trial.faults[-1]]
 
-    def with_verdict(verdict: Verdict) -> list[Faults]:
-        return [trial.faults for trial in search.trials if trial.verdict is verdict]
+    def count(calls: Calls) -> int:
+        return sum(
+            (call.edge, call.operation.name) == (failed.edge, failed.operation.name) for call in calls.values()
+        )
 
-    if unexplored:
-        yield "Not explored", [f"{edge}: {reason}" for edge, reason in unexplored.items()]
-    lists = {
-        "Failed, but not each time": with_verdict(Verdict.UNCONFIRMED),
-        "Not reached, because the calls differ between runs": with_verdict(Verdict.UNREACHED),
-        "A clean run failed afterwards, and a later one passed": search.slow_recoveries,
-        "Not tried, because the search ended early": search.remaining,
-    }
-    for name, sets in lists.items():
-        if sets:
-            yield f"{name} ({len(sets)})", [format_faults(faults) for faults in sets]
+    calls = list(trial.outcome.calls)
+    later = calls[calls.index(failed) + 1 :]
+    is_sent_again = any((call.edge, call.operation) == (failed.edge, failed.operation) for call in later)
+    return is_sent_again and count(trial.calls) > count(trial.parent)
 
 
-def summary(search: Search, unexplored: Mapping[Edge, str]) -> str:
-    """Return the result, the dependencies and the gaps."""
+def _new_upstreams(trial: Trial) -> list[str]:
+    """Return the upstreams that the caller called only with the last fault."""
+    caller = trial.faults[-1].call.edge.caller
+    usual = {id.edge for id in trial.parent}
+    return [id.edge.upstream for id in trial.calls if id.edge.caller == caller and id.edge not in usual]
+
+
+def summary(search: Search, gaps: Sequence[Gap]) -> str:
+    """Return the dependencies and the gaps. The message of a failure already has the headline."""
     roles = dependencies(search)
     width = max((len(str(edge)) for edge in roles), default=0)
-    lines = [headline(search), *_items(map(title, search.failures)), "Dependencies:"]
-    lines += _items(f"{edge!s:{width}}  {role}" for edge, role in roles.items())
-    for name, items in gaps(search, unexplored):
-        lines += [f"{name}:", *_items(_shortened(items))]
+    lines = [] if search.failures else [headline(search)]
+    lines += ["Dependencies:", *_items(f"{edge!s:{width}}  {role}" for edge, role in roles.items())]
+    return "\n".join([*lines, listed(gaps)]).rstrip()
+
+
+def listed(gaps: Iterable[Gap]) -> str:
+    lines = []
+    for gap in gaps:
+        lines += [f"{gap.title}:", *_items(_shortened(gap.items))]
     return "\n".join(lines)
 
 

@@ -5,16 +5,20 @@ from __future__ import annotations
 import asyncio
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import NoReturn
 
-from pytest_lictor.explore.calls import Kind, Operation
+from pytest_lictor.explore.calls import CONNECT, Operation, RecordedCall, Status
+from pytest_lictor.explore.effects import Kind
 from pytest_lictor.explore.protocols.pipe import Pipe
 
 REPLY_WAIT_S = 2.0
 """How long a fault waits for the end of a reply. A stream may have none."""
 WITHOUT_ERROR = frozenset(Kind) - {Kind.ERROR}
+
+Begin = Callable[[Operation], RecordedCall]
+"""Records a call, and gives it its fault."""
 
 
 class Reset(Exception):
@@ -26,9 +30,12 @@ class Close(Exception):
 
 
 class Protocol(ABC):
-    """One connection. ``begin`` records a call, and returns its fault."""
+    """One connection."""
 
-    def __init__(self, requests: Pipe, replies: Pipe, begin: Callable[[Operation], Kind | None]) -> None:
+    ALWAYS_REPLIES = True
+    """Whether a request without a reply has failed, even if the app closed the connection."""
+
+    def __init__(self, requests: Pipe, replies: Pipe, begin: Begin) -> None:
         self.requests = requests
         self.replies = replies
         self.begin = begin
@@ -38,6 +45,11 @@ class Protocol(ABC):
     def is_hanging(self) -> bool:
         """Whether the app still waits for a call that was made to hang."""
 
+    @property
+    @abstractmethod
+    def open_calls(self) -> Iterable[RecordedCall]:
+        """The calls that have no complete reply yet."""
+
     @abstractmethod
     async def relay_requests(self) -> None:
         """Run until the connection ends."""
@@ -46,14 +58,14 @@ class Protocol(ABC):
     async def relay_replies(self) -> None:
         """Run until the connection ends."""
 
-    async def lose_reply(self, read_part: Callable[[], Awaitable[bool]]) -> NoReturn:
-        """Drop a reply that has begun, and then reset. ``read_part`` returns whether the reply is complete."""
+    async def hold_reply(self, read_part: Callable[[], Awaitable[bool]]) -> None:
+        """Read a reply that has begun, without forwarding it. ``read_part`` returns whether it is complete."""
         self.replies.is_dropping = True
         with suppress(TimeoutError, EOFError):
             async with asyncio.timeout(REPLY_WAIT_S):
                 while not await read_part():
                     await self.replies.forward()
-        raise Reset
+        await self.replies.forward()
 
 
 class Sequential(Protocol):
@@ -62,10 +74,10 @@ class Sequential(Protocol):
     PROMPTS: tuple[bytes, ...] = ()
     """How the messages start that ask for the rest of a request. They are not part of its reply."""
 
-    def __init__(self, requests: Pipe, replies: Pipe, begin: Callable[[Operation], Kind | None]) -> None:
+    def __init__(self, requests: Pipe, replies: Pipe, begin: Begin) -> None:
         super().__init__(requests, replies, begin)
-        self._awaited: deque[Kind | None] = deque()
-        """The fault of each request that has no complete reply yet."""
+        self._awaited: deque[list[RecordedCall]] = deque()
+        """The calls of each request that has no complete reply yet. A request that prepares calls has none."""
         self._is_idle = asyncio.Event()
         self._is_idle.set()
         self._is_hanging = False
@@ -74,25 +86,46 @@ class Sequential(Protocol):
     async def read_reply(self) -> bool:
         """Read a reply or a part of one, and return whether it completes the oldest request."""
 
+    def first_half(self, reply: bytes) -> bytes:
+        """Return what the app gets of a reply that is cut."""
+        return reply[: len(reply) // 2]
+
     @property
     def is_hanging(self) -> bool:
         return self._is_hanging
 
-    def expect_reply(self, fault: Kind | None) -> None:
+    @property
+    def open_calls(self) -> Iterable[RecordedCall]:
+        return [call for calls in self._awaited for call in calls]
+
+    @property
+    def oldest_calls(self) -> list[RecordedCall]:
+        """The calls that the next reply belongs to."""
+        return self._awaited[0] if self._awaited else []
+
+    def expect_reply(self, *calls: RecordedCall) -> None:
         """Call this before forwarding a request."""
-        self._awaited.append(fault)
+        self._awaited.append(list(calls))
         self._is_idle.clear()
 
-    async def start_call(self, operation: Operation) -> Kind | None:
-        """Record a call. A reset or a hang happens here; the caller handles the other faults."""
-        fault = self.begin(operation)
-        if fault in (None, Kind.LOST_REPLY):
-            return fault
+    def record_reply(self, status: Status, result: str, *, has_body: bool = False) -> None:
+        """Call this before forwarding a reply."""
+        for call in self.oldest_calls:
+            call.reply(status, result)
+            call.has_body |= has_body
+        if status is Status.FAILED and self._awaited and not self.oldest_calls:
+            self.begin(CONNECT).reply(status, result)
+
+    async def start_call(self, operation: Operation) -> RecordedCall:
+        """Record a call. A reset or a hang happens here; the caller injects an error."""
+        call = self.begin(operation)
+        if call.kind is None or call.kind.reaches_upstream:
+            return call
         with suppress(TimeoutError):  # the earlier calls of a pipeline are not affected
             await asyncio.wait_for(self._is_idle.wait(), REPLY_WAIT_S)
-        if fault is Kind.ERROR:
-            return fault
-        if fault is Kind.HANG:
+        if call.kind is Kind.ERROR:
+            return call
+        if call.kind is Kind.HANG:
             self._is_hanging = True
             self.requests.is_dropping = True
             with suppress(EOFError):
@@ -102,10 +135,27 @@ class Sequential(Protocol):
     async def relay_replies(self) -> None:
         while True:
             start = await self.replies.peek()
-            if self._awaited and self._awaited[0] is Kind.LOST_REPLY and not start.startswith(self.PROMPTS):
-                await self.lose_reply(self.read_reply)
+            victims = [call for call in self.oldest_calls if call.kind and call.kind.reaches_upstream]
+            if victims and not start.startswith(self.PROMPTS):
+                await self._break_reply(victims[0])
             if await self.read_reply() and self._awaited:
                 self._awaited.popleft()
             await self.replies.forward()
             if not self._awaited:
                 self._is_idle.set()
+
+    async def _break_reply(self, call: RecordedCall) -> NoReturn:
+        """Lose or cut a reply. One that has nothing to cut is lost, and that does not count as the fault."""
+        if call.kind is Kind.LOST_REPLY:
+            call.affect()
+        await self.hold_reply(self.read_reply)
+        if call.kind is Kind.CUT_REPLY and call.has_body:
+            call.affect()
+            await self.replies.send(self.first_half(bytes(self.replies.dropped)))
+            raise self.end_of_cut_reply()
+        call.end(Status.FAILED, "injected: lost reply, because there was nothing to cut")
+        raise Reset
+
+    def end_of_cut_reply(self) -> Exception:
+        """A process that crashes closes its connections normally, which a careless client takes for the end."""
+        return Close()

@@ -8,16 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from functools import partial
 from typing import NamedTuple
 from urllib.parse import quote
 
 import hpack
 
-from pytest_lictor.explore.calls import Kind, Operation
-from pytest_lictor.explore.protocols.base import Protocol, Reset
-from pytest_lictor.explore.protocols.http1 import operation_of
+from pytest_lictor.explore.calls import Operation, RecordedCall, Status
+from pytest_lictor.explore.effects import GRPC_STATUSES, Codes, Kind
+from pytest_lictor.explore.protocols.base import Begin, Close, Protocol, Reset
+from pytest_lictor.explore.protocols.http1 import operation_of, status_of
 from pytest_lictor.explore.protocols.pipe import HELD_BYTES_MAX, Pipe
 
 _PREFACE_BYTES = 24
@@ -32,12 +33,10 @@ _END_STREAM = 0x01
 _END_HEADERS = 0x04
 _PADDED = 0x08
 _PRIORITY = 0x20
-_GRPC_UNAVAILABLE = (
-    (b":status", b"200"),
-    (b"content-type", b"application/grpc"),
-    (b"grpc-status", b"14"),
-    (b"grpc-message", b"injected fault"),
-)
+_GRPC_PREFIX_BYTES = 5
+_GRPC_FAILURES = ("UNKNOWN", "DEADLINE_EXCEEDED", "PERMISSION_DENIED", "UNIMPLEMENTED", "INTERNAL", "UNAVAILABLE")
+
+_Headers = list[tuple[bytes, bytes]]
 
 
 class _Frame(NamedTuple):
@@ -61,7 +60,7 @@ async def _read_one(pipe: Pipe) -> _Frame:
 
 
 async def _read_frame(pipe: Pipe) -> _Frame:
-    """Read a frame with its continuations. For HEADERS, the payload is only the header block."""
+    """Read a frame with its continuations. If it has a header block, the payload is only that."""
     frame = await _read_one(pipe)
     if frame.type not in (_HEADERS, _PUSH_PROMISE):
         return frame
@@ -70,6 +69,8 @@ async def _read_frame(pipe: Pipe) -> _Frame:
         block = block[1 : len(block) - block[0]]
     if frame.flags & _PRIORITY:
         block = block[5:]
+    if frame.type == _PUSH_PROMISE:
+        block = block[4:]
     last = frame
     while not last.flags & _END_HEADERS:
         last = await _read_one(pipe)
@@ -87,20 +88,72 @@ def _header_frames(stream: int, headers: Iterable[tuple[bytes, bytes]], flags: i
     return b"".join(map(bytes, frames))
 
 
+def _new_decoder() -> hpack.Decoder:
+    decoder = hpack.Decoder(HELD_BYTES_MAX)
+    decoder.max_allowed_table_size = HELD_BYTES_MAX
+    return decoder
+
+
+def _decode(decoder: hpack.Decoder, frame: _Frame) -> _Headers:
+    try:
+        return [(bytes(name), bytes(value)) for name, value in decoder.decode(frame.payload, raw=True)]
+    except hpack.HPACKError as error:
+        raise ValueError(error) from None
+
+
+def _error_headers(call: RecordedCall, code: str) -> _Headers:
+    if call.operation.codes is not Codes.GRPC:
+        return [(b":status", code.encode() or b"503")]
+    return [
+        (b":status", b"200"),
+        (b"content-type", b"application/grpc"),
+        (b"grpc-status", b"%d" % GRPC_STATUSES.index(code or "UNAVAILABLE")),
+        (b"grpc-message", b"injected fault"),
+    ]
+
+
+def _record_headers(call: RecordedCall, headers: dict[bytes, bytes]) -> None:
+    """A gRPC stream counts as a success until its trailers say otherwise."""
+    if b"grpc-status" in headers:
+        number = int(headers[b"grpc-status"])
+        name = GRPC_STATUSES[number] if 0 <= number < len(GRPC_STATUSES) else "UNKNOWN"
+        error = Status.FAILED if name in _GRPC_FAILURES else Status.REJECTED
+        call.reply(error if number else Status.SUCCEEDED, name)
+    elif b":status" in headers:
+        code = int(headers[b":status"])
+        call.reply(status_of(code), str(code))
+
+
+def _first_part(call: RecordedCall, frame: _Frame) -> _Frame:
+    """Return what the app gets of a reply's first DATA frame: one gRPC message at most, or half of other data."""
+    data = frame.payload
+    if frame.flags & _PADDED:
+        data = data[1 : len(data) - data[0]]
+    length = len(data) // 2
+    if call.operation.codes is Codes.GRPC:
+        length = _GRPC_PREFIX_BYTES + int.from_bytes(data[1:_GRPC_PREFIX_BYTES])
+    return _Frame(_DATA, 0, frame.stream, data[:length])
+
+
 class Http2(Protocol):
-    def __init__(self, requests: Pipe, replies: Pipe, begin: Callable[[Operation], Kind | None]) -> None:
+    def __init__(self, requests: Pipe, replies: Pipe, begin: Begin) -> None:
         super().__init__(requests, replies, begin)
-        self._decoder = hpack.Decoder(HELD_BYTES_MAX)
-        self._decoder.max_allowed_table_size = HELD_BYTES_MAX
+        self._request_decoder = _new_decoder()
+        self._reply_decoder = _new_decoder()
         self._last_stream = 0
+        self._calls: dict[int, RecordedCall] = {}
+        """The streams that the upstream has not ended."""
         self._hidden: set[int] = set()
         self._hanging: set[int] = set()
-        self._losing: set[int] = set()
         self._has_settings = asyncio.Event()
 
     @property
     def is_hanging(self) -> bool:
         return bool(self._hanging)
+
+    @property
+    def open_calls(self) -> Iterable[RecordedCall]:
+        return self._calls.values()
 
     async def relay_requests(self) -> None:
         await self.requests.copy(_PREFACE_BYTES)
@@ -111,13 +164,17 @@ class Http2(Protocol):
             elif frame.stream in self._hidden:
                 await self._drop(frame)
             else:
+                if frame.type == _RST_STREAM:
+                    self._end_call(frame.stream)
                 await self.requests.forward()
 
+    def _end_call(self, stream: int) -> None:
+        call = self._calls.pop(stream, None)
+        if call and call.status is Status.PENDING:
+            call.end(Status.FAILED, "no reply")
+
     async def _relay_headers(self, frame: _Frame) -> None:
-        try:
-            headers = [(bytes(name), bytes(value)) for name, value in self._decoder.decode(frame.payload, raw=True)]
-        except hpack.HPACKError as error:
-            raise ValueError(error) from None
+        headers = _decode(self._request_decoder, frame)
         self.requests.discard()
         if frame.stream > self._last_stream:
             self._last_stream = frame.stream
@@ -128,20 +185,21 @@ class Http2(Protocol):
     async def _start_call(self, stream: int, headers: dict[bytes, bytes]) -> None:
         path = headers.get(b":path", b"")
         is_grpc = headers.get(b"content-type", b"").startswith(b"application/grpc")
-        operation = Operation(quote(path[1:])) if is_grpc else operation_of(headers.get(b":method", b""), path)
-        fault = self.begin(operation)
-        if fault is Kind.RESET:
-            raise Reset
-        if fault is Kind.LOST_REPLY:
-            self._losing.add(stream)
-        elif fault is Kind.HANG:
+        if is_grpc:
+            call = self.begin(Operation(quote(path[1:]), codes=Codes.GRPC))
+        else:
+            call = self.begin(operation_of(headers.get(b":method", b""), path))
+        if call.effect is None or call.effect.kind.reaches_upstream:
+            self._calls[stream] = call
+        elif call.kind is Kind.HANG:
             self._hidden.add(stream)
             self._hanging.add(stream)
-        elif fault is Kind.ERROR:
+        elif call.kind is Kind.ERROR:
             self._hidden.add(stream)
             await self._has_settings.wait()  # they must be the first frame that the app gets
-            error = _GRPC_UNAVAILABLE if is_grpc else ((b":status", b"503"),)
-            await self.replies.send(_header_frames(stream, error, _END_STREAM))
+            await self.replies.send(_header_frames(stream, _error_headers(call, call.effect.code), _END_STREAM))
+        else:
+            raise Reset
 
     async def _drop(self, frame: _Frame) -> None:
         self.requests.discard()
@@ -154,12 +212,28 @@ class Http2(Protocol):
     async def relay_replies(self) -> None:
         while True:
             frame = await _read_frame(self.replies)
-            if frame.stream in self._losing and frame.type != _WINDOW_UPDATE:
-                if frame.ends_stream:
-                    raise Reset
-                await self.lose_reply(partial(self._read_part, frame.stream))
+            headers = _decode(self._reply_decoder, frame) if frame.type in (_HEADERS, _PUSH_PROMISE) else []
+            call = self._calls.get(frame.stream)
+            if call and frame.type != _WINDOW_UPDATE:
+                _record_headers(call, dict(headers))
+                call.has_body |= frame.type == _DATA and bool(frame.payload)
+                await self._break_reply(call, frame)
+            if frame.ends_stream:
+                self._end_call(frame.stream)
             await self.replies.forward()
             self._has_settings.set()
+
+    async def _break_reply(self, call: RecordedCall, frame: _Frame) -> None:
+        """End the connection if this frame is where the call's reply is lost or cut."""
+        if call.kind is Kind.LOST_REPLY:
+            call.affect()
+            if not frame.ends_stream:
+                await self.hold_reply(partial(self._read_part, frame.stream))
+            raise Reset
+        if call.kind is Kind.CUT_REPLY and call.has_body:
+            call.affect()
+            await self.replies.send(bytes(_first_part(call, frame)))
+            raise Close
 
     async def _read_part(self, stream: int) -> bool:
         frame = await _read_frame(self.replies)

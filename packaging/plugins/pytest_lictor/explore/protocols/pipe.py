@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import math
+import time
 
 _CHUNK_BYTES = 1 << 16
 HELD_BYTES_MAX = 1 << 26
@@ -21,6 +23,10 @@ class Pipe:
     def __init__(self, source: asyncio.StreamReader, destination: asyncio.StreamWriter) -> None:
         self.is_dropping = False
         """Whether `forward` discards."""
+        self.dropped = bytearray()
+        """The start of what it has discarded."""
+        self.has_received = False
+        self.ended_at = math.inf
         self._source = source
         self._destination = destination
         self._held = bytearray()
@@ -29,9 +35,14 @@ class Pipe:
     async def _receive(self) -> None:
         if len(self._held) > HELD_BYTES_MAX:
             raise Opaque("a message is too large")
-        data = await self._source.read(_CHUNK_BYTES)
-        if not data:
-            raise EOFError
+        try:
+            data = await self._source.read(_CHUNK_BYTES)
+            if not data:
+                raise EOFError
+        except (EOFError, OSError):
+            self.ended_at = min(self.ended_at, time.monotonic())
+            raise
+        self.has_received = True
         self._held += data
 
     async def peek(self) -> bytes:
@@ -65,6 +76,8 @@ class Pipe:
         self.discard()
         if not self.is_dropping:
             await self.send(data)
+        elif len(self.dropped) < HELD_BYTES_MAX:
+            self.dropped += data
 
     async def send(self, data: bytes) -> None:
         """Write to the destination."""

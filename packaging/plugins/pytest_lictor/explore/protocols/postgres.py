@@ -1,82 +1,177 @@
-"""PostgreSQL. A call is a query or the execution of a prepared statement, named by its first word."""
+"""PostgreSQL. A call is a query or the execution of a prepared statement, named by its text.
+
+The app and the server must agree on the state of the transaction. So the default error is a fatal one, which ends the
+connection. For a chosen error, the server gets a request that it must reject, and its error is replaced.
+"""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Iterator
 
-from pytest_lictor.explore.calls import Kind, Operation
-from pytest_lictor.explore.protocols.base import Close, Sequential
+from pytest_lictor.explore.calls import Operation, RecordedCall, Status
+from pytest_lictor.explore.effects import Codes, Kind
+from pytest_lictor.explore.protocols import names
+from pytest_lictor.explore.protocols.base import Begin, Close, Sequential
 from pytest_lictor.explore.protocols.pipe import Opaque, Pipe
 
 START = re.compile(rb"\x00\x00..(\x00\x03\x00.|\x04\xd2\x16[\x2e-\x30])", re.DOTALL)
 _ENCRYPTION_REQUESTS = (b"\x04\xd2\x16\x2f", b"\x04\xd2\x16\x30")
-_FIRST_WORD = re.compile(rb"(?:[\s(]|--[^\n]*|/\*.*?\*/)*+([A-Za-z]+)", re.DOTALL)
 _NOT_CALLS = ("", "DEALLOCATE")
 """Drivers send them in some runs, to test a connection or to manage their prepared statements."""
-_SHUTDOWN = b"SFATAL\0VFATAL\0C57P01\0Mterminating connection due to administrator command\0\0"
-"""A fatal error, because the app and the server would disagree about the transaction after any other."""
+_NEVER_REJECTED = ("ABORT", "BEGIN", "ROLLBACK", "START")
+_COMMITS = ("COMMIT", "END")
+_REJECTIONS = ("22", "23", "40", "55", "P0")
+"""The classes of errors that working apps cause: bad data, constraints, conflicts, locks, and their own."""
+_MARKER = b"lictor_injected_error_"
+"""With a code, it is neither a statement nor a portal. The server's error quotes it."""
+_MARKED_CODE = re.compile(_MARKER + rb"([0-9A-Z]{5})")
 
 
-def _first_word(sql: bytes) -> str:
-    match = _FIRST_WORD.match(sql)
-    return match[1].decode().upper() if match else ""
+def _message(tag: bytes, body: bytes) -> bytes:
+    return tag + (4 + len(body)).to_bytes(4) + body
+
+
+def _error(severity: bytes, code: bytes, text: bytes) -> bytes:
+    return _message(b"E", b"S%b\0V%b\0C%b\0M%b\0\0" % (severity, severity, code, text))
 
 
 async def _read_body(pipe: Pipe) -> bytes:
     return await pipe.read(int.from_bytes(await pipe.read(4)) - 4)
 
 
+def _parameters(bind: bytes) -> Iterator[bytes]:
+    """Yield the values of a Bind message, which is given from after its two names."""
+    position = 2 + 2 * int.from_bytes(bind[:2])
+    count = int.from_bytes(bind[position : position + 2])
+    position += 2
+    for _ in range(count):
+        length = max(int.from_bytes(bind[position : position + 4], signed=True), 0)  # NULL has -1
+        position += 4 + length
+        yield bind[position - length : position]
+
+
+def _operation_of(sql: bytes, bind: bytes = b"") -> Operation | None:
+    word = names.first_word(sql)
+    if word in _NOT_CALLS:
+        return None
+    codes = None if word in _NEVER_REJECTED else Codes.POSTGRES
+    return names.statement(sql, _parameters(bind))._replace(codes=codes)
+
+
+def _has_rejected_commit(calls: list[RecordedCall]) -> bool:
+    """A real failure of COMMIT ends the transaction. After an injected one, the relay has to roll it back."""
+    return any(call.kind is Kind.ERROR and call.operation.coarser[-1] in _COMMITS for call in calls)
+
+
 class Postgres(Sequential):
     PROMPTS = (b"G",)  # CopyInResponse
 
-    def __init__(self, requests: Pipe, replies: Pipe, begin: Callable[[Operation], Kind | None]) -> None:
+    def __init__(self, requests: Pipe, replies: Pipe, begin: Begin) -> None:
         super().__init__(requests, replies, begin)
         self._has_asked_for_encryption = False
-        self._statements: dict[bytes, str] = {}
-        self._portals: dict[bytes, str] = {}
+        self._statements: dict[bytes, bytes] = {}
+        self._portals: dict[bytes, Operation | None] = {}
+        self._has_error = False
+        """Whether the current reply has one."""
 
     async def relay_requests(self) -> None:
         while await _read_body(self.requests) in _ENCRYPTION_REQUESTS:
             self._has_asked_for_encryption = True
             await self.requests.forward()
-        self.expect_reply(None)
+        self.expect_reply()
         await self.requests.forward()
-        fault = None
+        calls: list[RecordedCall] = []
         while True:
             tag = await self.requests.read(1)
-            word = self._executed_word(tag, await _read_body(self.requests))
-            if word not in _NOT_CALLS:
-                fault = await self.start_call(Operation(word)) or fault
-            if fault is Kind.ERROR:
-                await self.replies.send(b"E" + (4 + len(_SHUTDOWN)).to_bytes(4) + _SHUTDOWN)
-                raise Close
+            replacement = b""
+            if operation := self._executed(tag, await _read_body(self.requests)):
+                calls.append(await self.start_call(operation))
+                replacement = await self._inject_error(tag, calls[-1])
             if tag in (b"Q", b"S", b"F"):  # Query, Sync and FunctionCall each lead to one ReadyForQuery
-                self.expect_reply(fault)
-                fault = None
+                self.expect_reply(*calls)
+                rollback = _message(b"Q", b"ROLLBACK\0") if _has_rejected_commit(calls) else b""
+                calls = []
+            else:
+                rollback = b""
+            if replacement:
+                self.requests.discard()
             await self.requests.forward()
+            if replacement or rollback:
+                await self.requests.send(replacement + rollback)
 
-    def _executed_word(self, tag: bytes, body: bytes) -> str:
-        """Follow Parse and Bind, and return the first word of what a Query or an Execute runs."""
+    async def _inject_error(self, tag: bytes, call: RecordedCall) -> bytes:
+        """Return the message to send instead of a Query or an Execute; empty to send that itself."""
+        if call.effect is None or call.kind is not Kind.ERROR:
+            return b""
+        if not call.effect.code:
+            await self.replies.send(
+                _error(b"FATAL", b"57P01", b"terminating connection due to administrator command")
+            )
+            raise Close
+        row_limit = bytes(4) if tag == b"E" else b""
+        return _message(tag, _MARKER + call.effect.code.encode() + b"\0" + row_limit)
+
+    def _executed(self, tag: bytes, body: bytes) -> Operation | None:
+        """Follow Parse and Bind, and return what a Query or an Execute runs."""
         first, _, rest = body.partition(b"\0")
+        second, _, after_names = rest.partition(b"\0")
         if tag == b"P":
-            self._statements[first] = _first_word(rest)
+            self._statements[first] = second
         elif tag == b"B":
-            self._portals[first] = self._statements.get(rest.partition(b"\0")[0], "EXECUTE")
+            self._portals[first] = _operation_of(self._statements.get(second, b"EXECUTE"), after_names)
         elif tag == b"Q":
-            return _first_word(first)
+            return _operation_of(first)
         elif tag == b"E":
-            if self._portals.get(first) == "COPY":  # the server may ignore the next Sync
+            operation = self._portals[first] if first in self._portals else _operation_of(b"EXECUTE")
+            if operation and "COPY" in operation.coarser:  # the server may ignore the next Sync
                 raise Opaque("COPY as a prepared statement")
-            return self._portals.get(first, "EXECUTE")
-        return ""
+            return operation
+        return None
 
     async def read_reply(self) -> bool:
         tag = await self.replies.read(1)
         if self._has_asked_for_encryption:
             self._has_asked_for_encryption = False
             if tag != b"N":
-                raise Opaque("TLS")
+                raise Opaque("TLS. To explore it, connect with sslmode=disable. The sidecars encrypt the connection")
             return False
-        await _read_body(self.replies)
+        body = await _read_body(self.replies)
+        if tag == b"E":
+            await self._relay_error(body)
+        elif tag in (b"D", b"d") and not self._has_error:  # a row, of a query or of COPY
+            self.record_reply(Status.SUCCEEDED, "ok", has_body=True)
+        elif tag == b"Z":
+            if _has_rejected_commit(self.oldest_calls):
+                await self._skip_to_end_of_rollback()
+            if not self._has_error:
+                self.record_reply(Status.SUCCEEDED, "ok")
+            self._has_error = False
         return tag == b"Z"
+
+    async def _relay_error(self, body: bytes) -> None:
+        self._has_error = True
+        fields = {field[:1]: field[1:] for field in body.split(b"\0")}
+        code = fields.get(b"C", b"").decode(errors="replace")
+        self.record_reply(Status.REJECTED if code.startswith(_REJECTIONS) else Status.FAILED, f"error {code}")
+        marked = _MARKED_CODE.search(fields.get(b"M", b""))
+        if marked and not self.replies.is_dropping:
+            self.replies.discard()
+            await self.replies.send(_error(b"ERROR", marked[1], b"injected fault"))
+
+    async def _skip_to_end_of_rollback(self) -> None:
+        tag = b""
+        while tag != b"Z":
+            self.replies.discard()
+            tag = await self.replies.read(1)
+            await _read_body(self.replies)
+
+    def first_half(self, reply: bytes) -> bytes:
+        """Keep half of the rows."""
+        row_starts = []
+        position = 0
+        while position < len(reply):
+            if reply[position] in b"Dd":
+                row_starts.append(position)
+            position += 1 + int.from_bytes(reply[position + 1 : position + 5])
+        return reply[: row_starts[len(row_starts) // 2]] if row_starts else b""

@@ -1,29 +1,47 @@
-"""Any other protocol. A call is what the app sends after a reply, named by its first word if it has one."""
+"""Any other protocol. A call is what the app sends after a reply, named by its first words if it has any."""
 
 from __future__ import annotations
 
 import re
 
-from pytest_lictor.explore.calls import Operation
+from pytest_lictor.explore.calls import Operation, Status
+from pytest_lictor.explore.effects import Kind
+from pytest_lictor.explore.protocols import names
 from pytest_lictor.explore.protocols.base import WITHOUT_ERROR, Sequential
 from pytest_lictor.explore.protocols.pipe import Opaque
 
 _TLS_HELLO = re.compile(rb"\x16\x03[\x00-\x04]..\x01", re.DOTALL)
-_WORD = re.compile(rb"([A-Za-z]{2,16})[ \r\n]")
+_TLS = "TLS. To explore it, turn TLS off in the client, as with ssl_disabled=True or --ssl-mode=DISABLED for MySQL"
+_WORDS = re.compile(rb"([A-Za-z]{2,16})(?: ([!-~]+)|[ \r\n])")
+_LOGINS = ("AUTH", "CONNECT", "LOGIN", "PASS")
+"""The argument of these is a secret."""
+_MYSQL_QUERY = re.compile(rb"...\x00\x03(?:\x00\x01)?(.*)", re.DOTALL)
+
+
+def _operation_of(data: bytes) -> Operation:
+    if words := _WORDS.match(data):
+        word = words[1].decode()
+        return names.command(word, [words[2]] if words[2] and word.upper() not in _LOGINS else [])
+    query = _MYSQL_QUERY.match(data)
+    if query and names.first_word(query[1]):
+        return names.statement(query[1])._replace(coarser=("request",))
+    return Operation("request")
 
 
 class Tcp(Sequential):
+    ALWAYS_REPLIES = False
+
     async def relay_requests(self) -> None:
         while True:
             data = await self.requests.peek()
             if _TLS_HELLO.search(data, endpos=64):  # MySQL sends a short message before it
-                raise Opaque("TLS")
+                raise Opaque(_TLS)
             if not self._awaited:
-                word = _WORD.match(data)
-                operation = Operation(word[1].decode() if word else "request", WITHOUT_ERROR)
+                operation = _operation_of(data)._replace(kinds=WITHOUT_ERROR - {Kind.CUT_REPLY})
                 self.expect_reply(await self.start_call(operation))
             await self.requests.copy(len(data))
 
     async def read_reply(self) -> bool:
         await self.replies.read(len(await self.replies.peek()))
+        self.record_reply(Status.SUCCEEDED, "answered")
         return True
