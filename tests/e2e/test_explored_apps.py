@@ -1,6 +1,6 @@
 """An exploration fails each faulty application of the corpus for the right reason, and passes each correct one.
 
-``LICTOR_EXPLORATIONS=20 pytest tests/e2e/test_explored_apps.py --all`` explores each of them 20 times.
+``LICTOR_EXPLORATIONS=20 pytest tests/e2e/test_explored_apps.py`` explores each of them 20 times.
 """
 
 from __future__ import annotations
