@@ -133,6 +133,27 @@ async def test_an_agent_that_checks_nothing_gains_nothing_from_a_lagging_server(
             assert denial.value.reason in (TOKEN_NOT_FOUND, TOKEN_UNVERIFIED)
 
 
+async def test_a_subscription_moves_to_the_leader_and_back(tmp_path: Path) -> None:
+    async with scene(tmp_path) as found:
+        events = found.follower.backend.subscribe("catalog.nodes")
+
+        async def register(name: str) -> None:
+            await found.leader.backend.apply(c.RegisterNode(Node(node=name, address="10.0.0.9")))
+            async with asyncio.timeout(PATIENCE_S):
+                while name not in (await anext(events)).upserts:
+                    pass
+
+        await register("before")
+        await found.freeze()
+        await register("behind")
+        del found.follower.replica._core.apply_committed
+        await eventually(lambda: not found.follower.backend.lag.is_behind)
+        assert "behind" in (await anext(events)).upserts
+        assert not found.follower.peers.cached(found.leader.node.name, found.leader.node.rpc_endpoint)._streams
+        await register("after")
+        await events.aclose()
+
+
 async def test_the_leader_serves_stale_reads_until_it_is_lost(tmp_path: Path) -> None:
     async with scene(tmp_path) as found:
         backend = found.follower.backend

@@ -30,7 +30,7 @@ TESTS = {
     "Stale reads work without a leader": (f"{LAGGING}::test_the_leader_serves_stale_reads_until_it_is_lost",),
     "A server that is behind hands its reads to the leader": (
         f"{LAGGING}::test_the_leader_serves_stale_reads_until_it_is_lost",
-        f"{CLUSTER}::test_a_deleted_token_is_denied_through_a_lagging_server",
+        f"{LAGGING}::test_a_subscription_moves_to_the_leader_and_back",
     ),
     "A majority elects a leader": (
         f"{RAFT}::test_a_slow_cluster_elects_a_leader",

@@ -40,6 +40,7 @@ from node.backend.rpc.client import ClientConnection
 from node.backend.state_reads.replies import SIGN_TIMEOUT_S, as_result
 from node.backend.state_reads.store_reads import StoreReads
 from node.errors import NodeError, TimedOut
+from node.server.backend.handed_over_streams import HandedOverStreams
 from node.server.backend.lag_monitor import LagMonitor
 from node.server.backend.leader_route import LeaderRoute
 from node.server.backend.writes import ServerWrites
@@ -95,6 +96,7 @@ class ServerBackend:
         self._datacenter = datacenter.lower()
         self.host_id = host_id
         self.lag = LagMonitor(replica, route)
+        self._streams = HandedOverStreams(reads, route, self.lag, lambda: replica.applied_index)
         self._seen = writes.seen
         self._handed_over_index = 0
         """The highest index of the stale reads that the leader has served for this server."""
@@ -136,7 +138,7 @@ class ServerBackend:
         result = await self.start_query(name, params, mode, min_index, wait_s)
         if result.raw is not OMITTED:
             return result
-        await self.catch_up(result.applied_index)
+        await self.catch_up(result.applied_index, QUERY_TIMEOUT_S)
         return (await self.reads.large_result(name, params, result.applied_index)).fill(result)
 
     async def start_query(
@@ -262,10 +264,10 @@ class ServerBackend:
         value = OMITTED if response.is_large else response.value
         return QueryResult(response.index, stamp.known_leader, age_ms, value, mode, stamp.index)
 
-    async def catch_up(self, index: int) -> None:
+    async def catch_up(self, index: int, timeout_s: float = CATCH_UP_TIMEOUT_S) -> None:
         """Wait until this server has applied `index`. Raises TimedOut."""
         try:
-            await self.replica.reads.wait_applied(index, CATCH_UP_TIMEOUT_S)
+            await self.replica.reads.wait_applied(index, timeout_s)
         except RaftError as error:
             raise TimedOut(
                 f"this server has not caught up with the index that the client has already seen ({error}): retry, "
@@ -274,7 +276,7 @@ class ServerBackend:
 
     def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
         """See Backend.subscribe."""
-        return self.reads.subscribe(name, params)
+        return self._streams.subscribe(name, params or {})
 
     # -- the leader's other work -----------------------------------------------------------------------------------
 

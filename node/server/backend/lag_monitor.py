@@ -32,10 +32,11 @@ _PROBE = encode(QueryRequest("acl.resolve", {"secret_hash": "none"}, forwarded=T
 
 
 class LagMonitor:
-    """This server's lag. It ends the `waits` whenever they must move."""
+    """This server's lag. It ends the `waits` of blocking queries and of `streams` whenever they must move."""
 
     def __init__(self, replica: Replica, route: LeaderRoute) -> None:
         self.waits = LocalWaits()
+        self.streams = LocalWaits()
         self.is_behind = False
         self._replica = replica
         self._route = route
@@ -49,7 +50,7 @@ class LagMonitor:
     @property
     def hands_over(self) -> bool:
         """Whether the leader should serve even the stale reads and the waits of this server."""
-        return self.is_behind and not self.waits.is_cut_off and self._replica.leader not in (None, self._replica.id)
+        return self.is_behind and not self.waits.is_cut_off
 
     def age_ms(self, last_contact_ms: int) -> int:
         """Return the age of this server's state, given the time since it has heard from a leader."""
@@ -66,6 +67,7 @@ class LagMonitor:
             self._set_behind(not await self._has_caught_up())
             if self.hands_over != handed_over:
                 self.waits.end_all()
+                self.streams.end_all()
 
     async def _ask_leader(self) -> None:
         asked_at = self._loop.time()

@@ -46,6 +46,7 @@ BOUNDED = {
     "LockDelays.rows": "a cleanup at every 64th log index",
     "LogState.entries": "log compaction",
     "RenderCache._bodies": "the cache's size",
+    "Requests.large": "REQUEST_WEIGHT_MAX",
     "Requests.rows": "the number of request IDs that are kept",
     "Streams._counts": "COUNTED_MAX",
     "Tokens.resolved": "RESOLVED_MAX",
