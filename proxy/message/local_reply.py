@@ -78,6 +78,9 @@ IDLE_STREAM: Final = Reason("idle-stream", TIMEOUT)
 
 ENVOY_OVERLOADED: Final = headers_of([(b"x-envoy-overloaded", b"true")])
 """Marks a reply that is due to a concurrency limit, as Envoy does."""
+APP_DOWN_HEADER: Final = "x-lictor-app-down"
+"""Tells a calling Envoy that a 502 or 503 comes from the sidecar of a dead application, not from the application."""
+_APP_IS_DOWN: Final = headers_of([(APP_DOWN_HEADER.encode(), b"true")])
 _JSON: Final = headers_of([(b"content-type", b"application/json")])
 
 
@@ -105,6 +108,12 @@ class LocalReply:
     def with_message(self, message: str) -> LocalReply:
         """Return the same reply with another message."""
         return LocalReply(self.status, self.reason, message, self.headers, self.body)
+
+    def marked_for_envoy(self) -> LocalReply:
+        """Return the reply with `APP_DOWN_HEADER`, if it says that the local application has failed."""
+        if self.reason is not UPSTREAM_UNAVAILABLE and self.reason is not UPSTREAM_FAILED:
+            return self
+        return LocalReply(self.status, self.reason, self.message, self.headers.plus(_APP_IS_DOWN), self.body)
 
     def content(self) -> tuple[Headers, bytes]:
         """Return the response's headers, except for its length, and its body."""

@@ -93,6 +93,9 @@ class AppHttp1Connection(Http1Connection):
             return True
         return False
 
+    def _reply(self, reply: LocalReply, *, close: bool = False) -> None:
+        super()._reply(reply if isinstance(self._channel, MuxStream) else reply.marked_for_envoy(), close=close)
+
     def _bad_gateway(self, failure: str) -> None:
         super()._bad_gateway(failure)
         self._caller.report_bad_response(failure)

@@ -147,6 +147,10 @@ class AppHttp2Connection(Http2Connection):
             self.drain()
         self.flush()
 
+    def _reply(self, exchange: StreamExchange, reply: LocalReply) -> None:
+        is_mux = isinstance(self._endpoint.channel, MuxStream)
+        super()._reply(exchange, reply if is_mux else reply.marked_for_envoy())
+
     def not_processed(self, exchange: StreamExchange, *, going_away: bool) -> None:
         if exchange.response_received:  # the app responded nevertheless; the response goes to the client
             exchange.request_forwarded = True

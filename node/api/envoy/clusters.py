@@ -136,8 +136,13 @@ def for_authorization(clusters: dict[str, EnvoyConfig], upstream: SidecarUpstrea
     kind = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
     is_grpc = upstream.config["protocol"] == "grpc"
     version = {"http2_protocol_options": _http2_options(upstream)} if is_grpc else {"http_protocol_options": {}}
-    options = {kind: typed(kind, explicit_http_config=version)}
-    return {name: {**cluster, "typed_extension_protocol_options": options} for name, cluster in clusters.items()}
+    result = {}
+    for name, cluster in clusters.items():
+        usual = cluster.get("typed_extension_protocol_options", {}).get(kind, {})
+        errors = {"outlier_detection": usual["outlier_detection"]} if "outlier_detection" in usual else {}
+        options = {kind: typed(kind, explicit_http_config=version, **errors)}
+        result[name] = {**cluster, "typed_extension_protocol_options": options}
+    return result
 
 
 def _cluster(
@@ -176,7 +181,9 @@ def _cluster(
     if matches:
         cluster["transport_socket_matches"] = matches
     if is_http(upstream.protocol):
-        cluster["typed_extension_protocol_options"] = _protocol_options(_http2_options(upstream))
+        cluster["typed_extension_protocol_options"] = _protocol_options(
+            _http2_options(upstream), **settings.protocol_options()
+        )
     return cluster
 
 
@@ -436,7 +443,7 @@ def _http2_options(upstream: SidecarUpstream) -> EnvoyConfig:
     return {"max_concurrent_streams": HttpOptions().streams_max}
 
 
-def _protocol_options(http2: EnvoyConfig) -> dict[str, Any]:
+def _protocol_options(http2: EnvoyConfig, **other_fields: EnvoyConfig) -> dict[str, Any]:
     """Return the options to forward HTTP/1.1 as HTTP/1.1, and HTTP/2 as HTTP/2."""
     options = typed(
         "envoy.extensions.upstreams.http.v3.HttpProtocolOptions",
@@ -448,5 +455,6 @@ def _protocol_options(http2: EnvoyConfig) -> dict[str, Any]:
             "http_protocol_options": {"enable_trailers": True},
             "http2_protocol_options": http2,
         },
+        **other_fields,
     )
     return {"envoy.extensions.upstreams.http.v3.HttpProtocolOptions": options}

@@ -9,7 +9,7 @@ from contextlib import contextmanager, nullcontext
 
 import msgspec
 
-from node.api.envoy import clusters, listeners, outbound, plaintext, rbac, redirection, tcp_proxies, types
+from node.api.envoy import clusters, ejection, listeners, outbound, plaintext, rbac, redirection, tcp_proxies, types
 from node.api.envoy.callers import DEFAULT_CALLER, CallerChain
 from node.api.envoy.failures import CompileFailures
 from node.api.envoy.remote_callers import RemoteChains
@@ -32,6 +32,7 @@ def resources(
     has_agent_cluster: bool = False,
     failure_log: int = 0,
     detaches_tcp_proxies: bool = False,
+    marks_dead_app: bool = False,
     failures: CompileFailures | None = None,
 ) -> Resources:
     """Compile all resources.
@@ -63,6 +64,8 @@ def resources(
         with part(types.MESH_LISTENER) as own:
             mesh = _add_local_callers(own, snapshot, chains, report_denials=reports)
             mesh["filter_chains"] += _add_remote_callers(own, remote, report_denials=reports)
+            if marks_dead_app:
+                ejection.mark_dead_app(mesh)
             if snapshot.is_transparent:
                 mesh = plaintext.with_redirected_calls(mesh, snapshot, report=logs)
             own[types.LISTENER] = {types.MESH_LISTENER: mesh, **plaintext.plaintext_listeners(snapshot, report=logs)}

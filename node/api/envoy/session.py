@@ -78,6 +78,8 @@ class Session:
         """The version of :mod:`node.api.envoy.failed_calls` that Envoy's bootstrap asks for; 0 for none."""
         self.detaches_tcp_proxies = False
         """Whether Envoy's bootstrap asks for :mod:`node.api.envoy.tcp_proxies`."""
+        self.marks_dead_app = False
+        """Whether Envoy's bootstrap asks for the header of :mod:`node.api.envoy.ejection`."""
         self._subscriber = Subscriber()
         self._resources: Resources = {}
         self._versions: dict[str, dict[str, str]] = {}
@@ -353,6 +355,7 @@ class Session:
             has_agent_cluster=self.has_agent_cluster,
             failure_log=self.failure_log,
             detaches_tcp_proxies=self.detaches_tcp_proxies,
+            marks_dead_app=self.marks_dead_app,
             failures=self._resource_failures,
         )
         self._filter_updates.widen(self._resources[types.EXTENSION])

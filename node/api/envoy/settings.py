@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from node.api.envoy import messages
+from node.api.envoy import ejection, messages
 from node.api.envoy.types import EnvoyConfig, is_http
 from proxy.clusters.balancer import PEAK_EWMA, ROUND_ROBIN, BalancerOptions
 from proxy.clusters.settings import UpstreamSettings
@@ -24,23 +24,6 @@ YEAR_S = 366 * 86_400.0
 """Maximum duration sent to Envoy, which rejects durations of thousands of years."""
 LOCALITY_OVERPROVISIONING = 140
 """Overprovisioning factor for local instances: if fewer than 1/1.4 of them are healthy, some calls spill over."""
-DEFAULT_HTTP_EJECTION: EnvoyConfig = {
-    "enforcing_failure_percentage": 100,
-    "failure_percentage_threshold": 85,
-    "failure_percentage_minimum_hosts": 1,
-    "failure_percentage_request_volume": 10,
-    "enforcing_consecutive_gateway_failure": 100,
-    "consecutive_gateway_failure": 10,
-    "interval": "3s",
-    "base_ejection_time": "15s",
-    "max_ejection_time": "60s",
-}
-"""Ejects an instance that fails nearly all requests of an interval, if it had more than a few.
-
-After each ejection, a failing instance gets calls for one interval, so that must be short. A quiet caller never fills
-it, so a run of 502, 503 or 504 responses also ejects: that is how a sidecar responds if its application is dead.
-Other 5xx responses do not count for that, because Envoy cannot compare a run with those of other instances.
-"""
 _LB_POLICIES = {"random": "RANDOM", "round_robin": "ROUND_ROBIN", "ring_hash": "RING_HASH", "maglev": "MAGLEV"}
 
 
@@ -55,6 +38,8 @@ class ClusterSettings:
             # Envoy lacks this policy, and its least_request prefers an instance that fails quickly.
             options = options._replace(policy=ROUND_ROBIN)
         self._options: BalancerOptions = options
+        self._ejects_by_default = self._is_http and not options.passive_health_check
+        self._has_failover = node is not None and bool(node.failover)
 
     def cluster(self) -> EnvoyConfig:
         """Return the cluster's fields."""
@@ -75,6 +60,10 @@ class ClusterSettings:
             "outlier_detection": self._outlier_detection(),
             **self._balancer(),
         }
+
+    def protocol_options(self) -> EnvoyConfig:
+        """Return the fields of the cluster's HTTP protocol options that belong to outlier detection."""
+        return ejection.failover_errors() if self._ejects_by_default and self._has_failover else {}
 
     def _balancer(self) -> EnvoyConfig:
         options = self._options
@@ -123,7 +112,7 @@ class ClusterSettings:
             "always_eject_one_host": True,
             # A passing check (node.api.envoy.envoy_health_checks) does not show that the instance can be reached.
             "successful_active_health_check_uneject_host": False,
-            **(DEFAULT_HTTP_EJECTION if self._is_http and not options.passive_health_check else {}),
+            **(ejection.default_detection(has_failover=self._has_failover) if self._ejects_by_default else {}),
         }
 
     def priorities(self, groups: Sequence[Sequence[Endpoint]]) -> tuple[list[list[Endpoint]], int]:

@@ -97,6 +97,7 @@ def bootstrap(
                 "lictor.definition": json.dumps(registration, sort_keys=True),
                 "lictor.failed_calls": "2",
                 "lictor.draining": True,
+                "lictor.app_down": True,
                 **({"lictor.agent": host_port(_resolve_host(agent[0]), int(agent[1]))} if plaintext_tcp else {}),
             },
         },

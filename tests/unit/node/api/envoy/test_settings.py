@@ -81,10 +81,10 @@ def test_a_passive_health_check_is_applied_as_configured() -> None:
     assert made(web({}))[types.CLUSTER][WAY]["outlier_detection"]["enforcing_consecutive_5xx"] == 0
 
 
-def test_a_few_errors_eject_nobody_but_a_failing_instance_is_ejected_within_20_s_at_4_requests_per_second() -> None:
+def test_a_failing_instance_is_ejected_within_20_s_at_1_request_per_second() -> None:
     found = made(msgspec.structs.replace(web({}), protocol="http"))[types.CLUSTER][WAY]["outlier_detection"]
     interval_s = float(found["interval"].removesuffix("s"))
-    assert 10 <= found["failure_percentage_request_volume"] < 4 * interval_s
+    assert 1 < found["failure_percentage_request_volume"] <= interval_s
     assert 2 * interval_s < 20, "the first interval may have begun with successes"
 
 

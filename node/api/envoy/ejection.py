@@ -1,0 +1,66 @@
+"""Which HTTP instances Envoy ejects if no ``PassiveHealthCheck`` is configured. Pure.
+
+Envoy judges each instance alone, so errors on a single URL can eject all of them. That is harmless without a failover
+target, because Envoy then keeps using them. With one, all other requests would fail over. In that case Envoy counts
+the responses that a sidecar sends for its dead application, which have a header, and few of the application's own.
+"""
+
+from __future__ import annotations
+
+from node.api.envoy.types import EnvoyConfig
+from proxy.message.local_reply import APP_DOWN_HEADER
+
+METADATA_KEY = "lictor.app_down"
+"""In the bootstrap of an Envoy that sends the header. Adding it to a running Envoy would close its connections."""
+
+_WITHOUT_FAILOVER: EnvoyConfig = {
+    "enforcing_failure_percentage": 100,
+    "failure_percentage_threshold": 85,
+    "failure_percentage_minimum_hosts": 1,
+    "failure_percentage_request_volume": 2,
+    "enforcing_consecutive_gateway_failure": 100,
+    "consecutive_gateway_failure": 10,
+    "interval": "2s",
+    "base_ejection_time": "10s",
+    "max_ejection_time": "60s",
+}
+"""Ejects an instance that fails nearly all requests of an interval.
+
+After each ejection, a failing instance gets calls for one interval, so that must be short. A quiet caller never fills
+it, so a run of 502, 503 or 504 responses also ejects.
+"""
+_WITH_FAILOVER: EnvoyConfig = {
+    **_WITHOUT_FAILOVER,
+    "failure_percentage_minimum_hosts": 3,
+    "failure_percentage_request_volume": 5,
+    "consecutive_gateway_failure": 3,
+}
+"""Only a dead application causes gateway failures here. 500s count only while at least three instances are busy."""
+
+
+def default_detection(*, has_failover: bool) -> EnvoyConfig:
+    """Return the fields of a cluster's outlier detection."""
+    return _WITH_FAILOVER if has_failover else _WITHOUT_FAILOVER
+
+
+def failover_errors() -> EnvoyConfig:
+    """Return the protocol option that decides which responses are errors, for a cluster with a failover target."""
+    headers = (
+        {"name": APP_DOWN_HEADER, "present_match": True},
+        {"name": ":status", "string_match": {"exact": "500"}},
+    )
+    rules = [{"http_response_headers_match": {"headers": [header]}} for header in headers]
+    return {"outlier_detection": {"error_matcher": {"or_match": {"rules": rules}}}}
+
+
+def mark_dead_app(mesh_listener: EnvoyConfig) -> None:
+    """Add the header to the responses that Envoy sends if its application refuses or closes the connection."""
+    mapper = {
+        "filter": {"response_flag_filter": {"flags": ["UH", "UF", "UC"]}},
+        "headers_to_add": [{"header": {"key": APP_DOWN_HEADER, "value": "true"}}],
+    }
+    for chain in mesh_listener["filter_chains"]:
+        for network_filter in chain["filters"]:
+            manager = network_filter.get("typed_config", {})
+            if (replies := manager.get("local_reply_config")) is not None:
+                manager["local_reply_config"] = {**replies, "mappers": [*replies.get("mappers", ()), mapper]}
