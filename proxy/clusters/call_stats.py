@@ -14,13 +14,12 @@ FADE_S: Final = 12.0
 LATENCY_SAMPLES_MAX: Final = 20.0
 SERVED_SAMPLES_MAX: Final = 8.0
 OUTCOME_SAMPLES_MAX: Final = 50.0
-FAILURE_SAMPLES: Final = 300.0
-RATE_NOISE: Final = 0.1
-"""Instances whose rates of an outcome differ by less are alike."""
+USUAL_SAMPLES: Final = 300.0
+AT_ONCE_SAMPLES_MAX: Final = 4.0
 LATENCY_OFFSET_S: Final = 0.01
 """Added to every latency, so that scheduling noise does not distinguish fast instances."""
-PROBATION_SAMPLES: Final = 3.0
-"""If an instance that looks dead responds again, its errors count as only this many."""
+AT_ONCE_S: Final = 0.01
+"""An instance that responds sooner may have done no work."""
 OVERTAKEN_S: Final = 0.5
 UNANSWERED_MIN: Final = 2.5
 UNANSWERED_MAX: Final = 8.0
@@ -60,21 +59,27 @@ class CallStats:
 
     def __init__(self) -> None:
         self.errors = Average(OUTCOME_SAMPLES_MAX)
-        self.failures = Average(FAILURE_SAMPLES)
-        """The same over more calls, and including the calls that it rejected with a 429."""
+        self.usual_errors = Average(USUAL_SAMPLES)
+        """The same over more calls, however old they are."""
         self.served = Average(SERVED_SAMPLES_MAX)
-        """The fraction of 2xx among its responses, not counting failures."""
+        """The fraction of 2xx among its responses, not counting errors."""
         self.level = Average(LATENCY_SAMPLES_MAX)
         """Of the times until a successful response began."""
+        self.last_level = 0.0
         self.variance = Average(OUTCOME_SAMPLES_MAX)
         """Of the steps between levels, so that a trend is not taken for noise. It includes long-lived requests."""
-        self.looks_dead = False
-        """Whether it fails nearly all calls, unlike the others."""
+        self.at_once = Average(AT_ONCE_SAMPLES_MAX)
+        """The fraction of its responses that began within `AT_ONCE_S`, or of TCP connections that ended by then."""
         self.unconfirmed = 0.0
-        """The TCP connections that it has accepted since one last ended with a response."""
-        self._last = 0.0
-        self._second_last = 0.0
-        self._third_last = 0.0
+        """The TCP connections that it has accepted since it last responded on one."""
+        self.waiting_connections = 0
+        """The open TCP connections on which it has sent nothing yet."""
+        self.load = 0
+        """The requests in flight that were started in this period or the one before. See `age_load`."""
+        self._period_load = 0
+        """The part of them from this period."""
+        self._period_start = 0.0
+        self._previous_period_start = 0.0
         self._newest_answered = 0.0
         """When the newest request that has succeeded was started."""
         self._unanswered = 0.0
@@ -84,10 +89,27 @@ class CallStats:
 
     def request_started(self, now: float) -> None:
         """Record that a request waits for a response."""
+        self.load += 1
+        self._period_load += 1
         if self._unanswered < UNANSWERED_MAX:
             self._unanswered += 1.0
         if self._unanswered >= UNANSWERED_MIN and not self._silent_since:
             self._silent_since = now
+
+    def request_ended(self, started: float) -> None:
+        """Record that a request is no longer in flight."""
+        if started >= self._previous_period_start:
+            self.load -= 1
+        if started >= self._period_start:
+            self._period_load -= 1
+
+    def age_load(self, now: float) -> None:
+        """Stop counting long polls and streams as load: a period ends once the requests before it are overtaken."""
+        if self.is_long_lived(self._period_start):
+            self.load = self._period_load
+            self._previous_period_start = self._period_start
+            self._period_start = now
+            self._period_load = 0
 
     def end_silence(self) -> None:
         """Record that a request has had a response, or has failed."""
@@ -105,46 +127,40 @@ class CallStats:
         """Whether a much later request has overtaken this one, which is then a long poll or a stream."""
         return self._newest_answered - started > OVERTAKEN_S
 
-    def record_success(self, started: float) -> None:
-        """Record that a call has had a successful response. That outdates the evidence that all calls fail."""
+    def record_first_bytes(self) -> None:
+        """Record that a waiting TCP connection has had a response."""
+        self.waiting_connections -= 1
         self.unconfirmed = 0.0
-        if started > self._newest_answered:
-            self._newest_answered = started
-            if self.looks_dead:
-                self.errors.samples = min(self.errors.samples, PROBATION_SAMPLES)
+
+    def record_answered_connection(self, started: float, now: float) -> None:
+        """Record that a TCP connection has ended after a response."""
+        self.at_once.add(1.0 if now - started < AT_ONCE_S else 0.0)
+        self._newest_answered = max(self._newest_answered, started)
 
     def record_latency(self, started: float, now: float) -> None:
         """Record that a successful response has begun."""
         self.end_silence()
+        self.at_once.add(1.0 if now - started < AT_ONCE_S else 0.0)
         level = math.log(now - started + LATENCY_OFFSET_S)
         if self.level.samples:
-            step = level - self._last
+            step = level - self.last_level
             self.variance.add(step * step)
-        else:
-            self._last = level
-            self._second_last = level
-        self.record_success(started)
-        if self.is_long_lived(started):
-            return
-        self.level.add(level)
-        self._third_last = self._second_last
-        self._second_last = self._last
-        self._last = level
-
-    def peak_level(self, tolerance: float = 0.0) -> float:
-        """Return the average level, raised at once by three slower responses, and lowered by one faster one.
-
-        The three count only by how far they exceed ``tolerance``.
-        """
-        fastest = min(self._last, self._second_last, self._third_last)
-        return min(max(self.level.value, fastest - tolerance), self._last)
+        if started > self._newest_answered:
+            self._newest_answered = started
+        if not self.is_long_lived(started):
+            self.level.add(level)
+            self.last_level = level
 
     def fade(self, factor: float) -> None:
-        """Reduce the weight of all evidence."""
+        """Reduce the weight of the evidence."""
         self.errors.samples *= factor
-        self.failures.samples *= factor
         self.served.samples *= factor
         self.level.samples *= factor
         self.variance.samples *= factor
-        self.unconfirmed *= factor
         self._unanswered *= factor
+        self.unconfirmed *= factor
+
+    def forget(self) -> None:
+        """Discard the evidence."""
+        self.fade(0.0)
+        self.errors.value = 0.0

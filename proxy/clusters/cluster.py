@@ -165,12 +165,11 @@ class Cluster:
                 yield EjectedInstance(service, item.key.instance, text, round(until, 1), cause, item.endpoint.node)
 
     def deprioritized(self, now: float, epoch_s: float) -> Iterator[EjectedInstance]:
-        """Yield the instances that get fewer calls, but are not ejected. The times are as for `ejections`."""
+        """Yield the instances that do worse than the others, but are not ejected. Times are as for `ejections`."""
         until = round(epoch_s + OPEN_ENDED_REPORT_S, 1)
         for balancer in self.balancers.values():
-            for item in balancer.deprioritized(now):
+            for item, reason in balancer.worse_instances(now):
                 service = qualified_name(item.key.service, item.key.cluster)
-                reason = balancer.shares.explain(item.standing)
                 yield EjectedInstance(service, item.key.instance, reason, until, DEPRIORITIZED, item.endpoint.node)
 
     def count(self, name: str, reason: str = "") -> None:

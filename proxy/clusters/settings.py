@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 
-from proxy.clusters.balancer import PEAK_EWMA, POLICIES, BalancerOptions
+from proxy.clusters.balancer_options import PEAK_EWMA, POLICIES, BalancerOptions
 from proxy.http.options import (
     HEAD_BYTES_ALLOWANCE,
     HEAD_BYTES_MAX,

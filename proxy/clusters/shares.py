@@ -1,8 +1,10 @@
-"""The ``peak_ewma`` policy: reduces the share of an instance that fails more or is slower than most others. Pure.
+"""Compares the instances of one balancer, and decides which lose calls and which may receive them. Pure.
 
-Instances are taken in turn. A *share* is the fraction of its turns that an instance takes; it passes the rest.
-Looking good earns nothing, because an instance that is broken can be quick, idle and free of errors.
-``docs/design/load-balancing.md`` has all rules and their bounds.
+share     the fraction of its turns that an instance takes; it is reduced for errors and for latency
+credible  it works, and does not look quickly wrong; only such instances set the standard for the others
+typical   it is credible and does as well as that standard; only such instances receive the turns that others pass
+
+``docs/design/load-balancing.md`` explains the rules with an example.
 """
 
 from __future__ import annotations
@@ -10,38 +12,38 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from proxy.clusters.call_stats import FADE_S, RATE_NOISE, CallStats, latency_s
+from proxy.clusters.call_stats import AT_ONCE_S, FADE_S, CallStats, latency_s
 from proxy.clusters.failure_budget import FailureBudget
 
 STANDARD_ERRORS: Final = 3.0
 """A difference within this many standard errors is attributed to chance."""
 SLOW_LEVEL: Final = 0.7
-"""An instance may be twice as slow as the others, or twice as fast."""
+"""An instance may be twice as slow as the others."""
 SATURATED_LEVEL: Final = 0.4
-"""Nearby instances may be 1.5 times slower again, because a call to another zone has a price."""
+"""Instances that are 1.5 times slower again than they were, so three times, have a queue."""
 BROKEN_RATE: Final = 0.5
-"""An instance that fails more of its calls is no standard for the others."""
-DEAD_RATE: Final = 0.8
+RATE_NOISE: Final = 0.1
+"""Instances whose rates of an outcome differ by less are alike."""
+AT_ONCE_RATE: Final = 0.7
+"""An instance responds at once if this fraction of its last few responses came within `AT_ONCE_S`."""
 UNCONFIRMED_FACTOR: Final = 8.0
-"""An instance may hang if it has this many times the others' unconfirmed connections."""
+"""A TCP instance may hang if it has this many times the unconfirmed connections of another."""
 DEVIATION_MIN: Final = 0.2
 ERROR_PENALTY: Final = 20.0
 LATENCY_PENALTY: Final = 6.0
 """A share is ``exp(-penalty * excess)``: a tenth for 12% more errors, or for three times the latency."""
 SHARE_MIN: Final = 0.005
-FIRST_SHARE_MIN: Final = 0.03
-BACKOFF_S: Final = 30.0
-"""Below ``FIRST_SHARE_MIN``, a TCP instance's share falls by 1/e in this time. Its recovery must show soon, because
-the failure budget may not see that the others are full."""
 RECOVERY_PER_S: Final = 0.2
-"""How fast a share can grow, so that callers do not rush back to an instance together."""
+"""How fast a share grows after errors. Otherwise two overloaded instances would push all calls back and forth."""
+CHARGED_CALLS: Final = 8
+"""After a moved call, so many outcomes of its receiver count against the budget: it may have taken their places."""
 SPILL_PER_S: Final = 1.0
 SPILL_FADE_S: Final = 30.0
 BASELINE_FADE_S: Final = 300.0
-INTERVAL_S: Final = 0.1
+INTERVAL_S: Final = 0.2
 INTERVAL_PER_INSTANCE_S: Final = 0.001
 REDUCED_SHARE: Final = 0.5
-"""Below this share, an instance is reported as getting fewer calls."""
+"""An instance that deserves less than this share is reported."""
 
 
 class Standing:
@@ -49,39 +51,42 @@ class Standing:
 
     def __init__(self) -> None:
         self.stats = CallStats()
-        self.weight = 1
         self.is_tcp = False
+        self.is_ejected = False
+        """Whether it is ejected for 5xx responses."""
+        self.is_silent = False
+        self.error_rate = 0.0
+        """The fraction of its calls that fail. A silent instance fails all."""
+        self.is_broken = False
+        """Whether it fails most of its calls, by more than a standard error."""
+        self.is_credible = True
+        self.is_typical = True
         self.share = 1.0
         self.deserved_share = 1.0
-        """What the evidence alone would give it. The failure budget can make ``share`` higher."""
-        self.is_ejected = False
-        """Whether it is ejected for 5xx responses, which moves all of its calls."""
-        self.is_suspect = False
-        self.is_typical = True
-        """Whether it may get the calls that others lose."""
-        self.pace = 1.0
-        """The fraction of its turns that it takes: its share, unless it must not gain from the others' passing."""
-        self.is_silent = False
-        self.was_silent = False
-        self.was_failing = False
-        """Why the share was last reduced. If neither is set, it was for latency."""
+        """What its errors and latency alone would give it."""
+        self.error_share = 1.0
+        """What its errors alone would give it."""
+        self.charged_calls = 0
+        """See `CHARGED_CALLS`."""
         self._turns = 0.0
 
-    @property
-    def error_rate(self) -> float:
-        """The fraction of its calls that fail. A silent instance fails all."""
-        return 1.0 if self.is_silent else self.stats.errors.value
+    def assess(self, now: float) -> None:
+        """Update what follows from its own calls alone."""
+        errors = self.stats.errors
+        self.is_silent = self.stats.is_silent(now)
+        rate = self.error_rate = 1.0 if self.is_silent else errors.value
+        chance = math.sqrt(rate * (1.0 - rate) / max(1.0, errors.samples))
+        self.is_broken = rate - chance > BROKEN_RATE
 
-    @property
-    def is_broken(self) -> bool:
-        """Whether it fails most of its calls, by more than a standard error."""
-        rate = self.error_rate
-        chance = math.sqrt(rate * (1.0 - rate) / max(1.0, self.stats.errors.samples))
-        return rate - chance > BROKEN_RATE
+    def would_respond_sooner(self, active: int, other: Standing, other_active: int) -> bool:
+        """Whether it is only slow, and the other has so many calls in flight that waiting for them takes longer."""
+        if self.is_silent or self.error_share < 1.0:
+            return False
+        return (active + 1) * math.exp(self.stats.level.value - other.stats.level.value) < other_active + 1
 
     def takes_turn(self) -> bool:
         """Count a turn, and return whether the instance takes it."""
-        self._turns += self.pace
+        self._turns += self.share
         if self._turns < 1.0:
             return False
         self._turns -= 1.0
@@ -89,50 +94,51 @@ class Standing:
 
 
 class Reference:
-    """What the working instances of a group show to be normal: the upper median, so only a majority can outdo an
-    instance."""
+    """What a group of instances shows to be normal: the lower median, so of two instances the better one."""
 
     def __init__(self, group: list[Standing]) -> None:
-        working = [item for item in group if not item.is_broken]
-        peers = [item.stats for item in working or group]
-        self.has_working_instance = bool(working)
+        peers = [item.stats for item in group]
+        self.exists = bool(peers)
         self.error_rate = 0.0
-        self.error_variance = 0.25
-        self.served = 0.0
-        """Of the whole group, or a wrong instance would set the standard while the right one is overloaded."""
-        self.unconfirmed = 1.0
+        self.error_variance = 0.0
         if peers:
-            median = sorted(peers, key=_cautious_error_rate)[len(peers) // 2]
+            median = sorted(peers, key=_cautious_error_rate)[(len(peers) - 1) // 2]
             rate = _cautious_error_rate(median)
             self.error_rate = median.errors.value * min(1.0, median.errors.samples)
             self.error_variance = rate * (1.0 - rate)
-            self.served = _upper_median([item.stats.served.value for item in group])
-            self.unconfirmed = max(1.0, _upper_median([stats.unconfirmed for stats in peers]))
         measured = [stats for stats in peers if stats.level.samples > 1.0]
         self.level = math.inf
         self.deviation = DEVIATION_MIN
         if measured:
-            self.level = _upper_median([stats.level.value for stats in measured])
-            variance = _upper_median([stats.variance.value for stats in measured])
-            self.deviation = max(DEVIATION_MIN, math.sqrt(variance))
+            median = sorted(measured, key=_level)[(len(measured) - 1) // 2]
+            self.level = median.level.value
+            self.deviation = max(DEVIATION_MIN, math.sqrt(median.variance.value))
 
     def excess_errors(self, item: Standing) -> float:
         """Return by how much an instance's error rate is higher. One error is always attributed to chance."""
-        if item.is_silent and self.has_working_instance:
-            return 1.0
         errors = item.stats.errors
-        if errors.samples <= 1.0 or errors.value <= self.error_rate:
+        if not self.exists or errors.samples <= 1.0 or errors.value <= self.error_rate:
             return 0.0
         chance = STANDARD_ERRORS * math.sqrt(self.error_variance / errors.samples) + 1.0 / errors.samples
         return max(0.0, errors.value - self.error_rate - chance)
 
     def excess_level(self, stats: CallStats) -> float:
-        """Return by how much an instance's level is too high. One slow response is always attributed to chance."""
-        samples = stats.level.samples
-        if samples <= 1.0:
+        """Return by how much an instance's level is too high. One slow response is always attributed to chance.
+
+        One quick response clears it, because its earlier ones may only have waited in a queue.
+        """
+        excess = min(stats.level.value, stats.last_level) - self.level - SLOW_LEVEL
+        if excess <= 0.0 or stats.level.samples <= 1.0:
             return 0.0
-        chance = STANDARD_ERRORS * self.deviation / math.sqrt(samples - 1.0)
-        return max(0.0, stats.peak_level(2.0 * self.deviation) - self.level - SLOW_LEVEL - chance)
+        chance = STANDARD_ERRORS * self.deviation / math.sqrt(stats.level.samples - 1.0)
+        return max(0.0, excess - chance)
+
+    def describe_latency(self, stats: CallStats) -> str:
+        """Compare an instance's latency with the normal one."""
+        text = f"it responds in {latency_s(stats.level.value) * 1000:.0f} ms"
+        if math.isinf(self.level):
+            return text
+        return f"{text}, against a median of {latency_s(self.level) * 1000:.0f} ms"
 
 
 class Shares:
@@ -140,30 +146,32 @@ class Shares:
 
     def __init__(self) -> None:
         self.due_at = 0.0
-        self.are_full = True
-        """Whether every instance has its full share, and none is ejected for 5xx responses."""
+        self.share_min = 0.0
+        """The fraction of its turns that a slow or busy instance keeps, because the failure budget is in use."""
         self.can_move_calls = True
         """Whether there is a typical instance to take them, and the budget is not spent."""
         self.spill = 0.0
         """The fraction of the calls that ignore locality, because the nearby instances are saturated."""
-        self.budget = FailureBudget()
+        self._budget = FailureBudget()
         self._updated_at = 0.0
         self._reference = Reference([])
         self._baseline = math.inf
-        """The lowest recent level of the nearby instances: their latency without a queue."""
+        """The level of most nearby instances at their best: their latency without a queue."""
+        self._have_slowed = False
+        """Whether they are now far above it."""
+
+    # Recording calls
 
     def record_response(self, item: Standing, status: int, *, is_error: bool, failed: bool) -> None:
         """Record a response. ``is_error`` counts against the instance, and ``failed`` against the budget."""
         item.stats.end_silence()
-        if not failed:
+        if not is_error:
             item.stats.served.add(1.0 if status < 300 else 0.0)
         self._record(item, is_error=is_error, failed=failed)
 
-    def _record(self, item: Standing, *, is_error: bool, failed: bool) -> None:
-        item.stats.errors.add(1.0 if is_error else 0.0)
-        item.stats.failures.add(1.0 if failed else 0.0)
-        if not item.is_suspect:
-            self.budget.record_call(failed=failed)
+    def record_no_response(self, item: Standing) -> None:
+        """Record a request that was lost, has timed out, or was abandoned."""
+        self._record(item, is_error=True, failed=True)
 
     def record_connection(self, item: Standing) -> None:
         """Record a TCP connection as a success at once, because a successful one may not end for hours."""
@@ -176,16 +184,31 @@ class Shares:
         if item.stats.is_long_lived(started):
             return
         item.stats.errors.correct()
-        item.stats.failures.correct()
-        if not item.is_suspect:
-            self.budget.correct_call()
+        item.stats.usual_errors.correct()
+        if item.charged_calls:
+            self._budget.record_failure()
 
-    def record_no_response(self, item: Standing) -> None:
-        """Record a request that was lost, has timed out, or was abandoned."""
-        self._record(item, is_error=True, failed=True)
+    def record_move(self, source: Standing, target: Standing) -> None:
+        """Record that an instance has passed its turn to another."""
+        target.charged_calls = CHARGED_CALLS
+        self._budget.record_move(source.error_rate)
 
-    def update(self, near: list[Standing], far: list[Standing], now: float) -> None:
-        """Compare the instances. Without a locality preference, all of them are near."""
+    def _record(self, item: Standing, *, is_error: bool, failed: bool) -> None:
+        item.stats.errors.add(1.0 if is_error else 0.0)
+        item.stats.usual_errors.add(1.0 if is_error else 0.0)
+        self._budget.record_call()
+        if item.charged_calls:
+            item.charged_calls -= 1
+            if failed:
+                self._budget.record_failure()
+
+    # Comparing instances
+
+    def update(self, near: list[Standing], far: list[Standing], now: float, *, moves_calls: bool = True) -> None:
+        """Compare the instances. Without a locality preference, all of them are near.
+
+        ``moves_calls`` is false under the other policies, for which the comparison is only reported.
+        """
         group = near + far
         elapsed_s = max(0.0, now - self._updated_at)
         self._updated_at = now
@@ -193,18 +216,17 @@ class Shares:
         factor = math.exp(-elapsed_s / FADE_S)
         for item in group:
             item.stats.fade(factor)
-            item.is_silent = item.stats.is_silent(now)
-        self._reference = Reference(group)
+            item.stats.age_load(now)
+            item.assess(now)
         self._update_baseline(near, elapsed_s)
-        share_min = self.budget.used**2
+        credible = self._find_credible(group)
+        self._reference = Reference(credible)
+        self._budget.usual_rate = min([item.stats.usual_errors.value for item in credible] or [0.0])
+        self.share_min = self._budget.used**2
         for item in group:
             self._judge(item, elapsed_s)
-            item.share = max(item.deserved_share, share_min)
-        self.are_full = all(item.share >= 1.0 and not item.is_ejected for item in group)
-        self.can_move_calls = share_min < 1.0 and any(item.is_typical for item in group)
-        if not self.are_full:
-            _set_paces(group)
-        self._update_budget(group)
+            item.share = self._share(item) if moves_calls else 1.0
+        self.can_move_calls = self.share_min < 1.0 and any(item.is_typical for item in credible)
         if far:
             self._update_spill(near, far, elapsed_s)
         else:
@@ -213,86 +235,125 @@ class Shares:
     def _update_baseline(self, near: list[Standing], elapsed_s: float) -> None:
         """Failing instances count too: if they are overloaded, they are the ones that do the real work.
 
-        One that has yet to respond counts as the slowest, or the first responses would set the standard.
+        One that has yet to respond counts as the slowest, or the first responses would set the standard. The baseline
+        rises only while all instances are slower, so one that stays slow never makes the others look too quick.
         """
         levels = [item.stats.level.value for item in near if item.stats.level.samples > 1.0]
-        levels += [math.inf for item in near if item.stats.errors.samples <= 1.0 and not item.is_broken]
-        if 2 * len(levels) > len(near):
-            self._baseline = min(_upper_median(levels), self._baseline + elapsed_s / BASELINE_FADE_S)
+        levels += [math.inf for item in near if item.stats.level.samples <= 1.0 and not item.is_broken]
+        if not levels:
+            return
+        if min(levels) > self._baseline + SLOW_LEVEL:
+            self._baseline += elapsed_s / BASELINE_FADE_S
+        median = _upper_median(levels)
+        self._baseline = min(self._baseline, median)
+        self._have_slowed = self._baseline + SLOW_LEVEL + SATURATED_LEVEL < median < math.inf
+
+    def _find_credible(self, group: list[Standing]) -> list[Standing]:
+        """Mark and return the instances that work, and do not look quickly wrong."""
+        credible = [item for item in group if not item.is_broken]
+        if any(item.is_tcp for item in group):
+            credible = _credible_over_tcp(credible)
+        else:
+            served_min = _upper_median([item.stats.served.value for item in group]) / 2 - RATE_NOISE
+            credible = [item for item in credible if not self._looks_wrong(item.stats, served_min)]
+        for item in group:
+            item.is_credible = False
+        for item in credible:
+            item.is_credible = True
+        return credible
+
+    def _looks_wrong(self, stats: CallStats, served_min: float) -> bool:
+        serves_few = stats.served.samples > 0.0 and stats.served.value < served_min
+        return serves_few or self._is_too_quick(stats)
+
+    def _is_too_quick(self, stats: CallStats) -> bool:
+        """Whether an instance responds at once, in under half the time that most have ever needed.
+
+        That is no reason for doubt once they have become much slower than they were: then they are at fault.
+        """
+        if stats.at_once.value <= AT_ONCE_RATE or self._have_slowed:
+            return False
+        return latency_s(self._baseline) > 2 * min(AT_ONCE_S, latency_s(stats.level.value))
 
     def _judge(self, item: Standing, elapsed_s: float) -> None:
         reference = self._reference
-        by_errors = math.exp(-ERROR_PENALTY * reference.excess_errors(item))
-        by_latency = math.exp(-LATENCY_PENALTY * reference.excess_level(item.stats))
-        target = max(SHARE_MIN, by_errors * by_latency)
-        if item.is_tcp:
-            backoff = min(FIRST_SHARE_MIN, item.deserved_share * math.exp(-elapsed_s / BACKOFF_S))
-            target = max(target, backoff)
-        if target < item.deserved_share:
-            item.was_silent = item.is_silent
-            item.was_failing = by_errors < by_latency
-        item.deserved_share = min(target, item.deserved_share + RECOVERY_PER_S * elapsed_s)
-        item.stats.looks_dead = by_errors < SHARE_MIN and item.stats.errors.value > DEAD_RATE
-        item.is_suspect = item.deserved_share < 1.0 or item.is_ejected
-        item.is_typical = not item.is_suspect and self._does_usual_work(item)
+        for_errors = max(SHARE_MIN, math.exp(-ERROR_PENALTY * reference.excess_errors(item)))
+        for_latency = math.exp(-LATENCY_PENALTY * reference.excess_level(item.stats))
+        item.error_share = min(for_errors, item.error_share + RECOVERY_PER_S * elapsed_s)
+        item.deserved_share = max(SHARE_MIN, item.error_share * for_latency)
+        fails_more = item.error_rate > reference.error_rate + RATE_NOISE
+        item.is_typical = item.is_credible and item.deserved_share >= 1.0 and not (item.is_ejected or fails_more)
 
-    def _does_usual_work(self, item: Standing) -> bool:
-        """Whether an instance works, serves its calls, and is not much faster than the others at their best."""
-        stats = item.stats
-        is_quick = stats.level.samples > 1.0 and stats.level.value + SLOW_LEVEL < self._baseline < math.inf
-        serves_few = stats.served.samples > 0.0 and stats.served.value < self._reference.served / 2 - RATE_NOISE
-        fails_more = item.error_rate > min(BROKEN_RATE, self._reference.error_rate + RATE_NOISE)
-        may_hang = stats.unconfirmed > UNCONFIRMED_FACTOR * self._reference.unconfirmed
-        return not (fails_more or is_quick or serves_few or may_hang)
-
-    def _update_budget(self, group: list[Standing]) -> None:
-        rates = [item.stats.failures.value for item in group if not item.is_suspect]
-        self.budget.update(rates or [0.0], is_moving=not self.are_full)
+    def _share(self, item: Standing) -> float:
+        """Silence counts only while it lasts, because it may be a pause. The budget never helps a broken instance."""
+        if item.is_silent:
+            return SHARE_MIN
+        return item.deserved_share if item.is_broken else max(item.deserved_share, self.share_min)
 
     def _update_spill(self, near: list[Standing], far: list[Standing], elapsed_s: float) -> None:
         """Spill more while most nearby instances do worse than the far ones or, if those are idle, than before."""
-        reference = Reference(far)
+        reference = Reference([item for item in far if not item.is_broken])
         if math.isinf(reference.level):
             reference.level = self._baseline
             reference.deviation = Reference(near).deviation
         worse = 0
         for item in near:
-            if reference.excess_errors(item) or reference.excess_level(item.stats) > SATURATED_LEVEL:
+            if (
+                item.is_silent
+                or reference.excess_errors(item)
+                or reference.excess_level(item.stats) > SATURATED_LEVEL
+            ):
                 worse += 1
         self.spill *= math.exp(-elapsed_s / SPILL_FADE_S)
         if 2 * worse > len(near):
             self.spill = min(1.0, self.spill + SPILL_PER_S * elapsed_s)
 
-    def explain(self, item: Standing) -> str:
-        """Return why an instance has a reduced share."""
-        reference = self._reference
-        stats = item.stats
-        if item.was_silent:
+    # Reporting
+
+    def explain(self, group: list[Standing]) -> list[str]:
+        """Return for each instance how it is clearly worse than the others; an empty text if it is not.
+
+        That includes a slow instance whose calls stay with it because the others look too quick.
+        """
+        working = Reference([item for item in group if item.stats.served.value > RATE_NOISE and not item.is_broken])
+        return [self._explain(item, working) for item in group]
+
+    def _explain(self, item: Standing, working: Reference) -> str:
+        if item.deserved_share < REDUCED_SHARE or (item.is_silent and self._reference.exists):
+            fault = self._fault(item)
+        elif math.exp(-LATENCY_PENALTY * working.excess_level(item.stats)) < REDUCED_SHARE:
+            fault = working.describe_latency(item.stats)
+        else:
+            return ""
+        return (
+            f"{fault}, so it gets fewer calls" if item.share < REDUCED_SHARE else f"{fault}, but it keeps its turns"
+        )
+
+    def _fault(self, item: Standing) -> str:
+        if item.is_silent:
             return "it does not respond to them"
-        if item.was_failing:
-            return f"{stats.errors.value:.0%} of them fail, against a median of {reference.error_rate:.0%}"
-        text = f"it responds in {latency_s(stats.peak_level()) * 1000:.0f} ms"
-        if math.isinf(reference.level):
-            return text
-        return f"{text}, against a median of {latency_s(reference.level) * 1000:.0f} ms"
+        if item.error_share < REDUCED_SHARE:
+            return f"{item.stats.errors.value:.0%} of them fail, against a median of {self._reference.error_rate:.0%}"
+        return self._reference.describe_latency(item.stats)
 
 
-def _set_paces(group: list[Standing]) -> None:
-    """Let an unsuspected instance that is not typical pass as often as the others do on average.
-
-    It then gets the same calls as if nobody passed.
-    """
-    others = [item for item in group if item.is_suspect or item.is_typical]
-    taken = sum([item.share * item.weight for item in others if not item.is_ejected], 0.0)
-    average = taken / sum([item.weight for item in others])
-    for item in group:
-        item.pace = item.share if item.is_suspect or item.is_typical else average
+def _credible_over_tcp(working: list[Standing]) -> list[Standing]:
+    """Leave out the instances that may hang, and those whose connections end at once while another's do not."""
+    if not working:
+        return []
+    unconfirmed_max = UNCONFIRMED_FACTOR * max(1.0, min([item.stats.unconfirmed for item in working]))
+    responding = [item for item in working if item.stats.unconfirmed <= unconfirmed_max]
+    return [item for item in responding if item.stats.at_once.value < 1.0 - AT_ONCE_RATE] or responding
 
 
 def _cautious_error_rate(stats: CallStats) -> float:
     """Return an error rate that tends to one half where there is little evidence."""
     errors = stats.errors
     return (errors.value * errors.samples + 0.5) / (errors.samples + 1.0)
+
+
+def _level(stats: CallStats) -> float:
+    return stats.level.value
 
 
 def _upper_median(values: list[float]) -> float:

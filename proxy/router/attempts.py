@@ -422,6 +422,7 @@ class Attempts:
         instance, self.instance = self.instance, None
         if instance is not None:
             instance.active -= 1
+            instance.stats.request_ended(self._started)
 
     def report_if_abandoned(self) -> None:
         """Count a request whose client has stopped waiting. Without timeouts, nothing else reveals a hung app."""

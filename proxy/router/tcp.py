@@ -184,6 +184,9 @@ class AppConnection(SocketChannel):
         telemetry = self._calls.router.telemetry
         return telemetry.responded_count >= SUCCESSES_MIN and not telemetry.is_stranger(source_address(self))
 
+    def on_first_write(self) -> None:
+        self.call.answered()
+
     def on_closed(self) -> None:
         self._stats.active -= 1
         self._stats.bytes_in += self.received
@@ -195,7 +198,7 @@ class AppConnection(SocketChannel):
             if changes is not None and changes.wants_sample:
                 changes.record_client(source_address(self), self.started)
         if self.sent and self.call.instance is not None:
-            self.call.instance.stats.record_success(self.started)
+            self.call.instance.stats.record_answered_connection(self.started, time.monotonic())
         if telemetry.observer is not None:
             instance = self.call.instance.key.instance if self.call.instance is not None else ""
             client = (
@@ -220,6 +223,8 @@ class TcpCall:
         self._calls = calls
         self._unaccepted = True
         """Whether the app is connected and no instance has accepted yet."""
+        self._is_waiting = False
+        """Whether the instance of the current attempt has yet to send anything."""
         self._replay: list[Data] = []
         self._replay_bytes = 0
         self._eof = False
@@ -310,6 +315,8 @@ class TcpCall:
         self._tried.add(instance.key)
         self.instance = instance
         instance.active += 1
+        instance.stats.waiting_connections += 1
+        self._is_waiting = True
         session = cluster.ready_session(instance)
         if session is None:
             cluster.tasks.spawn(self._connect(instance))
@@ -475,8 +482,16 @@ class TcpCall:
         self._calls.connections.discard(self)
         del self.app.call  # break the reference cycle, so that no garbage collection is needed
 
+    def answered(self) -> None:
+        """Record that the instance has sent its first bytes."""
+        if self._is_waiting and self.instance is not None:
+            self._is_waiting = False
+            self.instance.stats.record_first_bytes()
+
     def _release_instance(self) -> None:
         if self.instance is not None:
+            if self._is_waiting:
+                self.instance.stats.waiting_connections -= 1
             self.instance.active -= 1
             self.instance = None
         self._stream = self._session = None

@@ -103,3 +103,34 @@ async def test_a_tcp_instance_that_hangs_and_never_closes(mesh: Mesh) -> None:
         assert "of them fail" in await until_avoided(stage, call)
     finally:
         resumed.set()
+
+
+@with_mesh
+async def test_a_pool_fills_although_one_tcp_instance_rejects_connections_with_a_message(mesh: Mesh) -> None:
+    async def greet(reader, writer):
+        writer.write(b"good\n")
+        await reader.read()
+        writer.close()
+
+    async def reject(reader, writer):
+        await asyncio.sleep(0.03)  # too slowly to look wrong
+        writer.write(b"starting\n")
+        writer.close()
+
+    stage = Stage(mesh)
+    stage.entries.clear()
+    await stage.add("backend", "good", "", (await mesh.app(greet)).port)
+    await stage.add("backend", "bad", "", (await mesh.app(reject)).port)
+    await stage.caller()
+    pool = []
+    try:
+        for _ in range(20):
+            reader, writer = await stage.client.dial()
+            if await reader.readline() == b"good\n":
+                pool.append(writer)
+            else:
+                await hang_up(writer)
+        assert len(pool) >= 9
+    finally:
+        for writer in pool:
+            await hang_up(writer)

@@ -10,7 +10,8 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from proxy.clusters.balancer import LEAST_REQUEST, MAGLEV, RANDOM, RING_HASH, ROUND_ROBIN, Balancer, BalancerOptions
+from proxy.clusters.balancer import Balancer
+from proxy.clusters.balancer_options import LEAST_REQUEST, MAGLEV, RANDOM, RING_HASH, ROUND_ROBIN, BalancerOptions
 from proxy.clusters.hashing import RING_POINTS_MAX, Ring, hash_of
 from raftstate.model.proxy.sidecar import Endpoint
 

@@ -9,16 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from proxy.clusters.balancer import (
-    LEAST_REQUEST,
-    PEAK_EWMA,
-    POLICIES,
-    RANDOM,
-    ROUND_ROBIN,
-    TIMEOUTS_TO_EJECT,
-    Balancer,
-    BalancerOptions,
-)
+from proxy.clusters.balancer import Balancer
+from proxy.clusters.balancer_options import LEAST_REQUEST, PEAK_EWMA, POLICIES, RANDOM, ROUND_ROBIN, BalancerOptions
+from proxy.clusters.ejection import TIMEOUTS_TO_EJECT
 from proxy.clusters.retry_budget import RetryBudget
 from raftstate.model.proxy.sidecar import Endpoint
 
@@ -252,25 +245,33 @@ def test_an_instance_that_returns_only_5xx_is_ejected_by_default(policy: str, se
     assert made.pick(60.5) is not None
 
 
-def test_errors_in_a_row_that_chance_explains_eject_nobody() -> None:
-    made = balancer(*endpoints(2))
-    first, _ = made.instances.values()
-    for status in (500, 200, 200) * 20:
-        made.responded(first, status, 0.0)
-    assert not any(made.responded(first, 500, 0.0) for _ in range(8))
-    assert any(made.responded(first, 500, 0.0) for _ in range(4))
-
-
-def test_the_default_policy_takes_instances_in_turn_however_busy_they_are() -> None:
+def test_errors_that_most_instances_share_eject_nobody() -> None:
     made = balancer(*endpoints(3))
-    first, second, _ = made.instances.values()
-    second.active = 100
+    assert not any(made.responded(instance, 503, 0.0) for _ in range(20) for instance in made.instances.values())
+
+
+def test_the_default_policy_takes_idle_instances_in_turn() -> None:
+    made = balancer(*endpoints(3))
+    first, _, _ = made.instances.values()
     chosen = []
     for _ in range(30):
         chosen.append(made.pick(0.0))
         assert made.pick(0.0, {first.key}) is not first, "a retry, which takes nobody's turn"
     assert set(chosen) == set(made.instances.values())
     assert chosen == chosen[:3] * 10
+
+
+@pytest.mark.parametrize("is_tcp", [False, True])
+def test_a_busy_instance_passes_most_of_its_turns(is_tcp: bool) -> None:
+    made = balancer(*endpoints(2))
+    busy, _ = made.instances.values()
+    busy.active = 1
+    if is_tcp:
+        made.shares.record_connection(busy.standing)
+        busy.stats.waiting_connections = 1
+    else:
+        busy.stats.request_started(0.0)
+    assert picks(made, 480)[busy.key.instance] == 240 / 16
 
 
 @pytest.mark.parametrize("weights", [(1, 1, 1), (1, 1, 2)])

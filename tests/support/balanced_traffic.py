@@ -100,3 +100,4 @@ def _respond(instance, status, start, end):
         instance.stats.record_latency(start, end)
     instance.owner.responded(instance, status, end)
     instance.active -= 1
+    instance.stats.request_ended(start)

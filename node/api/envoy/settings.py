@@ -11,7 +11,7 @@ from typing import Any
 
 from node.api.envoy import ejection, messages
 from node.api.envoy.types import EnvoyConfig, is_http
-from proxy.clusters.balancer import PEAK_EWMA, ROUND_ROBIN, BalancerOptions
+from proxy.clusters.balancer_options import PEAK_EWMA, ROUND_ROBIN, BalancerOptions
 from proxy.clusters.settings import UpstreamSettings
 from raftstate.model.proxy.plan import ResolverNode
 from raftstate.model.proxy.sidecar import Endpoint, SidecarSelf, SidecarUpstream

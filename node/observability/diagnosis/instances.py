@@ -70,8 +70,8 @@ class InstanceStatus(Wire, frozen=True):
     """Whether ``revocation`` spares the instances with its ID on other nodes."""
     ejection_reason: str = ""
     """Callees only: why the caller's sidecar has ejected it."""
-    reduced_share_reason: str = ""
-    """Callees only: why the caller's sidecar sends it fewer calls."""
+    outlier_reason: str = ""
+    """Callees only: how it does worse than the others, as the caller's sidecar measures it."""
     jwt_error: str = ""
     """Callees only: why its sidecar cannot verify the JWTs that the intentions require."""
     probe: ProbeResult | None = None

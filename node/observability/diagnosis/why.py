@@ -227,12 +227,12 @@ def _with_reports(diagnosis: Diagnosis, path: Path) -> Path:
     callers = rules.proxies_of(evidence, path.callers)
     clocks = {item.subject.node: item.args["output"] for item in diagnosis.findings if item.code is CLOCK_SKEW}
     ejected = {}
-    reduced = {}
+    worse = {}
     for item in (item for proxy in callers for item in proxy.ejected if item.service in path.called_services):
         cluster = split_qualified_name(item.service)[1] if path.is_remote else ""
         key = (cluster, item.node or _only_node(path, cluster, item.instance), item.instance)
         if item.cause == DEPRIORITIZED:
-            reduced[key] = f"gets fewer calls from {path.source}, because {item.reason}"
+            worse[key] = f"does worse than the other instances with calls from {path.source}: {item.reason}"
             continue
         text = f"ejected by a sidecar of {path.source} until {time_text(item.until)[11:19]}: {item.reason}"
         ejected[key] = f"{text}; {ejection(evidence, path.source, item).remedy}" if item.cause else text
@@ -242,7 +242,7 @@ def _with_reports(diagnosis: Diagnosis, path: Path) -> Path:
             callee,
             clock_warning=clocks.get(callee.node, ""),
             ejection_reason=ejected.get((callee.cluster, *callee.key), callee.ejection_reason),
-            reduced_share_reason=reduced.get((callee.cluster, *callee.key), ""),
+            outlier_reason=worse.get((callee.cluster, *callee.key), ""),
             jwt_error="its sidecar runs an older release, which cannot verify JWTs"
             if callee.key in no_jwts
             else callee.jwt_error,
@@ -379,7 +379,7 @@ def _problems_of(instance: InstanceStatus, reported_cause: str) -> Iterator[str]
             yield "; ".join(filter(None, (_probe_detail(probe), instance.ejection_reason)))
     yield instance.ejection_reason
     yield instance.clock_warning
-    yield instance.reduced_share_reason
+    yield instance.outlier_reason
 
 
 def _probe_detail(probe: ProbeResult) -> str:

@@ -6,7 +6,8 @@ import random
 from collections.abc import Sequence
 from ipaddress import ip_address
 
-from proxy.clusters.balancer import ROUND_ROBIN, Balancer, BalancerOptions, Instance
+from proxy.clusters.balancer import Balancer, Instance
+from proxy.clusters.balancer_options import ROUND_ROBIN, BalancerOptions
 from proxy.clusters.external.host import Host, HostFactory
 from proxy.net.resolved_names import is_hostname
 from raftstate.model.proxy.external import ExternalEndpoint, ExternalService

@@ -173,7 +173,7 @@ class EjectedInstance(Wire, frozen=True, omit_defaults=True):
     """Seconds since the epoch."""
     cause: str = ""
     """``unresponsive``: the path to its sidecar is silent. ``unreachable``: connections to it failed.
-    ``deprioritized``: it is not ejected, but gets fewer calls.
+    ``deprioritized``: it is not ejected, but fails more or is slower than the others.
 
     Empty if its requests failed. Sent only if the agent sets ``Watch.reason_codes``.
     """

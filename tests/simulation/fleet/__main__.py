@@ -8,57 +8,60 @@ import sys
 import time
 
 from tests.simulation.fleet import clock
-from tests.simulation.fleet.cases import generate
-from tests.simulation.fleet.search import check, measure, shrink, source
+from tests.simulation.fleet.cases import Fleet, generate
+from tests.simulation.fleet.scoreboard import HARMED_MAX, Scoreboard
+from tests.simulation.fleet.search import check, check_situation, confirmed, shrink, source, violation_in
+from tests.simulation.fleet.situations import SITUATIONS
 
 COMMAND = "python -m tests.simulation.fleet"
 PROGRESS_SEEDS = 500
 
 
 def search(args: argparse.Namespace) -> int:
-    failures = 0
+    failures = [f"{name}: {found}" for name, fleet in SITUATIONS.items() if (found := check_situation(fleet))]
+    scoreboard = Scoreboard()
     for count, seed in enumerate(range(args.start, args.start + args.seeds), 1):
         case = generate(seed)
-        if violation := check(case, seed):
-            failures += 1
-            if not args.keep_going:
-                print(f"seed {seed}: {violation}; shrinking", flush=True)
-                case, violation = shrink(case, violation, seed)
-            print(f"seed {seed}: {violation}\n    {source(case)}", flush=True)
-            if not args.keep_going:
-                print(f"Replay it with `{COMMAND} replay {seed}`, and add the small case to test_fleets.py.")
-                return 1
+        if isinstance(case, Fleet):
+            scoreboard.add(seed, confirmed(case, seed))
+        elif violation := check(case, seed):
+            failures.append(f"seed {seed}: {violation}")
         if count % PROGRESS_SEEDS == 0 or count == args.seeds:
-            print(
-                f"{count} seeds from {args.start}, {failures} failed, in {time.process_time():.0f} s of CPU",
-                flush=True,
-            )
+            print(f"{count} seeds from {args.start}, in {time.process_time():.0f} s of CPU", flush=True)
+    if not scoreboard.passes:
+        failures.append(f"more than {HARMED_MAX:.0%} of the fleets are harmed")
+    print(*scoreboard.lines(), *(f"Failed: {text}" for text in failures), sep="\n")
+    print(f"To examine a seed, run `{COMMAND} replay SEED`.")
     return 1 if failures else 0
 
 
 def replay(args: argparse.Namespace) -> int:
     case = generate(args.seed)
     print(source(case))
-    for (limit, where), value in measure(case, args.seed).items():
-        print(f"{limit.text.format(value)} {where}")
-    violation = check(case, args.seed)
-    print(f"Failed: {violation}" if violation else "Passed")
+    measures = confirmed(case, args.seed)
+    for (limit, where), value in measures.items():
+        print(f"{limit.text.format(value)} ({where})" if where else limit.text.format(value))
+    violation = violation_in(measures)
+    print(f"Failed: {violation}" if violation else "Passed", flush=True)
+    if violation and args.shrink:
+        case, violation = shrink(case, violation, args.seed)
+        print(f"The smallest case: {source(case)}\n{violation}")
     return 1 if violation else 0
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(COMMAND, description=__doc__)
     commands = parser.add_subparsers(required=True)
-    searching = commands.add_parser("search", help="try seeds until one fails, and shrink its case")
+    searching = commands.add_parser("search", help="run the ordinary situations and new seeds, and score them")
     searching.set_defaults(command=search)
     searching.add_argument("--seeds", type=int, default=1000, help="how many seeds to try (default: 1000)")
     searching.add_argument(
         "--start", type=int, default=secrets.randbelow(10**9), help="the first seed (default: random)"
     )
-    searching.add_argument("--keep-going", action="store_true", help="print a failure without shrinking, and go on")
     replaying = commands.add_parser("replay", help="run one seed, and print what it measures")
     replaying.set_defaults(command=replay)
     replaying.add_argument("seed", type=int)
+    replaying.add_argument("--shrink", action="store_true", help="simplify the case for as long as it fails")
     args = parser.parse_args()
     clock.install()
     return args.command(args)

@@ -11,8 +11,11 @@ QUEUE = 0
 NO_RESPONSE = 1
 """Instead of a status: the app closes the connection."""
 RECOVERY_S = 60.0
+EXPENSIVE_FACTOR = 30.0
 BLOCKING_S = 20.0
 """How long a long poll blocks."""
+OUTAGE_DELAY_S = 5.0
+"""How long after the start of the disturbance a shared outage begins."""
 
 
 @dataclass(frozen=True)
@@ -26,9 +29,12 @@ class App:
     """0 is unlimited."""
     weight: int = 1
     fault: str = ""
-    """``slow``, ``hung``, ``starting`` (refuses connections), ``failing``, or ``wrong`` (responds at once)."""
+    """``slow``, ``cold`` (slow for 10 s), ``pausing`` (stops for a sixth of the time), ``hung``, ``starting``
+    (refuses connections), ``failing``, or ``wrong`` (responds at once)."""
     degree: float = 1.0
-    """The factor by which it is slow, or the fraction of its calls that fail."""
+    """The factor by which it is slow, the length of its pauses, or the fraction of its calls that fail."""
+    delay_s: float = 0.0
+    """How long after the start of the disturbance its fault begins."""
     status: int = 500
     """Of a failing or wrong response."""
 
@@ -47,10 +53,14 @@ class Fleet:
     spread: float = 0.0
     """The standard deviation of the logarithm of a call's work."""
     when_full: int = 503
+    serves_abandoned: bool = False
+    """Whether an app also works on the queued calls whose clients have left."""
     errors: float = 0.0
-    """The fraction of the calls that fail at any instance. The next two are fractions too."""
+    """The fraction of the calls that fail at any instance. The next three are fractions too."""
     client_errors: float = 0.0
     long_polls: float = 0.0
+    expensive: float = 0.0
+    """These calls take `EXPENSIVE_FACTOR` times as long."""
     timeout_s: float = 10.0
     """When a client gives up."""
     warm_s: float = 0.0
@@ -58,6 +68,8 @@ class Fleet:
     disturbance_s: float = 30.0
     surge_s: float = 0.0
     """For how long the disturbance begins with five times the rate."""
+    outage_s: float = 0.0
+    """For how long all instances fail all calls, as when a dependency restarts."""
     recovers: bool = False
     """Whether the run continues after the disturbance."""
 
@@ -100,6 +112,7 @@ class Rollout:
 
 
 Case = Fleet | Host | Rollout
+_FAULT_WEIGHTS = {"slow": 5, "cold": 2, "pausing": 2, "hung": 2, "starting": 2, "failing": 4, "wrong": 3}
 
 
 def generate(seed: int) -> Case:
@@ -121,6 +134,7 @@ def _fleet(chance: random.Random) -> Fleet:
     is_tcp = chance.random() < 0.2
     rate = _between(chance, 2, 100)
     work_s = _between(chance, 0.01, 30) if is_tcp else _between(chance, 0.002, 1)
+    expensive = _sometimes(chance, 0.1, 0.01, 0.1)
     fleet = Fleet(
         apps=(),
         rate=rate,
@@ -129,14 +143,17 @@ def _fleet(chance: random.Random) -> Fleet:
         is_regular=chance.random() < 0.3,
         is_idempotent=chance.random() < 0.5,
         spread=chance.choice((0.0, 0.2, 0.5, 1.0)),
-        when_full=chance.choice((NO_RESPONSE, 503) if is_tcp else (QUEUE, QUEUE, 429, 500, 503)),
-        errors=_sometimes(chance, 0.3, 0.005, 0.3),
+        when_full=chance.choice((QUEUE, NO_RESPONSE, 503) if is_tcp else (QUEUE, QUEUE, QUEUE, 429, 500, 503)),
+        serves_abandoned=chance.random() < 0.5,
+        errors=_sometimes(chance, 0.4, 0.005, 0.3),
         client_errors=0.0 if is_tcp else _sometimes(chance, 0.3, 0.01, 0.6),
         long_polls=0.0 if is_tcp else _sometimes(chance, 0.1, 0.01, 0.5),
-        timeout_s=round(max(_between(chance, 2, 30), 10 * work_s)),
+        expensive=expensive,
+        timeout_s=round(max(_between(chance, 2, 30), 10 * work_s, 2 * EXPENSIVE_FACTOR * work_s * bool(expensive))),
         warm_s=chance.choice((0, math.ceil(150 / rate))),
         disturbance_s=max(15, round(500 / rate)),
         surge_s=_sometimes(chance, 0.1, 0.2, 2),
+        outage_s=_sometimes(chance, 0.15, 1, 5),
         recovers=chance.random() < 0.2,
     )
     apps = _with_faults(chance, fleet, _healthy_apps(chance, fleet, work_s))
@@ -144,48 +161,35 @@ def _fleet(chance: random.Random) -> Fleet:
 
 
 def _healthy_apps(chance: random.Random, fleet: Fleet, work_s: float) -> list[App]:
-    count = chance.choice((2, 2, 2, 3, 3, 4, 5, 5, 8, 12))
+    (count,) = chance.choices((2, 3, 4, 5, 8, 12), (42, 32, 10, 10, 4, 2))
     has_weights = chance.random() < 0.15
     weights = [chance.choice((1, 2, 5)) if has_weights else 1 for _ in range(count)]
-    headroom = _sometimes(chance, 0.6, 1.1, 4)
+    headroom = _sometimes(chance, 0.75, 1.1, 5)
     is_unequal = chance.random() < 0.25
+    mean_work_s = work_s * math.exp(fleet.spread**2 / 2) * (1 + fleet.expensive * (EXPENSIVE_FACTOR - 1))
     apps = []
     for weight in weights:
-        busy_workers = fleet.rate * weight / sum(weights) * work_s * math.exp(fleet.spread**2 / 2)
+        busy_workers = fleet.rate * weight / sum(weights) * mean_work_s
         size = _between(chance, 0.5, 2) if is_unequal else 1
-        distance_s = 0.0 if fleet.is_tcp else _sometimes(chance, 0.15, 0.01, 0.8)
+        distance_s = 0.0 if fleet.is_tcp else _sometimes(chance, 0.1, 0.01, 0.8)
         apps.append(App(work_s, distance_s, math.ceil(busy_workers * headroom * size), weight))
     return apps
 
 
 def _with_faults(chance: random.Random, fleet: Fleet, apps: list[App]) -> list[App]:
-    """Give faults to a minority, or to one of two."""
-    faults_max = max(1, (len(apps) - 1) // 2)
-    count = 0 if chance.random() < 0.2 else chance.randint(1, faults_max)
+    """Give faults to at most half of the instances."""
+    count = 0 if chance.random() < 0.2 else chance.randint(1, len(apps) // 2)
     for at in chance.sample(range(len(apps)), count):
         apps[at] = _with_fault(chance, fleet, apps[at])
-    has_other_suspect = len(apps) > 2 and (count > 1 or any(app.distance_s for app in apps))
-    rejects_in_bursts = fleet.when_full != QUEUE and any(app.workers == 1 and not app.fault for app in apps)
-    if has_other_suspect or rejects_in_bursts or fleet.surge_s:
-        return [_without_disguise(fleet, app) for app in apps]
     return apps
 
 
-def _without_disguise(fleet: Fleet, app: App) -> App:
-    """Give away a wrong instance that has the status and the latency of a healthy one.
-
-    No balancer can tell it from one, so it gets its part of the calls that a slow or overloaded instance loses.
-    """
-    is_much_faster = not fleet.is_tcp and app.work_s >= 0.05 and not app.distance_s
-    if app.fault != "wrong" or app.status != 200 or is_much_faster:
-        return app
-    return replace(app, fault="failing", status=NO_RESPONSE) if fleet.is_tcp else replace(app, status=302)
-
-
 def _with_fault(chance: random.Random, fleet: Fleet, app: App) -> App:
-    fault = chance.choice(("slow", "hung", "starting", "failing", "failing", "wrong", "wrong"))
-    if fault == "slow":
+    (fault,) = chance.choices(tuple(_FAULT_WEIGHTS), tuple(_FAULT_WEIGHTS.values()))
+    if fault in ("slow", "cold"):
         return replace(app, fault=fault, degree=_between(chance, 2, 50))
+    if fault == "pausing":
+        return replace(app, fault=fault, degree=_between(chance, 0.1, 2), delay_s=_between(chance, 0.1, 2))
     if fault == "failing":
         status = NO_RESPONSE if fleet.is_tcp else chance.choice((500, 503, NO_RESPONSE))
         return replace(app, fault=fault, degree=min(1.0, _between(chance, 0.1, 2)), status=status)

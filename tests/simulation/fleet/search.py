@@ -9,9 +9,20 @@ from importlib import import_module
 from typing import NamedTuple
 
 from tests.simulation.fleet.cases import App, Case, Fleet, Host, Rollout
-from tests.simulation.fleet.properties import Limit, Measures
+from tests.simulation.fleet.properties import (
+    BENEFITS,
+    LEAST_REQUEST,
+    MEDIAN,
+    MESH,
+    MISSED_MEDIAN,
+    ROUND_ROBIN,
+    Limit,
+    Measures,
+)
 
 RERUNS = 10
+FLEET_RERUNS = 3
+"""A fleet's run has hundreds of calls, and a rollout has only one verdict."""
 _MODELS = {Fleet: "balancing", Host: "sessions", Rollout: "canary"}
 
 
@@ -31,19 +42,42 @@ def measure(case: Case, seed: int) -> Measures:
     return model.measure(case, seed)
 
 
-def check(case: Case, seed: int = 0) -> Violation | None:
-    """Return a limit that one run exceeds, and that reruns with new arrivals exceed on average."""
-    if not _violation(measure(case, seed)):
-        return None
+def confirmed(case: Case, seed: int) -> Measures:
+    """Return the measures of one run or, if that exceeds a limit, the averages of reruns with new arrivals."""
+    measures = measure(case, seed)
+    if not violation_in(measures):
+        return measures
+    return averages(case, seed + 1, FLEET_RERUNS if isinstance(case, Fleet) else RERUNS)
+
+
+def averages(case: Case, first_seed: int, runs: int) -> Measures:
     means: Counter[tuple[Limit, str]] = Counter()
-    for rerun in range(1, RERUNS + 1):
-        means.update({name: value / RERUNS for name, value in measure(case, seed + rerun).items()})
-    return _violation(means)
+    for seed in range(first_seed, first_seed + runs):
+        means.update({name: value / runs for name, value in measure(case, seed).items()})
+    return means
 
 
-def _violation(measures: Measures) -> Violation | None:
+def check(case: Case, seed: int = 0) -> Violation | None:
+    """Return a limit that one run exceeds, and that reruns exceed on average."""
+    return violation_in(confirmed(case, seed))
+
+
+def check_harm(case: Case, seed: int = 0) -> Violation | None:
+    """Like `check`, but a missed benefit is no violation."""
+    measures = confirmed(case, seed)
+    return violation_in({name: value for name, value in measures.items() if name[0] not in BENEFITS})
+
+
+def violation_in(measures: Measures) -> Violation | None:
     exceeded = (Violation(limit, where, value) for (limit, where), value in measures.items() if value > limit.value)
     return next(exceeded, None)
+
+
+def check_situation(fleet: Fleet, runs: int = FLEET_RERUNS) -> Violation | None:
+    """Return how an ordinary situation is clearly worse than with round robin or least request."""
+    measures = averages(fleet, 0, runs)
+    best_s = min(measures[MEDIAN, ROUND_ROBIN], measures[MEDIAN, LEAST_REQUEST])
+    return violation_in(measures | {(MISSED_MEDIAN, ""): measures[MEDIAN, MESH] / best_s - 1})
 
 
 def shrink(case: Case, violation: Violation, seed: int) -> tuple[Case, Violation]:
@@ -66,11 +100,11 @@ def _simpler(case: Case) -> Iterator[Case]:
 
 
 def _with_fewer_apps(fleet: Fleet) -> Iterator[Fleet]:
-    """Remove an instance and its part of the calls, as long as most instances are healthy, or one of two is."""
+    """Remove an instance and its part of the calls, as long as at least half of the instances are healthy."""
     for at in range(len(fleet.apps)):
         apps = fleet.apps[:at] + fleet.apps[at + 1 :]
         faults = sum(bool(app.fault) for app in apps)
-        if len(apps) >= 2 and (faults <= 1 or 2 * faults < len(apps)):
+        if len(apps) >= 2 and 2 * faults <= len(apps):
             yield replace(fleet, apps=apps, rate=round(fleet.rate * len(apps) / len(fleet.apps), 1))
 
 

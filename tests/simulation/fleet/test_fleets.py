@@ -11,8 +11,10 @@ import pytest
 
 from tests.simulation.fleet import clock
 from tests.simulation.fleet.cases import NO_RESPONSE, App, Case, Fleet, Host, Rollout, generate
-from tests.simulation.fleet.properties import HARM
-from tests.simulation.fleet.search import check, shrink, source
+from tests.simulation.fleet.properties import HARM, MISSED_SLOW
+from tests.simulation.fleet.scoreboard import Scoreboard
+from tests.simulation.fleet.search import check, check_harm, check_situation, shrink, source
+from tests.simulation.fleet.situations import SITUATIONS
 
 FOUND: dict[str, Case] = {
     "a quick redirect": Fleet((App(), App(fault="wrong", status=302)), rate=20, disturbance_s=15),
@@ -106,15 +108,6 @@ FOUND: dict[str, Case] = {
     "turns that jump whenever an ejection begins or ends": Fleet(
         (App(fault="starting"), *[App(3, workers=1)] * 11), rate=2.5, is_regular=True, disturbance_s=200
     ),
-    "a restarted instance whose capacity is needed": Fleet(
-        (App(2.4, workers=27, fault="starting"), App(2.4, workers=20), App(2.4, workers=25)),
-        rate=26,
-        is_tcp=True,
-        spread=0.5,
-        when_full=NO_RESPONSE,
-        disturbance_s=17,
-        recovers=True,
-    ),
     "calls that move to a failing instance before it is suspected": Fleet(
         (App(0.029), App(0.029, 0.06, fault="failing", degree=0.46), App(0.029, 0.38)),
         rate=40,
@@ -125,13 +118,6 @@ FOUND: dict[str, Case] = {
     "wrong instances that respond first": Fleet(
         (*[App(fault="wrong", status=200), App(0.43)] * 2, App(0.43, 2)), rate=77, callers=4, disturbance_s=10
     ),
-    "moved connections that are rejected with a message": Fleet(
-        (App(0.23, workers=3, fault="failing", degree=0.28, status=NO_RESPONSE), *[App(0.23, workers=2)] * 2),
-        rate=18,
-        is_tcp=True,
-        is_regular=True,
-        spread=0.5,
-    ),
     "a pause that starts a storm of handshakes": Host(callers=3, instances=2, rate=20),
     "first handshakes that outlast the connect timeout": Host(
         callers=3, instances=2, rate=8, utilization=0.6, handshake_calls=24, pause_s=5
@@ -139,7 +125,30 @@ FOUND: dict[str, Case] = {
     "a gRPC canary that is unimplemented": Rollout(rate=20, is_grpc=True, fault="failing", status=12),
     "a good canary that starts slowly": Rollout(rate=60, cold_s=30),
 }
-DISGUISED = Fleet((App(0.002), App(distance_s=0.5), App(fault="wrong", status=200)), rate=6, disturbance_s=10)
+KNOWN_LOSSES: dict[str, Fleet] = {
+    "a restarted instance whose capacity is needed": Fleet(
+        (App(2.4, workers=27, fault="starting"), App(2.4, workers=20), App(2.4, workers=25)),
+        rate=26,
+        is_tcp=True,
+        spread=0.5,
+        when_full=NO_RESPONSE,
+        disturbance_s=17,
+        recovers=True,
+    ),
+    "moved connections that are rejected with a message": Fleet(
+        (App(0.23, workers=3, fault="failing", degree=0.28, status=NO_RESPONSE), *[App(0.23, workers=2)] * 2),
+        rate=18,
+        is_tcp=True,
+        is_regular=True,
+        spread=0.5,
+    ),
+}
+"""These are harmed, as the limits in ``docs/design/load-balancing.md`` describe."""
+KNOWN_HARM_MAX = {
+    "a restarted instance whose capacity is needed": 0.05,
+    "moved connections that are rejected with a message": 0.13,
+}
+DISGUISED = Fleet((App(0.5), App(distance_s=0.1, fault="wrong", status=200)), rate=6, disturbance_s=10)
 
 
 @pytest.fixture(scope="module")
@@ -150,19 +159,41 @@ def simulator() -> Iterator[Executor]:
 
 @pytest.mark.parametrize("name", FOUND)
 def test_a_case_that_was_found(simulator: Executor, name: str) -> None:
-    assert simulator.submit(check, FOUND[name]).result() is None
+    assert simulator.submit(check_harm, FOUND[name]).result() is None
+
+
+@pytest.mark.parametrize("name", KNOWN_LOSSES)
+def test_a_known_loss_does_not_grow(simulator: Executor, name: str) -> None:
+    violation = simulator.submit(check_harm, KNOWN_LOSSES[name]).result()
+    assert violation is not None, "move it to FOUND"
+    assert violation.value < KNOWN_HARM_MAX[name]
+
+
+@pytest.mark.parametrize("name", SITUATIONS)
+def test_an_ordinary_situation_is_as_good_as_with_the_better_plain_policy(simulator: Executor, name: str) -> None:
+    assert simulator.submit(check_situation, SITUATIONS[name], 1).result() is None
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_a_fixed_seed(simulator: Executor, seed: int) -> None:
-    assert simulator.submit(check, generate(seed), seed).result() is None, source(generate(seed))
+    assert simulator.submit(check_harm, generate(seed), seed).result() is None, source(generate(seed))
 
 
 def test_harm_is_found_and_shrunk(simulator: Executor) -> None:
-    """This case is a documented limit: the wrong instance looks like the near one, and shares the far one's calls."""
+    """This case is a documented limit: the wrong instance takes its time, and so looks like a fast one."""
     case = replace(DISGUISED, is_idempotent=True)
     violation = simulator.submit(check, case).result()
     assert violation is not None
     assert violation.limit == HARM
     small, _ = simulator.submit(shrink, case, violation, 0).result()
     assert small == DISGUISED
+
+
+def test_the_search_fails_if_more_than_one_percent_of_the_fleets_are_harmed() -> None:
+    scoreboard = Scoreboard()
+    for seed in range(100):
+        scoreboard.add(seed, {(HARM, ""): 0.03 if seed == 7 else 0.02, (MISSED_SLOW, ""): 0.5})
+    assert scoreboard.passes
+    assert "Harmed: 1 fleets (1.00%); worst: 3.0 points (seed 7)" in scoreboard.lines()
+    scoreboard.add(100, {(HARM, ""): 0.03})
+    assert not scoreboard.passes

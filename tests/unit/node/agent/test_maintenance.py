@@ -13,7 +13,8 @@ from node.agent.proxy_config.terminating_gateway import external_endpoints_of
 from node.api.envoy.snapshot import without_maintenance
 from node.backend.selection.proxy_settings import endpoints_of
 from node.backend.state_reads.live_views import View
-from proxy.clusters.balancer import POLICIES, Balancer, BalancerOptions
+from proxy.clusters.balancer import Balancer
+from proxy.clusters.balancer_options import POLICIES, BalancerOptions
 from proxy.router.route import Destination
 from raftstate.model.proxy.plan import ResolverNode
 from raftstate.model.proxy.sidecar import SidecarUpstream
