@@ -22,11 +22,23 @@ from pathlib import Path
 import aiohttp
 import psutil
 
-from benchmarks.proxy.bad_instances_paths import DOWNLOAD, Direct, Envoys, Gateway, Lab, LictorsEnvoy, Setup, Sidecars
+from benchmarks.proxy import bad_instances_load as load
+from benchmarks.proxy.bad_instances_paths import (
+    DOWNLOAD,
+    Direct,
+    Envoys,
+    Gateway,
+    Lab,
+    LeastRequestEnvoys,
+    LictorsEnvoy,
+    Setup,
+    Sidecars,
+)
 
 PATHS = {
     "No mesh": Direct,
     "Two Envoys": Envoys,
+    "Least request": LeastRequestEnvoys,
     "Sidecars": Sidecars,
     "Lictor's Envoy": LictorsEnvoy,
     "Gateway": Gateway,
@@ -189,9 +201,9 @@ async def slow_readers(path: Direct) -> float:
 
 
 async def broken_url(path: Direct) -> float:
-    """Other requests that fail over after three 500s on one URL"""
+    """Other requests that fail over after twelve 503s on one URL"""
     await asyncio.sleep(5)
-    for _ in range(3):
+    for _ in range(12):
         async with path.lab.http.post(f"http://127.0.0.1:{path.port()}/broken") as response:
             await response.read()
     await asyncio.sleep(4)
@@ -211,6 +223,14 @@ SETUPS: dict[Case, Setup] = {
     distant: Setup(2),
     slow_readers: Setup(1, "tcp", neighbors=19),
     broken_url: Setup(1, has_standby=True),
+    load.becomes_slow: Setup(2),
+    load.two_sizes: Setup(2),
+    load.three_sizes: Setup(3),
+    load.one_slow: Setup(2),
+    load.two_slow: Setup(4),
+    load.pauses: Setup(2),
+    load.cold_deploy: Setup(2),
+    load.expensive: Setup(3),
 }
 
 
@@ -236,6 +256,12 @@ async def prepare(path: Direct) -> None:
             continue
 
 
+def cell(case: Case, result: float) -> str:
+    if case is load.expensive:
+        return f"{result * 1000:.0f} ms"
+    return f"{result:.1%}" if result else "0"
+
+
 def main() -> None:
     cases = {case.__name__: case for case in SETUPS}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -252,8 +278,7 @@ def main() -> None:
     for name in names:
         print(f"Running {name}", file=sys.stderr)
         rounds = [asyncio.run(run(cases[name], list(paths.values()), args.checkout)) for _ in range(args.rounds)]
-        fractions = map(statistics.median, zip(*rounds, strict=True))
-        cells = [f"{fraction:.1%}" if fraction else "0" for fraction in fractions]
+        cells = [cell(cases[name], statistics.median(results)) for results in zip(*rounds, strict=True)]
         print(f"| {cases[name].__doc__} | {' | '.join(cells)} |", flush=True)
 
 

@@ -8,6 +8,7 @@ import itertools
 import json
 import subprocess
 import sys
+import time
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -34,7 +35,7 @@ class Setup(NamedTuple):
 
 
 class App:
-    """An instance. A request's path is the seconds that it takes. It gets a 503 if no worker is free."""
+    """An instance. A request's path is the seconds that it takes. It gets a 503 if no worker is free, or waits."""
 
     def __init__(self) -> None:
         self.port, self.proxy_port = free_ports(2)
@@ -43,6 +44,10 @@ class App:
         self.text = "ok"
         self.extra_s = 0.0
         self.distance_s = 0.0
+        self.slowdown = 1.0
+        """A factor for the time that a request takes."""
+        self.paused_until = 0.0
+        self.queues = False
         self.calls = 0
         self.workers = asyncio.Semaphore(1000)
         self._runner = web.ServerRunner(web.Server(self._handle, access_log=None), shutdown_timeout=0.01)
@@ -57,14 +62,14 @@ class App:
     async def _handle(self, request: web.BaseRequest) -> web.Response:
         self.calls += 1
         if self.status or request.path == "/broken":
-            return web.Response(status=self.status or 500)
+            return web.Response(status=self.status or 503)
         if request.path == "/download":
             return web.Response(body=DOWNLOAD)
-        await asyncio.sleep(self.distance_s)
-        if self.workers.locked():
+        await asyncio.sleep(max(self.distance_s, self.paused_until - time.monotonic()))
+        if self.workers.locked() and not self.queues:
             return web.Response(status=503)
         async with self.workers:
-            await asyncio.sleep(float(request.path[1:]) + self.extra_s)
+            await asyncio.sleep(float(request.path[1:]) * self.slowdown + self.extra_s)
         return web.Response(text="slow" if self.extra_s else self.text)
 
 
@@ -182,14 +187,17 @@ class Envoys(Direct):
     """Envoy at both ends, with its default balancing and outlier detection, as Consul configures it."""
 
     standby: App | None = None
+    policy = "ROUND_ROBIN"
 
     async def start_caller(self) -> None:
         (self.caller_port,) = free_ports(1)
         config = envoy.outbound(self.lab.ca, self.caller_port, 0, self.lab.setup.protocol)
         (cluster,) = config["static_resources"]["clusters"]
         del cluster["load_assignment"]
-        source = {"path_config_source": {"path": str(self.lab.directory / "endpoints.json")}}
-        cluster.update(type="EDS", eds_cluster_config={"eds_config": source}, outlier_detection={})
+        source = {"path_config_source": {"path": str(self.lab.directory / f"{self.policy}.json")}}
+        cluster.update(
+            type="EDS", eds_cluster_config={"eds_config": source}, outlier_detection={}, lb_policy=self.policy
+        )
         await self.lab.envoy(self.caller_port, {**config, "node": {"id": "web", "cluster": "web"}})
 
     async def add(self) -> App:
@@ -219,9 +227,15 @@ class Envoys(Direct):
                 {"priority": at, "lb_endpoints": list(map(_endpoint, apps))} for at, apps in enumerate(groups)
             ],
         }
-        draft = self.lab.directory / "endpoints.draft"
+        draft = self.lab.directory / f"{self.policy}.draft"
         draft.write_text(json.dumps({"resources": [assignment]}))
         draft.rename(draft.with_suffix(".json"))
+
+
+class LeastRequestEnvoys(Envoys):
+    """The same with Envoy's least request."""
+
+    policy = "LEAST_REQUEST"
 
 
 def _endpoint(app: App) -> dict[str, Any]:
