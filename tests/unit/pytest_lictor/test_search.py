@@ -43,11 +43,12 @@ class Exploration:
         self.runs += 1
         recording = Recording(step.faults)
 
-        def call(upstream, request="GET /", caller="app", status=Status.SUCCEEDED):
+        def call(upstream, request="GET /", caller="app", status=Status.SUCCEEDED, has_body=False):
             method, _, path = request.encode().partition(b" ")
             recorded = RecordedCall(Edge(caller, upstream), operation_of(method, path) if path else statement(method))
             recording.add(recorded)
-            if recorded.effect:
+            recorded.has_body = has_body
+            if recorded.effect and (has_body or recorded.kind is not Kind.CUT_REPLY):
                 recorded.affect()
             recorded.reply(status, status.name)
             return recorded.kind
@@ -362,6 +363,16 @@ def test_a_chosen_error_is_tried_only_where_it_can_occur():
     effects = [str(trial.faults[0].effect) for trial in done.search.trials]
     assert effects == ["reset", "error", "lost reply", "down", "error 404", "error 429", "error 418"]
     assert done.doubts == {"No call can have this fault": ["error 40P01"]}
+
+
+def test_a_reply_that_cannot_be_cut_after_all_still_gets_the_other_faults():
+    runs = itertools.count()
+
+    def test(call):
+        assert call("api", has_body=next(runs) < BASELINE_RUNS) is not Kind.ERROR
+
+    done = Exploration(test, faults=["cut reply", "error 429"])
+    assert [trial.verdict for trial in done.search.trials] == [Verdict.UNREACHED, Verdict.FAILED]
 
 
 def test_only_a_call_that_is_sent_again_is_called_repeated():

@@ -127,7 +127,7 @@ class Search:
         self._queued: set[frozenset[Injection]] = set()
         self._extended: set[object] = set()
         self._abandoned: set[frozenset[CallId]] = set()
-        """The calls of the sets that did not pass, by the names that they were queued with."""
+        """The calls of the sets that failed or did not occur, by the names that they were queued with."""
 
     @property
     def failures(self) -> list[Trial]:
@@ -189,7 +189,7 @@ class Search:
                 return
             if trial.verdict is Verdict.PASSED:
                 self._extend(trial.faults, trial.calls, self._later_calls(trial))
-            else:
+            elif trial.verdict is not Verdict.UNREACHED or len(trial.outcome.hits) < len(faults):
                 self._abandoned.add(_calls_of(faults))
 
     def _attempts(self, faults: Faults) -> Iterator[Step]:
