@@ -87,7 +87,6 @@ from node.server.acl_management.acl_writes import AclWrites
 from node.server.acl_management.lockout import apply_unless_lockout
 from node.server.acl_management.pod_tokens import release_pods
 from node.server.backend.admission import require_within_limits
-from node.server.backend.agent_writes import write_if_authorized
 from node.server.backend.backend import ServerBackend
 from node.server.backend.gateway_keys import GatewayKeys
 from node.server.backend.operator_handlers import OperatorHandlers
@@ -297,7 +296,6 @@ def make_access(
         tokens_required=requirement.is_required,
         key_list_policy=core.config.acl_key_list_policy,
     )
-    core.backend.writes.authorize = partial(write_if_authorized, authorizer, events)
     return authorizer, requirement
 
 

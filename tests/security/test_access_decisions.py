@@ -78,6 +78,7 @@ class Behind:
     """The handlers and the state, which a request reaches once it is authorized."""
 
     result = QueryResult(1, True, 0, None)
+    writes = SimpleNamespace()
     replica = SimpleNamespace(is_leader=True, reads=SimpleNamespace(caught_up=True))
     reads = SimpleNamespace(hub=SimpleNamespace(feed=lambda *subscription: True))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 from typing import Any, cast
 
 import msgspec
@@ -104,7 +105,7 @@ async def test_an_agent_reports_on_external_nodes_only_as_itself_and_needs_no_to
 
     anything = cast(Any, Anything())
     access = RpcAuthorizer(anything, no_state, tokens_required=lambda: True)
-    rpc = server_rpc(anything, cast(Any, Handlers()), anything, anything, access)
+    rpc = server_rpc(SimpleNamespace(writes=SimpleNamespace()), cast(Any, Handlers()), anything, anything, access)
     body = OperatorRequest(rpc_name, {"by": "client-2"}, token="")
     await rpc.operator(Call(AGENT, encode(body), asyncio.get_running_loop().time() + 5))
     assert asked == [{"by": "client-1"}]

@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, patch
 
 import msgspec
 import pytest
@@ -44,7 +45,7 @@ from raftstate.state import commands as c
 from raftstate.state.families import handlers
 from tests.security.test_access_decisions import AGENT, PARAMS, RECORD
 from tests.support.permissions import Grant, all_but, only
-from tests.support.server_parts import server_rpc
+from tests.support.server_parts import server_rpc, server_writes
 from tests.support.state_log import Log
 
 ID = "00000000-0000-4000-8000-000000000001"
@@ -230,6 +231,16 @@ class Behind:
         pass
 
 
+def leader() -> Behind:
+    """Return a leader's backend, whose writes are real up to the point where it would propose them."""
+    route = SimpleNamespace(run=lambda run_locally, forward, **options: run_locally(5))
+    backend = Behind()
+    with patch("asyncio.get_running_loop"):  # the tests share it, and each has its own loop
+        backend.writes = server_writes(SimpleNamespace(reads=AsyncMock()), route)
+    backend.writes._apply_as_leader = Behind()
+    return backend
+
+
 class Server:
     """The RPC methods of a server with one of everything."""
 
@@ -244,7 +255,7 @@ class Server:
             log.do(command)
         log.do(named_query("q"))
         self.access = RpcAuthorizer(Tokens(), self.query, tokens_required=lambda: True)
-        self.methods = server_rpc(Behind(), Behind(), Behind(), Behind(), self.access).methods
+        self.methods = server_rpc(leader(), Behind(), Behind(), Behind(), self.access).methods
 
     async def query(self, name: str, params: dict[str, Any]) -> Any:
         return msgspec.to_builtins(self.log.ask(name, **params).value, builtin_types=(bytes,))
@@ -396,7 +407,7 @@ async def test_only_a_real_host_gets_the_certificates_of_its_services_without_a_
 async def test_the_key_list_policy_needs_more_than_read(server: Server, request_with: Any, method: str) -> None:
     strict = Server()
     access = RpcAuthorizer(Tokens(), strict.query, tokens_required=lambda: True, key_list_policy=True)
-    strict.methods = server_rpc(Behind(), Behind(), Behind(), Behind(), access).methods
+    strict.methods = server_rpc(leader(), Behind(), Behind(), Behind(), access).methods
     await require_exactly("key:list a/", lambda token: strict.call(method, request_with(token)))
     assert await is_served(lambda token: server.call(method, request_with(token)), only(Grant.of("key:read a/")))
 

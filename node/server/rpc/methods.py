@@ -44,7 +44,7 @@ from node.jobs import ServerJob
 from node.observability.audit_log.events import Events
 from node.security.tls.contexts import Peer
 from node.server.acl_management.batch_writes import writes_reserved_key
-from node.server.backend.agent_writes import decode_command
+from node.server.backend.agent_writes import decode_command, write_if_authorized
 from node.server.backend.backend import ServerBackend
 from node.server.backend.leader_route import translate
 from node.server.backend.operator_handlers import OperatorHandlers
@@ -109,6 +109,8 @@ class ServerRpc:
         self._duties = duties
         self._reports = reports
         self._access = access
+        if access is not None:
+            backend.writes.authorize = partial(write_if_authorized, access, events)
         self._median_time = median_time
         self._defaults = defaults
         self._events = events
