@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 from cli.api.client import Api
 from cli.errors import Rejected, UserFacingError
 from cli.terminal.flags import Args
-from cli.terminal.output import called_as_consul, note
+from cli.terminal.output import called_as_consul, note, one_line
 from raftstate.model.values.address import without_password
 from raftstate.model.values.operations import request_ids
 
@@ -37,21 +37,24 @@ def undoable(args: Args, api: Api, *, is_series: bool = False) -> Iterator[Api]:
 
 
 def print_undo_hint(args: Args, api: Api, operation: str) -> None:
-    """Print the command that undoes an operation, if the cluster can."""
+    """Print the command that undoes an operation, and what it has deleted for good."""
     if called_as_consul() or args.boolean("json"):
         return
     # The write has succeeded, whatever Consul, an older release or a reverse proxy responds here.
     with suppress(UserFacingError, LookupError, TypeError, ValueError):
         listing = api.copy_with(wait_s=0.0).history.entries({"operation": operation}).fetch(takes_s=LOOKUP_S)
         for entry in listing["Entries"]:
+            if listing["KeepsValues"] and (lost := entry.get("Lost")):
+                others = f" and {entry['LostCount'] - 1:,} more" if entry["LostCount"] > 1 else ""
+                note(f"Note: lictor undo cannot bring back {one_line(lost['Object'])}{others}: {lost['Reason']}")
             if entry["CanUndo"]:
-                note(f"To undo it: {undo_command(args, entry['Index'])}")
+                note(f"To undo it: {undo_command(args, entry.get('ID') or str(entry['Index']))}")
 
 
-def undo_command(args: Args, index: int) -> str:
-    """Return the command that undoes a write. It names the same cluster, because any other has this index too."""
-    words = ["lictor", "undo", str(index)]
+def undo_command(args: Args, *arguments: str) -> str:
+    """Return the undo command with these arguments, for the same agent and datacenter."""
+    words = ["lictor", "undo", *arguments]
     for flag in ("http-addr", "datacenter", "token-file"):
         if args.given(flag):
             words += [f"-{flag}", without_password(args.text(flag))]
-    return shlex.join(words)
+    return one_line(shlex.join(words))

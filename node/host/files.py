@@ -31,12 +31,16 @@ class Unreadable(NodeError):
         )
 
 
+def is_disk_full(error: BaseException) -> bool:
+    """Whether an error means that there is no space, or no quota."""
+    return isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
+
+
 class Unwritable(NodeError, OSError):
     """A file cannot be written, and keeps its previous content. It is a NodeError so that API clients see it."""
 
     def __init__(self, path: Path, error: OSError) -> None:
-        is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
-        advice = "free some disk space" if is_full else "check the disk and the directory's permissions"
+        advice = "free some disk space" if is_disk_full(error) else "check the disk and the directory's permissions"
         self._message = f"cannot write to {path.parent}: {error.strerror}; {advice}, then try again"
         super().__init__(self._message)
         self.errno = error.errno

@@ -240,6 +240,7 @@ def make_history(core: ServerCore, recorder: Recorder, ring: KeyRing, tokens: To
     )
     core.handlers.add(history_rpcs.ListHistory, history.list_entries)
     core.handlers.add(history_rpcs.PlanUndo, history.plan_undo)
+    core.handlers.add(history_rpcs.GetHistoryStatus, history.statuses)
     core.handlers.add(history_rpcs.PurgeHistory, history.purge)
     core.handlers.add(history_rpcs.GetHistoryCoverage, history.coverage)
     core.handlers.add(history_rpcs.CopyHistory, partial(copy_page, recorder))

@@ -35,7 +35,7 @@ async def lictor(datacenter, line, node="client-1"):
 
 
 def hint(text):
-    return re.search(r"To undo it: lictor (undo \d+)", text)[1]
+    return re.search(r"To undo it: lictor (undo \d+-\w+(?: \w\S+)?)", text)[1]
 
 
 async def test_commands_print_how_to_undo_them_and_acls_apply(tmp_path, monkeypatch):
@@ -76,6 +76,9 @@ async def test_commands_print_how_to_undo_them_and_acls_apply(tmp_path, monkeypa
             assert (await dc.request("PUT", write, node="client-1", token=token)).status == 403
 
         await dc.put("/v1/kv/app/b", b"newer")
+        assert "hunter2" not in (await dc.request("GET", "/v1/history", token=token)).text
+        accessor = (await dc.put("/v1/acl/token", {}))["AccessorID"]
+        assert f"cannot bring back token/{accessor}" in (await lictor(dc, f"acl token delete -id {accessor}"))[2]
         assert '- Value: "hunter2"' in (await lictor(dc, "history key/app/secret"))[1]
         await lictor(dc, "history purge key/app/secret")
         assert "hunter2" not in (await lictor(dc, "history key/app/secret -json"))[1]
@@ -90,6 +93,37 @@ async def test_commands_print_how_to_undo_them_and_acls_apply(tmp_path, monkeypa
         code, _, failed = await lictor(dc, f"kv import '{keys}'")
         assert code == 1
         assert "delete key/imported" in (await lictor(dc, hint(failed)))[1]
+
+
+async def test_a_restore_asks_on_a_terminal_and_covers_queries_and_external_services(tmp_path, monkeypatch):
+    async with federation(tmp_path, datacenters=1, clients=1) as fed:
+        dc = fed["dc1"]
+        await dc.put("/v1/kv/app/a", b"1")
+        await dc.put("/v1/catalog/register", {"Node": "rds", "Address": "10.0.0.9", "Service": {"Service": "db"}})
+        await dc.request("POST", "/v1/query", json.dumps({"Name": "near", "Service": {"Service": "db"}}).encode())
+        (query,) = await dc.get("/v1/query")
+        then = (await dc.get("/v1/history?object=prepared-query/near"))["Entries"][0]["ID"]
+        await dc.put("/v1/kv/app/a", b"2")
+        await dc.put("/v1/catalog/deregister", {"Node": "rds"})
+        await dc.request("DELETE", f"/v1/query/{query['ID']}")
+
+        monkeypatch.setattr("cli.commands.history.undo.is_on_terminal", lambda: True)
+        for answer, code, count in (("\n", 1, 0), ("y\n", 0, 1)):
+            monkeypatch.setattr("sys.stdin", io.StringIO(answer))
+            result = await lictor(dc, f"undo key/app/a service/db prepared-query/near -to {then}")
+            assert (result[0], "2 to create, 1 to update" in result[1]) == (code, True), result
+            assert len(await dc.get("/v1/query")) == count
+        assert [row["Node"]["Address"] for row in (await dc.get("/v1/query/near/execute"))["Nodes"]] == ["10.0.0.9"]
+        assert (await lictor(dc, "kv get app/a"))[1] == "1\n"
+        for line in (
+            "undo",
+            "undo -to 10m",
+            "undo 12 -to 10m",
+            "undo key/a -to 12",
+            "undo 12 -prefix ''",
+            "undo check/a/b -to 1m",
+        ):
+            assert (await lictor(dc, line))[0] != 0, line
 
 
 @pytest.mark.slow

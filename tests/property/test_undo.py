@@ -1,18 +1,24 @@
-"""Undoing generated writes in reverse order passes through every earlier state."""
+"""Undoing generated writes in reverse order passes through every earlier state, and so does a restore."""
 
 from __future__ import annotations
 
 import random
+import time
 import uuid
 
 import msgspec
 import pytest
 
+from node.backend.protocol import history_rpcs as h
+from node.observability.history.rows import row_of
 from raftstate.model.rows.acl import Policy, Role
+from raftstate.model.rows.catalog import Node, ServiceInstance
 from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.jwt import JwtRequirement
+from raftstate.model.rows.prepared_query import PreparedQuery, ServiceQuery
 from raftstate.state import commands as c
 from raftstate.state.entry_jwt import stored_jwt
+from raftstate.state.prepared_queries import PreparedQueries
 from tests.support.history import Recorded
 
 SERVICES = ("web", "api", "db")
@@ -20,10 +26,11 @@ JWTS = [{"Providers": [{"Name": name}]} for name in ("okta", "dex")]
 STAMPS = ("CreateIndex", "ModifyIndex", "CreatedAt", "UpdatedAt", "Position")
 
 
-def content(store):
-    def fields(row):
-        return {name: value for name, value in msgspec.to_builtins(row).items() if name not in STAMPS}
+def fields(row):
+    return {name: value for name, value in msgspec.to_builtins(row).items() if name not in STAMPS}
 
+
+def content(store):
     tables = (store.kv, store.intentions, store.config_entries, store.acl_policies, store.acl_roles)
     rows = {(table.name, key): fields(row) for table in tables for key, row in table.rows.items()}
     return rows | {("jwt", name): stored_jwt(store, name) for name in SERVICES}
@@ -89,9 +96,14 @@ def has_dangling_link(store):
     return any(id not in store.acl_policies.rows for role in store.acl_roles.rows.values() for id in role.policies)
 
 
-@pytest.mark.parametrize("seed", range(8))
-async def test_undoing_in_reverse_order_restores_each_state(tmp_path, monkeypatch, seed):
+@pytest.fixture(autouse=True)
+def small_pages(monkeypatch):
     monkeypatch.setattr("node.observability.history.capture.PART_KEYS_MAX", 30)
+    monkeypatch.setattr("node.observability.history.undo.PART_KEYS_MAX", 40)
+
+
+@pytest.mark.parametrize("seed", range(8))
+async def test_undoing_in_reverse_order_restores_each_state(tmp_path, seed):
     rng = random.Random(seed)
     server = Recorded(tmp_path)
     earlier = []
@@ -112,3 +124,74 @@ async def test_undoing_in_reverse_order_restores_each_state(tmp_path, monkeypatc
     assert len(earlier) > 15
     while earlier:
         await undo_last()
+
+
+def catalog_write(rng, store):
+    node = rng.choice(("ext-1", "ext-2"))
+    name = rng.choice(SERVICES)
+    query = PreparedQuery(f"id-{name}", ServiceQuery(rng.choice(SERVICES)), name)
+    instance = ServiceInstance(node, name, name, port=rng.randrange(1, 3))
+    return rng.choice(
+        (
+            c.CatalogRegister(Node(node, "10.0.0.1"), instance, external=True),
+            c.CatalogRegister(Node(node, "10.0.0.1"), instance, external=True),
+            c.DeregisterService(node, name),
+            c.DeregisterNode(node),
+            c.UpsertPreparedQuery(query, new=query.id not in store.of(PreparedQueries).rows),
+            c.DeletePreparedQuery(query.id),
+        )
+    )
+
+
+def objects(store):
+    """Return the content of all objects by their kinds, and by what identifies them."""
+    named = {
+        **{(h.KEY, key): row for key, row in store.kv.rows.items()},
+        **{(h.INTENTION, key): row for key, row in store.intentions.rows.items()},
+        **store.config_entries.rows,
+        **{(h.POLICY, key): row for key, row in store.acl_policies.rows.items()},
+        **{(h.QUERY, key): row for key, row in store.of(PreparedQueries).rows.items()},
+        **{(h.SERVICE, key): row for key, row in store.services.rows.items()},
+    }
+    return {key: fields(row) for key, row in named.items()}
+
+
+def shown(pages):
+    """Return the content that a plan promises, in the form of `objects`."""
+    promised = {}
+    for item in (item for page in pages for item in page.reversals):
+        current, target = (row_of(item.kind, side) for side in (item.current, item.target))
+        row = current or target
+        if item.kind == h.SERVICE:
+            promised[item.kind, (row.service.node, row.service.id)] = target and fields(target.service)
+        else:
+            name = row.id if item.kind in (h.POLICY, h.QUERY) else item.name
+            promised[item.kind, name] = target and fields(target)
+    return promised
+
+
+@pytest.mark.parametrize("seed", range(6))
+async def test_a_restore_returns_the_selection_to_its_time_and_writes_what_it_has_shown(tmp_path, seed):
+    rng = random.Random(seed)
+    server = Recorded(tmp_path)
+    moments = []
+    restored = 0
+    for _ in range(12):
+        for _ in range(8):
+            server.apply(rng.choice((any_write, any_write, catalog_write))(rng, server.store))
+            moments.append((time.time(), objects(server.store)))
+        time_s, then = rng.choice(moments)
+        prefix = rng.choice(
+            ("key/", "key/a/", "key/b/1", "policy/", "service/", "prepared-query/", "service-resolver/")
+        )
+        kind, _, start = prefix.partition("/")
+        before = objects(server.store)
+        selected = {key for key in {*before, *then} if key[0] == kind and (not start or key[1].startswith(start))}
+        differences = {key: then.get(key) for key in selected if then.get(key) != before.get(key)}
+
+        request = h.PlanUndo(selector=h.Selector(prefix=prefix), is_restore=True, time=time_s)
+        assert shown([page async for page in server.pages(request)]) == differences
+        assert await server.revert(request) == []
+        assert objects(server.store) == {key: row for key, row in (before | differences).items() if row}
+        restored += len(differences)
+    assert restored

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-import msgspec
+import secrets
 
-from node.api.http.endpoints.history.batches import batches_of
+import msgspec
+from msgspec.structs import replace
+
+from node.api.http.endpoints.history.batches import writes_of
 from node.backend.protocol import history_rpcs as h
 from node.config.settings import HistorySettings
 from node.observability.history.archive import Archive
@@ -12,12 +15,13 @@ from node.observability.history.backfill import copy_page
 from node.observability.history.listing import list_history
 from node.observability.history.recorder import Recorder
 from node.observability.history.selection import Viewer
-from node.observability.history.undo import plan_undo
+from node.observability.history.undo import Planner
 from node.security.ca.key_ring import KeyRing
 from raftstate.acl import ALLOW_ALL
 from raftstate.clock import utc_now
 from raftstate.model.levels import LEVEL
 from raftstate.model.rows import new_defaults
+from raftstate.model.values.operations import request_ids, undo_operation
 from raftstate.state import levels
 from raftstate.state.commands import KVSet
 from raftstate.state.envelope import Envelope, encode_envelope
@@ -34,6 +38,7 @@ class Recorded:
         self.ring = KeyRing(cluster_key)
         self.recorder = Recorder(directory, self.ring, HistorySettings(**settings), lambda: self.store)
         self.machine = StateMachine(self.recorder)
+        self.planner = Planner(self.recorder, lambda: self.store)
         self.write(KVSet(levels.KEY, b"%d" % LEVEL))
         self.write(KVSet(new_defaults.KEY, b"history-values"))
 
@@ -57,7 +62,7 @@ class Recorded:
         snapshot.close()
 
     async def listing(self, *objects, viewer=EVERYTHING, limit=1000, **selector):
-        query = h.ListHistory(selector=h.Selector(objects, **selector), limit=limit)
+        query = h.ListHistory(selector=h.Selector(objects, **selector), limit=limit, version=h.VERSION)
         return await list_history(self.recorder, viewer, query)
 
     async def changes(self, *objects, **options):
@@ -65,18 +70,36 @@ class Recorded:
         listing = await self.listing(*objects, **options)
         return [change for entry in reversed(listing.entries) for change in entry.changes]
 
-    async def undo(self, index, viewer=EVERYTHING):
+    async def pages(self, request, viewer=EVERYTHING):
+        """Yield the pages of a plan, as an agent receives them."""
+        request = replace(request, version=h.VERSION)
+        while True:
+            page = msgspec.msgpack.decode(
+                msgspec.msgpack.encode(await self.planner.page(viewer, request)), type=h.UndoPage
+            )
+            yield page
+            if page.next is None:
+                return
+            request = replace(request, cursor=page.next)
+
+    async def revert(self, request, viewer=EVERYTHING):
         """Revert what can be reverted, and return the reasons why the rest cannot."""
         reasons = []
-        cursor = None
-        while True:
-            page = await plan_undo(self.recorder, lambda: self.store, viewer, h.PlanUndo("", index, cursor))
-            page = msgspec.msgpack.decode(msgspec.msgpack.encode(page), type=h.UndoPage)
+        ids = None
+        async for page in self.pages(request, viewer):
             reasons += [obstacle.reason for obstacle in page.obstacles]
-            for batch in batches_of(page):
-                self.write(batch)
-            if (cursor := page.next) is None:
-                return reasons
+            ids = ids or request_ids(undo_operation(page.point, secrets.token_hex(5)), is_series=True)
+            for command in writes_of(page):
+                self.write(command, next(ids))
+        return reasons
+
+    async def undo(self, index, viewer=EVERYTHING, *, objects=(), **fields):
+        return await self.revert(h.PlanUndo(index=index, selector=h.Selector(objects), **fields), viewer)
+
+    async def restore(self, prefix, time_s, **fields):
+        return await self.revert(
+            h.PlanUndo(selector=h.Selector(prefix=prefix), is_restore=True, time=time_s, **fields)
+        )
 
     async def serve(self, rpc):
         """Respond to another server."""

@@ -52,7 +52,7 @@ class SiteBackend(SigningBackend):
         if rpc_name == "mesh.history":
             return to_builtins(meshes.history(self._call_rate((params or {})["service"])))
         if rpc_name == "history.list":
-            return {"keeps_values": True}
+            return {"keeps_values": True, "version": 1}
         if rpc_name == "mesh.seen":
             pairs = [pair | {"Requests": []} for pair in self.traffic["Pairs"]]
             return {"Pairs": pairs, "Since": {}, "Silent": []}

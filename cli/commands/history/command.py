@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from datetime import datetime
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from cli.api.client import API_FLAGS, Api
 from cli.commands.audit_log import JSON_FLAG, moment
-from cli.commands.history.output import calling, print_change
+from cli.commands.history.output import calling, local_time, print_change
 from cli.errors import UsageError
 from cli.terminal.flags import Args, Commands, Flag, whole_number
 from cli.terminal.output import Styled, echo, note, one_line
@@ -43,7 +42,7 @@ def history(args: Args) -> None:
     """Show the newest changes with their diffs, the oldest first.
 
     An OBJECT is KIND/NAME, such as key/app/limit, intention/web/api, service-router/api or policy/deploy. Each write
-    begins with its index, which lictor undo takes.
+    begins with its ID, which lictor undo takes.
     """
     params = [("object", id) for id in args.positional]
     params += [(name, args.text(name)) for name in ("prefix", "service", "since", "until") if args.given(name)]
@@ -62,27 +61,28 @@ def history(args: Args) -> None:
 
 def _print_entry(entry: HistoryEntry) -> None:
     actor = msgspec.convert(entry["Actor"], Actor)
-    echo(Styled(f"{entry['Index']}  {_local_time(entry['Time'])} ", "bold"), one_line(actor.who_and_where))
+    echo(
+        Styled(f"{entry.get('ID') or entry['Index']}  {local_time(entry['Time'])} ", "bold"),
+        one_line(actor.who_and_where),
+    )
     for change in entry["Changes"]:
         print_change(change, change["Action"], "  ")
     if entry["Omitted"]:
         echo(f"  and {entry['Omitted']:,} more")
+    if entry.get("HasOthers"):
+        echo(Styled("  and other objects, which do not match. To undo only some objects, name them", "yellow"))
 
 
 def _print_limits(listing: HistoryListing) -> None:
     for gap in listing["Gaps"]:
-        start = f"between {_local_time(gap['Since'])} and" if gap["Since"] else "before"
-        note(f"Gap: changes {start} {_local_time(gap['Until'])} may be missing: {gap['Reason']}")
+        start = f"between {local_time(gap['Since'])} and" if gap["Since"] else "before"
+        note(f"Gap: changes {start} {local_time(gap['Until'])} may be missing: {gap['Reason']}")
     if listing["More"]:
         note("Note: older changes match too: use -limit or -until")
     if listing["Restricted"]:
         note("Note: this shows only what the token may read")
     if not listing["KeepsValues"]:
         note(f"Note: {HISTORY_VALUES.former_behavior}. To change that, {HISTORY_VALUES.remedy}")
-
-
-def _local_time(time: str) -> str:
-    return datetime.fromisoformat(time).astimezone().strftime("%Y-%m-%d %H:%M:%S")
 
 
 @commands.add(

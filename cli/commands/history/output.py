@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import datetime
 from typing import TYPE_CHECKING
 
 from cli.errors import CliError, Rejected
@@ -24,13 +25,13 @@ _COLOURS = {
 
 @contextmanager
 def calling(step: str) -> Iterator[None]:
-    """Show progress during a call, and explain the errors of releases up to 0.7.0."""
+    """Show progress during a call, and explain the errors of older releases."""
     try:
         with Progress(step):
             yield
     except Rejected as error:
         if error.reason in (NOT_FOUND, UNSUPPORTED):
-            raise CliError("this agent or a server has no history yet: upgrade it first") from None
+            raise CliError("this agent or a server is too old for this command: upgrade it first") from None
         raise
 
 
@@ -44,5 +45,11 @@ def print_change(change: HistoryChange, action: str, indent: str = "") -> None:
     echo(Styled(indent + action, _COLOURS.get(action, "yellow")), one_line(text))
     for line in change["Diff"]:
         echo(Styled(f"{indent}  {one_line(line)}", _COLOURS[line[0]]))
-    if change["Withheld"] not in ("", NOT_KEPT):
-        echo(Styled(f"{indent}  ({WITHHELD[change['Withheld']]})", "dim"))
+    note = change.get("Note") or WITHHELD.get(change["Withheld"])
+    if note and note != WITHHELD[NOT_KEPT]:
+        echo(Styled(f"{indent}  ({note})", "dim"))
+
+
+def local_time(time: str) -> str:
+    """Format a time in RFC 3339 for people."""
+    return datetime.fromisoformat(time).astimezone().strftime("%Y-%m-%d %H:%M:%S")

@@ -85,8 +85,8 @@ def _print_changes(args: Args, results: Iterable[Why | IngressRouteStatus]) -> N
     lines = []
     for result in results:
         own = [f"Recent change: {one_line(text)}" for text in result.get("Changes", ())]
-        if index := result.get("UndoIndex"):
-            own.insert(1, f"To undo it: {undo_command(args, index)}")
+        if id := result.get("UndoID"):
+            own.insert(1, f"To undo it: {undo_command(args, id, result['UndoObject'])}")
         lines += own
     for line in dict.fromkeys(lines):
         echo(line)

@@ -743,6 +743,9 @@ class HistoryChange(TypedDict, total=False):
     Node: str
     Instance: str
     Detail: str
+    Note: str
+    CanUndo: bool
+    ID: str
 
 
 class HistoryEntry(TypedDict, total=False):
@@ -754,6 +757,10 @@ class HistoryEntry(TypedDict, total=False):
     Changes: list[HistoryChange]
     Omitted: int
     CanUndo: bool
+    ID: str
+    HasOthers: bool
+    Lost: Obstacle | None
+    LostCount: int
 
 
 class HistoryGap(TypedDict, total=False):
@@ -772,6 +779,7 @@ class HistoryListing(TypedDict, total=False):
     Gaps: list[HistoryGap]
     KeepsValues: bool
     Restricted: bool
+    NextBefore: int
 
 
 class HttpMatchRow(TypedDict, total=False):
@@ -806,6 +814,8 @@ class IngressRouteStatus(TypedDict, total=False):
     Gates: list[str]
     Changes: list[str]
     UndoIndex: int
+    UndoID: str
+    UndoObject: str
 
 
 class InstanceCalls(TypedDict, total=False):
@@ -1938,6 +1948,7 @@ class UndoResult(TypedDict, total=False):
     ObstacleCount: int
     Restricted: bool
     Operation: str
+    Reviewed: int
 
 
 class Upstream(TypedDict, total=False):
@@ -2035,3 +2046,5 @@ class Why(TypedDict, total=False):
     Steps: list[Step]
     Changes: list[str]
     UndoIndex: int
+    UndoID: str
+    UndoObject: str

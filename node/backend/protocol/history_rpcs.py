@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from hashlib import blake2b
 from typing import Annotated, Any
 
 import msgspec
@@ -9,6 +10,7 @@ from msgspec.structs import replace
 
 from node.backend.protocol.audit_log_rpcs import Actor
 from node.backend.protocol.declarations import (
+    OPERATOR_READ,
     OPERATOR_WRITE,
     SLOW_S,
     Callers,
@@ -18,6 +20,7 @@ from node.backend.protocol.declarations import (
     Reveals,
     Spec,
 )
+from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.model.wire import Wire
 
@@ -31,8 +34,21 @@ SERVICE = "service"
 CHECK = "check"
 CANARY = "canary"
 SNAPSHOT = "snapshot"
-EVENT_KINDS = frozenset({SERVICE, CHECK, CANARY, SNAPSHOT})
-"""These changes have no values, and cannot be undone."""
+QUERY = "prepared-query"
+NODE = "node"
+TOKEN = "token"  # noqa: S105 - a name
+AUTH_METHOD = "auth-method"
+BINDING_RULE = "binding-rule"
+JOIN_TOKEN = "join-token"  # noqa: S105 - a name
+PEERING = "peering"
+SETTING = "setting"
+EVENT_KINDS = frozenset({NODE, CHECK, CANARY, SNAPSHOT})
+"""These changes have no values, and a plan ignores them."""
+UNKEPT_KINDS = frozenset({TOKEN, AUTH_METHOD, BINDING_RULE, JOIN_TOKEN, PEERING, SETTING})
+"""These changes have no values, and a plan reports that it cannot revert them."""
+
+VERSION = 1
+"""Of the listings and plans in this release. Those of 0.8.0 have none: see `node.observability.history.older`."""
 
 # Actions. That of a check is its new status, and that of a canary its new state.
 CREATED = "created"
@@ -41,6 +57,8 @@ DELETED = "deleted"
 REGISTERED = "registered"
 DEREGISTERED = "deregistered"
 RESTORED = "restored"
+CREATIONS = (CREATED, REGISTERED)
+DELETIONS = (DELETED, DEREGISTERED)
 
 # Why a change lacks values.
 NOT_KEPT = "not-kept"
@@ -52,6 +70,19 @@ WITHHELD = {
     PURGED: "its values were purged",
     PRIVATE_KEY: "a value with a private key is never kept",
     TOO_LARGE: "its values do not fit into this listing; ask for fewer changes",
+}
+# The more specific causes of `NOT_KEPT`.
+LOCKED = "locked"
+VAULT = "vault"
+IMPORTED = "imported"
+BOUND = "bound"
+FORBIDDEN = "forbidden"
+CAUSES = {
+    LOCKED: "a value is not kept while a session holds its lock",
+    VAULT: "the values that Vault writes are not kept",
+    IMPORTED: "a migration or an import brought it in, so its history starts there",
+    BOUND: "a query with its own token or session is not kept",
+    FORBIDDEN: "its old values need write permission",
 }
 ENTRIES_MAX = 1000
 
@@ -76,6 +107,11 @@ class RowChange(msgspec.Struct, array_like=True, gc=False):
     instance: str = ""
     detail: str = ""
     """A check's output, an instance's address, or the reason for a canary's state."""
+    cause: str = ""
+    """One of `CAUSES`."""
+    can_undo: bool = False
+    id: str = ""
+    """Both are set only in listings, which may omit the values and join several writes."""
 
     @property
     def object(self) -> str:
@@ -83,10 +119,20 @@ class RowChange(msgspec.Struct, array_like=True, gc=False):
         return f"{self.kind}/{self.name}"
 
     @property
-    def is_restorable(self) -> bool:
-        """Whether enough was kept to revert it."""
-        is_known = self.action == CREATED or self.before is not None
-        return self.kind not in EVENT_KINDS and is_known and self.withheld not in (NOT_KEPT, PURGED)
+    def note(self) -> str:
+        """Why it lacks values; empty if it has them, or if its kind has none."""
+        return CAUSES.get(self.cause) or WITHHELD.get(self.withheld, "")
+
+    @property
+    def obstacle(self) -> str:
+        """Why what was kept is not enough to revert it; empty if it is."""
+        if self.kind in EVENT_KINDS or self.kind in UNKEPT_KINDS:
+            return f"the history keeps no copy of any {self.kind.replace('-', ' ')}"
+        if self.withheld in (NOT_KEPT, PURGED) and self.cause != LOCKED:
+            return self.note
+        if self.kind == SERVICE and not (self.before or self.after):
+            return "the history keeps no copy of an instance that an agent manages"
+        return self.note if self.before is None and self.action not in CREATIONS else ""
 
 
 def row_change(kind: str, name: str, old: Any, new: Any, services: tuple[str, ...] = ()) -> RowChange:
@@ -94,6 +140,18 @@ def row_change(kind: str, name: str, old: Any, new: Any, services: tuple[str, ..
     if old is None:
         return RowChange(kind, name, CREATED, old, new, "", services)
     return RowChange(kind, name, DELETED if new is None else UPDATED, old, new, "", services)
+
+
+class Registration(Wire, frozen=True):
+    """The value of an instance without an agent. One that was deregistered has what was removed with it."""
+
+    service: ServiceInstance
+    node: Node | None = None
+    checks: tuple[Check, ...] = ()
+
+    @property
+    def modify_index(self) -> int:
+        return self.service.modify_index
 
 
 class WriteRecord(msgspec.Struct, array_like=True, gc=False):
@@ -104,7 +162,7 @@ class WriteRecord(msgspec.Struct, array_like=True, gc=False):
     actor: str
     """An `Actor` in JSON; empty if it is unknown."""
     changes: list[RowChange]
-    """Keys come last, and only they are in parts after the first."""
+    """Only keys are in parts after the first."""
     operation: str = ""
     number: int = 0
     """See `raftstate.model.values.operations`."""
@@ -112,6 +170,14 @@ class WriteRecord(msgspec.Struct, array_like=True, gc=False):
     """The service whose rollout made the write."""
     part: int = 0
     has_next_part: bool = False
+    newer_changes: tuple[RowChange, ...] = ()
+    """Only in files and between servers: see `node.observability.history.older`."""
+
+    @property
+    def id(self) -> str:
+        """The index with a check value, so that it names no other write in another cluster or after a recovery."""
+        check = blake2b(f"{self.index} {self.time} {self.operation}".encode(), digest_size=4).hexdigest()
+        return f"{self.index}-{check}"
 
     @property
     def position(self) -> Position:
@@ -142,6 +208,15 @@ class Selector(msgspec.Struct, frozen=True):
     kinds: tuple[str, ...] = ()
     is_exact: bool = False
     """Whether to leave out the intentions of a ``service-intentions`` entry in ``objects``."""
+    search: str = ""
+    """A part of ``KIND/NAME``, in lower case."""
+
+
+class Obstacle(Wire, frozen=True):
+    """Why the change of an object cannot be reverted."""
+
+    object: str
+    reason: str
 
 
 class Entry(msgspec.Struct):
@@ -153,6 +228,12 @@ class Entry(msgspec.Struct):
     changes: list[RowChange] = []
     omitted: int = 0
     can_undo: bool = False
+    id: str = ""
+    has_others: bool = False
+    """Whether it has also changed objects that the token may read, but the selector does not match."""
+    lost: Obstacle | None = None
+    """The first deletion that cannot be undone."""
+    lost_count: int = 0
 
 
 class Entries(msgspec.Struct, frozen=True):
@@ -162,6 +243,9 @@ class Entries(msgspec.Struct, frozen=True):
     more: bool = False
     gaps: list[Gap] = []
     keeps_values: bool = False
+    next_before: int = 0
+    """The ``before`` of the next page."""
+    version: int = 0
 
 
 class ListHistory(OperatorRpc[Entries], frozen=True):
@@ -177,6 +261,12 @@ class ListHistory(OperatorRpc[Entries], frozen=True):
     limit: Annotated[int, msgspec.Meta(ge=1, le=ENTRIES_MAX)] = 50
     stale: bool = False
     """Whether any server may respond, and not only the leader."""
+    before: int = 0
+    """If set, only writes with a lower index are listed."""
+    author: str = ""
+    """A part of the actor, as far as the token may see it, in lower case."""
+    omits_values: bool = False
+    version: int = 0
 
     @classmethod
     def spec_for(cls, params: Params) -> Spec:
@@ -192,38 +282,61 @@ class Reversal(msgspec.Struct, array_like=True, gc=False):
     target: Any
 
 
-class Obstacle(Wire, frozen=True):
-    """Why the change of an object cannot be reverted."""
-
-    object: str
-    reason: str
-
-
 class UndoCursor(msgspec.Struct, frozen=True):
-    """The last record that a plan has covered."""
+    """Where the next page of a plan begins. Agents of 0.8.0 return only these fields, so they keep their names."""
 
     position: Position
+    """How many objects the earlier pages have covered, and how many there are."""
     number: int
+    """The index at which the plan was made."""
     operation: str
 
 
 class UndoPage(msgspec.Struct):
-    """A part of the plan to revert a write. It omits the objects that are already as they were."""
+    """A part of a plan. It omits the objects that are already as they were."""
 
     reversals: list[Reversal] = []
     obstacles: list[Obstacle] = []
     entry_jwts: dict[str, JwtRequirement | None] = {}
     """The top-level JWT that each affected ``service-intentions`` entry must have afterwards."""
     next: UndoCursor | None = None
+    index: int = 0
+    """The index at which the plan was made. A leader of 0.8.0 sends none."""
+    point: int = 0
+    """The index after which the reverted writes were made."""
 
 
 class PlanUndo(OperatorRpc[UndoPage], frozen=True):
-    """Compare the changes of a write, as far as the token may read them, with the current state."""
+    """Compare the selected objects with what they were at a point, as far as the token may read them."""
 
     spec = Spec("history.plan_undo", Callers.DATACENTERS, None, Retry.SAFE, True, SLOW_S, Reveals.NOTHING)
     token: str = ""
     index: int = 0
+    """Without `is_restore`, the point is just before this write, and only its objects are selected."""
     cursor: UndoCursor | None = None
+    id: str = ""
+    """If set, the `WriteRecord.id` that the write at ``index`` must have."""
+    selector: Selector = Selector()
+    is_restore: bool = False
+    """Whether the point is just after the write or else at ``time``, and all later writes are reverted."""
+    time: float = 0.0
+    reviewed: int = 0
+    """The `UndoPage.index` of the plan that the user has seen. Every later write is a conflict."""
+    version: int = 0
+
+
+class HistoryStatus(Wire, frozen=True):
+    """A server that cannot write its history."""
+
+    server: str
+    error: str
+
+
+class GetHistoryStatus(OperatorRpc[list[HistoryStatus]], frozen=True):
+    """Return the servers that cannot write their history."""
+
+    spec = Spec("history.status", Callers.DATACENTERS, OPERATOR_READ, Retry.SAFE)
+    local: bool = False
 
 
 class Purged(Wire, frozen=True):

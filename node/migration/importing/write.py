@@ -5,6 +5,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from itertools import count
 from typing import TYPE_CHECKING, Any
 
 from node.api.client.client import ApiClient
@@ -27,6 +28,7 @@ from node.migration.importing.rows import (
 from node.migration.importing.shared_jwt import shared_jwt_changes
 from raftstate.model.rows.acl import ANONYMOUS_ID
 from raftstate.model.rows.migration import IMPORTED_ID_HEADER
+from raftstate.model.values.operations import IMPORT_PREFIX
 
 if TYPE_CHECKING:
     from node.api.client.subjects.acl import AclObjects
@@ -41,6 +43,7 @@ _TOO_LARGE = 413
 
 def write_changes(api: ApiClient, changes: Sequence[Change]) -> list[Skipped]:
     """Write the changes. Returns those that the cluster rejected, with its error messages."""
+    api = _importing(api)
     rejected: list[Skipped] = []
     batched = [item for item in changes if item.row.kind not in (*_SINGLE_KINDS, KEY)]
     for group in (batched, shared_jwt_changes(api, batched), [item for item in changes if item.row.kind == KEY]):
@@ -56,6 +59,13 @@ def write_changes(api: ApiClient, changes: Sequence[Change]) -> list[Skipped]:
             except Rejected as error:
                 rejected.append(_rejection(change, error))
     return rejected
+
+
+def _importing(api: ApiClient) -> ApiClient:
+    """Return a client whose writes the history records as its starting point."""
+    writer = api.copy_with()
+    writer.request_ids = (IMPORT_PREFIX + uuid.uuid4().hex for _ in count())
+    return writer
 
 
 def write_node(api: ApiClient, before: Row | None, after: Row) -> None:
@@ -136,7 +146,7 @@ def _objects(api: ApiClient, kind: str) -> AclObjects[Any] | Queries:
 def _create_with_id(api: ApiClient, row: Row) -> None:
     """Create a query or binding rule. It gets a new ID from an older agent, or without ``acl:write``."""
     if row.id:
-        api = api.copy_with(headers=api.headers | {IMPORTED_ID_HEADER: row.id})
+        api = _importing(api.copy_with(headers=api.headers | {IMPORTED_ID_HEADER: row.id}))
     _objects(api, row.kind).create(_request_body(row))
 
 

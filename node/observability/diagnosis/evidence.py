@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from node.backend.protocol.audit_log_rpcs import ServerStatus
 from node.backend.protocol.ca_rpcs import CaSchedule, ExternalCaStatus
 from node.backend.protocol.consensus_rpcs import Consensus, ProbedServer
+from node.backend.protocol.history_rpcs import HistoryStatus
 from node.backend.protocol.key_rpcs import ProtectionStatus
 from node.backend.protocol.load_rpcs import Load
 from node.backend.protocol.migration_rpcs import MigrationStatus
@@ -152,6 +153,8 @@ class Evidence:
     """None if the token may not read that."""
     audit_log: Sequence[ServerStatus] = ()
     """Empty if the cluster has none, or the token may not read its status."""
+    history: Sequence[HistoryStatus] = ()
+    """The servers that cannot write their history."""
     migration: MigrationStatus | None = None
     """None if no migration is in progress, or the token may not read its status."""
     upgrade: PendingUpgrade | None = None

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from node.backend.protocol.history_rpcs import Coverage, Gap, WriteRecord
 from node.config.settings import HistorySettings
 from node.host.files import read_json_file, sync_directory, write_private
-from node.observability.history import streams
+from node.observability.history import older, streams
 from node.observability.history.segments import Segment, SegmentDamaged, SegmentFiles
 from node.security.ca.key_ring import KEY_BYTES, KeyRing, SealError
 from node.security.ca.sealing import seal, unseal
@@ -34,8 +34,16 @@ SEGMENTS_MIN = 256
 """A small history has smaller segments, because it is evicted one segment at a time."""
 GAPS_MAX = 100
 DAY_S = 86400
-_encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(WriteRecord).decode
+_encoder = msgspec.msgpack.Encoder()
+_decoder = msgspec.msgpack.Decoder(WriteRecord)
+
+
+def _encode(record: WriteRecord) -> bytes:
+    return _encoder.encode(older.stored(record))
+
+
+def _decode(data: bytes) -> WriteRecord:
+    return older.loaded(_decoder.decode(data))
 
 
 def seconds_of(time: str) -> float:
@@ -57,6 +65,8 @@ class Manifest(msgspec.Struct):
     segments: list[Segment] = []
     gaps: list[Gap] = []
     evicted: dict[str, Gap] = {}
+    clock_s: float = 0.0
+    """See `node.observability.history.clock`."""
 
 
 class Archive:
@@ -179,13 +189,19 @@ class Archive:
             self.note_eviction(stream, replace(gap, after_index=0, since=0.0))
 
     def expire(self, now_s: float) -> None:
-        """Remove what is too old."""
+        """Remove what is too old, and remember how far that reaches."""
         manifest = self.manifest
-        cutoff = now_s - self._settings.days_max * DAY_S
+        days = self._settings.days_max
+        cutoff = now_s - days * DAY_S
+        reason = f"changes expire after {days} days"
+        expired = [gap for gap in (*manifest.gaps, *manifest.evicted.values()) if gap.until < cutoff]
         for segment in [item for item in manifest.segments if seconds_of(item.last_time) < cutoff]:
             self._remove(segment)
+            expired.append(_gap_of(segment, reason))
         manifest.gaps = [gap for gap in manifest.gaps if gap.until >= cutoff]
         manifest.evicted = {stream: gap for stream, gap in manifest.evicted.items() if gap.until >= cutoff}
+        for gap in expired:
+            self.note_eviction(streams.EXPIRED, Gap(0, gap.last_index, 0.0, gap.until, reason))
 
     def purge(self, index: int, needles: Sequence[bytes], erase: Callable[[WriteRecord], bool]) -> None:
         """Rewrite the segments in which ``erase`` changes a record. A crash leaves either version of all of them."""

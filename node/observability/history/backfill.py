@@ -10,6 +10,7 @@ import msgspec
 
 from node.backend.protocol.declarations import OperatorRpc
 from node.backend.protocol.history_rpcs import CopyHistory, Coverage, Gap, GetHistoryCoverage, WriteRecord
+from node.observability.history import older
 from node.observability.history.archive import Archive
 from node.observability.history.recorder import Recorder
 from node.observability.history.scan import scan
@@ -23,7 +24,8 @@ async def copy_page(recorder: Recorder, request: CopyHistory) -> Page:
     """See `CopyHistory`."""
     page = []
     size = 0
-    async for item in scan(recorder, after_index=request.after_index, before=request.before):
+    async for stream, record in scan(recorder, after_index=request.after_index, before=request.before):
+        item = stream, older.stored(record)
         page.append(item)
         size += len(msgspec.msgpack.encode(item))
         if size >= PAGE_BYTES:
@@ -70,7 +72,7 @@ class _Copy:
     def store(self, page: Page, archive: Archive) -> None:
         if self._is_valid(archive):
             for stream in sorted({stream for stream, _ in page}):
-                archive.append(stream, [record for name, record in reversed(page) if name == stream])
+                archive.append(stream, [older.loaded(record) for name, record in reversed(page) if name == stream])
             archive.evict()
 
     def finish(self, other: Coverage, archive: Archive) -> None:

@@ -12,10 +12,13 @@ from msgspec.structs import replace
 from node.backend.protocol import history_rpcs as h
 from node.backend.protocol.history_rpcs import RowChange, WriteRecord, row_change
 from node.observability.audit_log.objects import intention_id
+from node.observability.audit_log.redaction import HIDDEN, public_text
+from node.observability.audit_log.token_secrets import has_secret_accessor
 from node.observability.history import timeline
 from raftstate.entries import KINDS
 from raftstate.entries.key_material import SECRET_FIELDS, exposes_key, field_of
 from raftstate.model.rows.kv import RESERVED_PREFIX, KVEntry
+from raftstate.model.rows.prepared_query import PreparedQuery
 from raftstate.model.values import operations
 from raftstate.state import commands as c
 from raftstate.state.envelope import Envelope
@@ -27,6 +30,9 @@ PART_KEYS_MAX = 1000
 PART_BYTES_MAX = 1024 * 1024
 VAULT_PREFIX = "vault/"
 """Vault's default storage path. Reverting one of its own writes would corrupt it."""
+UNNAMED = "without a name"
+"""The detail of a prepared query that no ACL rule names."""
+DESCRIPTION_CHARS_MAX = 80
 _PEM_KEY = b"PRIVATE KEY-----"
 _ORDER = attrgetter("kind", "name", "instance")
 _SERVICE_FIELDS = frozenset({"Services", "Parents"})
@@ -68,6 +74,7 @@ def _describe(store: Store, old_rows: dict[tuple[Any, Any], Any]) -> list[RowCha
         new = table.rows.get(key)
         if old is not new and (change := _DESCRIBERS[table.name](store, old, new)) is not None:
             changes.append(change)
+    timeline.keep_registrations(store, old_rows, changes)
     return changes
 
 
@@ -77,17 +84,20 @@ def records_of(write: Captured) -> Iterator[WriteRecord]:
     record = WriteRecord(write.index, envelope.at, envelope.actor, [])
     if envelope.request_id.startswith(operations.PREFIX):
         record.operation, record.number = operations.parse_operation(envelope.request_id)
+    is_copy = isinstance(envelope.command, c.MigrationCommand)
+    is_import = is_copy or envelope.request_id.startswith(operations.IMPORT_PREFIX)
     if write.others:
         record.canary = _canary_of(envelope.command)
         record.changes = sorted(write.others, key=_ORDER)
         for change in record.changes:
-            if change.kind not in h.EVENT_KINDS:
+            if change.before or change.after:
                 _withhold(change, write.keeps_values)
+                if is_import:
+                    _mark_imported(change, is_copy)
     is_deliberate = bool(record.operation) or type(envelope.command) is c.KVDeleteTree
-    ignored = RESERVED_PREFIX if is_deliberate else (RESERVED_PREFIX, VAULT_PREFIX)
     size = 0
     for key, (old, new) in _with_trees(write) if write.trees else sorted(write.keys.items()):
-        if old is new or key.startswith(ignored) or (old and old.session) or (new and new.session):
+        if old is new or key.startswith(RESERVED_PREFIX):
             continue
         if size > PART_BYTES_MAX or len(record.changes) >= PART_KEYS_MAX:
             yield replace(record, has_next_part=True)
@@ -97,6 +107,12 @@ def records_of(write: Captured) -> Iterator[WriteRecord]:
         values = ((old and old.value) or b"") + ((new and new.value) or b"")
         if not write.keeps_values or values.find(_PEM_KEY) >= 0:  # several times faster than ``in``
             _withhold(change, write.keeps_values)
+        if (old and old.session) or (new and new.session):
+            _omit_locked(change, old, new)
+        if not is_deliberate and key.startswith(VAULT_PREFIX):
+            _omit(change, h.VAULT)
+        if is_import:
+            _mark_imported(change, is_copy)
         record.changes.append(change)
         size += len(key) + len(values)
     if record.changes or record.operation:
@@ -127,6 +143,36 @@ def _withhold(change: RowChange, keeps_values: bool) -> None:
         if row is not None and (not keeps_values or has_private_key(row)):
             setattr(change, side, None)
             change.withheld = h.PRIVATE_KEY if keeps_values else h.NOT_KEPT
+
+
+def _omit(change: RowChange, cause: str) -> None:
+    change.before = None
+    change.after = None
+    change.withheld = h.NOT_KEPT
+    change.cause = cause
+
+
+def _omit_locked(change: RowChange, old: KVEntry | None, new: KVEntry | None) -> None:
+    """Remove the sides on which a session holds the key."""
+    if old and old.session:
+        change.before = None
+    if new and new.session:
+        change.after = None
+        change.detail = "locked"
+    elif new:
+        change.detail = "unlocked"
+    if not change.withheld:
+        change.withheld = h.NOT_KEPT
+        change.cause = h.LOCKED
+
+
+def _mark_imported(change: RowChange, is_copy: bool) -> None:
+    """Any client can claim to import, so only the servers' own copies lose their values."""
+    if is_copy:
+        _omit(change, h.IMPORTED)
+    elif change.action not in h.DELETIONS:
+        change.withheld = h.NOT_KEPT
+        change.cause = h.IMPORTED
 
 
 def has_private_key(row: Any) -> bool:
@@ -164,14 +210,55 @@ def _named_services(entry: dict[str, Any]) -> Iterator[str]:
             yield from (item["Name"] for item in part.get(field) or () if item.get("Name"))
 
 
-_DESCRIBERS: dict[str, Callable[[Store, Any, Any], RowChange | None]] = {
+def _query(store: Store, old: PreparedQuery | None, new: PreparedQuery | None) -> RowChange | None:
+    row = new or old
+    if row is None or _is_resealed(old, new):
+        return None
+    change = row_change(h.QUERY, row.name or row.id[:8], old, new, (row.service.service,))
+    change.detail = "" if row.name else UNNAMED
+    if any(side and (side.session or side.token_hash) for side in (old, new)):
+        _omit(change, h.BOUND)
+    return change
+
+
+def _token(store: Store, old: Any, new: Any) -> RowChange | None:
+    row = new or old
+    name = HIDDEN if has_secret_accessor(store, row) else row.accessor_id
+    return _without_values(h.TOKEN, name, old, new, public_text(row.description, lambda _: "…"))
+
+
+def _named_by(kind: str, field: str) -> _Describer:
+    return lambda store, old, new: _without_values(kind, getattr(new or old, field), old, new)
+
+
+def _without_values(kind: str, name: str, old: Any, new: Any, detail: str = "") -> RowChange | None:
+    if _is_resealed(old, new):
+        return None
+    return RowChange(kind, name, row_change(kind, name, old, new).action, detail=detail[:DESCRIPTION_CHARS_MAX])
+
+
+def _is_resealed(old: Any, new: Any) -> bool:
+    """A rotation of the cluster key rewrites rows without changing them."""
+    return old is not None and new is not None and old.modify_index == new.modify_index
+
+
+_Describer = Callable[[Store, Any, Any], RowChange | None]
+_DESCRIBERS: dict[str, _Describer] = {
     "intentions": _intention,
     "entry-jwts": _entry_jwt,
     "config-entries": _entry,
     "acl-policies": lambda store, old, new: row_change(h.POLICY, (new or old).name, old, new),
     "acl-roles": lambda store, old, new: row_change(h.ROLE, (new or old).name, old, new),
+    "prepared-queries": _query,
+    "nodes": timeline.node_change,
     "services": timeline.instance_change,
     "checks": timeline.check_change,
     "canaries": timeline.canary_change,
+    "tokens": _token,
+    "acl-auth-methods": _named_by(h.AUTH_METHOD, "name"),
+    "acl-binding-rules": _named_by(h.BINDING_RULE, "id"),
+    "join-tokens": _named_by(h.JOIN_TOKEN, "name"),
+    "peerings": _named_by(h.PEERING, "name"),
+    "cluster-settings": _named_by(h.SETTING, "name"),
 }
-"""By table. Other tables, such as that of tokens, have no history."""
+"""By table. Other tables, such as those of sessions and of the CA, are only in the audit log."""

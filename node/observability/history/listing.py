@@ -5,23 +5,17 @@ from __future__ import annotations
 import math
 
 import msgspec
+from msgspec.structs import replace
 
-from node.backend.protocol.history_rpcs import (
-    KEY,
-    TOO_LARGE,
-    Entries,
-    Entry,
-    Gap,
-    ListHistory,
-    RowChange,
-    WriteRecord,
-)
+from node.backend.protocol import history_rpcs as h
+from node.backend.protocol.history_rpcs import KEY, Entries, Entry, Gap, ListHistory, RowChange, WriteRecord
+from node.observability.history import older
 from node.observability.history.archive import Archive, seconds_of
 from node.observability.history.recorder import Recorder
 from node.observability.history.scan import scan
 from node.observability.history.segments import Segment
 from node.observability.history.selection import Viewer, may_select, needles_of, selects
-from node.observability.history.streams import has_only_keys
+from node.observability.history.streams import SERIES, has_only_keys
 
 CHANGES_SHOWN = 20
 VALUE_BYTES_MAX = 4 * 1024 * 1024
@@ -39,7 +33,8 @@ async def list_history(recorder: Recorder, viewer: Viewer, query: ListHistory) -
 
     needles = [query.operation.encode()] if query.operation else needles_of(query.selector)
     listing = _Listing(viewer, query)
-    async for _, record in scan(recorder, needles=needles, wants=wants):
+    before = (query.before, 0) if query.before else h.END
+    async for _, record in scan(recorder, before=before, needles=needles, wants=wants):
         if query.operation not in ("", record.operation):
             continue
         if query.since <= seconds_of(record.time) <= until:
@@ -49,16 +44,38 @@ async def list_history(recorder: Recorder, viewer: Viewer, query: ListHistory) -
     else:
         if query.operation in listing.entries:  # its beginning was evicted
             listing.entries[query.operation].can_undo = False
+    if query.selector != h.Selector():
+        await _find_others(recorder, listing)
     entries = list(listing.entries.values())
     coverage = await recorder.use(Archive.coverage)
     evicted = [gap for stream, gap in coverage.evicted.items() if with_keys or not has_only_keys(stream)]
     since = seconds_of(entries[-1].time) if listing.more else query.since
-    gaps = [gap for gap in (*coverage.gaps, *_latest(evicted)) if gap.until >= since and gap.since <= until]
+    gaps = [gap for gap in (*coverage.gaps, *latest_by_reason(evicted)) if gap.until >= since and gap.since <= until]
     gaps.sort(key=lambda gap: gap.until)
-    return Entries(entries, listing.more, gaps, recorder.keeps_values)
+    return Entries(entries, listing.more, gaps, recorder.keeps_values, listing.next_before, h.VERSION)
 
 
-def _latest(gaps: list[Gap]) -> list[Gap]:
+async def _find_others(recorder: Recorder, listing: _Listing) -> None:
+    """Complete `Entry.has_others` for the writes with several records, of which the search has skipped some."""
+    open_entries = {key: record for key, record in listing.divided.items() if not listing.entries[key].has_others}
+    if not open_entries:
+        return
+    needles = [(record.operation or record.time).encode() for record in open_entries.values()]
+    are_series = all(record.number for record in open_entries.values())
+    async for _, record in scan(
+        recorder, needles=needles, wants=lambda item: item.stream == SERIES or not are_series
+    ):
+        key = record.operation or record.index
+        if key in open_entries:
+            entry = listing.entries[key]
+            entry.has_others = listing.has_others(record)
+            if entry.has_others or record.is_first:
+                del open_entries[key]
+            if not open_entries:
+                return
+
+
+def latest_by_reason(gaps: list[Gap]) -> list[Gap]:
     """Return the latest gap for each reason."""
     return list({gap.reason: gap for gap in sorted(gaps, key=lambda gap: gap.last_index)}.values())
 
@@ -71,7 +88,10 @@ class _Listing:
         self._query = query
         self._free_bytes = VALUE_BYTES_MAX
         self.entries: dict[str | int, Entry] = {}
+        self.divided: dict[str | int, WriteRecord] = {}
+        """A record of each entry that may have several."""
         self.more = False
+        self.next_before = 0
 
     def add(self, record: WriteRecord) -> None:
         changes = list(filter(self._is_listed, record.changes))
@@ -79,24 +99,53 @@ class _Listing:
             return
         key = record.operation or record.index
         if key not in self.entries:
+            actor = self._viewer.actor(record.actor)
+            if self._query.author not in actor.who_and_where.lower():
+                return
             if len(self.entries) == self._query.limit:
                 self.more = True
+                self.next_before = record.index + 1
                 return
-            self.entries[key] = Entry(record.index, record.time, self._viewer.actor(record.actor))
+            self.entries[key] = Entry(record.index, record.time, actor, id=record.id)
         entry = self.entries[key]
-        entry.can_undo |= not record.canary and any(change.is_restorable for change in changes)
+        for change in changes:
+            self._judge(entry, record, change)
+        if len(changes) < len(record.changes):
+            entry.has_others |= self.has_others(record)
+        if record.number or record.part or record.has_next_part:
+            self.divided[key] = record
         shown = changes[: CHANGES_SHOWN - len(entry.changes)]
         entry.omitted += len(changes) - len(shown)
-        entry.changes[:0] = map(self._within_limit, shown)
+        for change in shown:
+            change.id = record.id
+        entry.changes[:0] = map(self._shown, shown)
+
+    def has_others(self, record: WriteRecord) -> bool:
+        """Whether undoing a record would also revert objects that the selector does not match."""
+        others = (change for change in record.changes if not selects(self._query.selector, change))
+        return any(change.kind not in h.EVENT_KINDS and self._viewer.may_read(change) for change in others)
+
+    def _judge(self, entry: Entry, record: WriteRecord, change: RowChange) -> None:
+        obstacle = change.obstacle
+        change.can_undo = not obstacle and not record.canary and self._viewer.may_see_values(change)
+        entry.can_undo |= change.can_undo
+        if obstacle and change.action == h.DELETED:
+            entry.lost = entry.lost or h.Obstacle(change.object, obstacle)
+            entry.lost_count += 1
 
     def _is_listed(self, change: RowChange) -> bool:
         change.services = self._viewer.readable_services(change)
         return selects(self._query.selector, change) and self._viewer.may_read(change)
 
-    def _within_limit(self, change: RowChange) -> RowChange:
+    def _shown(self, change: RowChange) -> RowChange:
         if not (change.before or change.after):
             return change
+        if not self._viewer.may_see_values(change):
+            cause = h.IMPORTED if change.cause == h.IMPORTED else h.FORBIDDEN
+            return replace(change, before=None, after=None, withheld=h.NOT_KEPT, cause=cause)
+        if self._query.omits_values or not (self._query.version or older.knows(change)):
+            return replace(change, before=None, after=None)
         if self._free_bytes < 0:
-            return msgspec.structs.replace(change, before=None, after=None, withheld=TOO_LARGE)
+            return replace(change, before=None, after=None, withheld=h.TOO_LARGE, cause="")
         self._free_bytes -= len(msgspec.msgpack.encode(change))
         return change

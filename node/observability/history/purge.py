@@ -7,17 +7,16 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from node.backend.protocol.history_rpcs import CHECK, POLICY, PURGED, ROLE, RowChange, Selector, WriteRecord
+from node.backend.protocol.history_rpcs import CHECK, PURGED, RowChange, Selector, WriteRecord
 from node.observability.history.archive import Archive
-from node.observability.history.reversal import row_of
+from node.observability.history.rows import RENAMABLE, row_of
 from node.observability.history.selection import may_select, needles_of, selects
 from node.security.ca.key_ring import KeyRing, SealError
 from node.security.ca.sealing import seal, unseal
 from raftstate.model.rows.acl import Policy, Role
 from raftstate.model.rows.kv import HISTORY_PURGE_KEY, KVEntry
+from raftstate.model.rows.prepared_query import PreparedQuery
 from raftstate.state.commands import KVSet
-
-_RENAMABLE = (POLICY, ROLE)
 
 
 def purge_command(selector: Selector, ring: KeyRing) -> KVSet:
@@ -38,8 +37,8 @@ def apply_purge(archive: Archive, row: KVEntry, ring: KeyRing) -> None:
 
 
 def _selected_ids(archive: Archive, selector: Selector) -> set[str]:
-    """Return the policies and roles that have ever had a selected name."""
-    needles = [msgspec.msgpack.encode(kind) for kind in _RENAMABLE if may_select(selector, kind)]
+    """Return the policies, roles and queries that have ever had a selected name."""
+    needles = [msgspec.msgpack.encode(kind) for kind in RENAMABLE if may_select(selector, kind)]
     if not needles:
         return set()
     records = (record for segment in list(archive.manifest.segments) for record in archive.read(segment, needles))
@@ -52,8 +51,8 @@ def _selected_ids(archive: Archive, selector: Selector) -> set[str]:
     }
 
 
-def _renamable_rows(change: RowChange) -> list[Policy | Role]:
-    sides = (change.before, change.after) if change.kind in _RENAMABLE else ()
+def _renamable_rows(change: RowChange) -> list[Policy | Role | PreparedQuery]:
+    sides = (change.before, change.after) if change.kind in RENAMABLE else ()
     return [row_of(change.kind, side) for side in sides if side]
 
 
@@ -70,6 +69,8 @@ def _erase(selector: Selector, ids: set[str], record: WriteRecord) -> bool:
     for change in changes:
         change.before = None
         change.after = None
-        change.detail = ""
+        if change.kind == CHECK:
+            change.detail = ""
         change.withheld = PURGED
+        change.cause = ""
     return bool(changes)

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import logging
 import time
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
@@ -18,10 +17,12 @@ from msgspec.structs import replace
 from node.backend.protocol.history_rpcs import RESTORED, SNAPSHOT, RowChange, WriteRecord
 from node.config.settings import HistorySettings
 from node.errors import NodeError
+from node.host.files import is_disk_full
 from node.observability.audit_log.writes import restore_record
 from node.observability.history import purge
 from node.observability.history.archive import Archive, seconds_of
 from node.observability.history.capture import Captured, capture, records_of
+from node.observability.history.clock import ExpiryClock
 from node.observability.history.streams import Streams
 from node.security.ca.key_ring import KeyRing
 from node.tasks import WorkerThread, wait_for_event
@@ -45,6 +46,7 @@ BATCH_S = 0.5
 SAVE_S = 5.0
 STOP_S = 5.0
 WARNING_INTERVAL_S = 60.0
+_UNWRITTEN = "the history could not be written"
 T = TypeVar("T")
 
 
@@ -78,7 +80,14 @@ class Recorder:
         self._bytes = 0
         self._snapshot: _Reached | None = None
         """Until the next write. A snapshot made right after a restore covers more of the log than its index says."""
+        self.settings = settings
         self.keeps_values = False
+        self.values_need_write = False
+
+    @property
+    def error(self) -> str:
+        """Why the history cannot be written at present; empty if it can."""
+        return self._writer.error
 
     def applied(self, store: Store, envelope: Envelope[Any], value: Any, refusal: Refusal | None, size: int) -> None:
         """See Observer.applied."""
@@ -98,7 +107,7 @@ class Recorder:
         if new_defaults.KEY in write.keys:
             self._read_choice()
         self._bytes += size + ITEM_BYTES
-        if self._bytes < QUEUE_BYTES_MAX:
+        if self._bytes < QUEUE_BYTES_MAX or HISTORY_PURGE_KEY in write.keys:
             self._items.append(write)
         else:
             self._skip("the disk was too slow")
@@ -116,7 +125,9 @@ class Recorder:
         self._items.append(Captured(index, envelope, False, {}, [change], ()))
 
     def _read_choice(self) -> None:
-        self.keeps_values = new_defaults.HISTORY_VALUES.name in in_effect(self._store()).value
+        names = in_effect(self._store()).value
+        self.keeps_values = new_defaults.HISTORY_VALUES.name in names
+        self.values_need_write = new_defaults.HISTORY_NEEDS_WRITE.name in names
 
     def _skip(self, reason: str) -> None:
         if self._items and type(self._items[-1]) is _Reached:
@@ -170,6 +181,8 @@ class _Writer:
         self._pending: defaultdict[str, list[WriteRecord]] = defaultdict(list)
         self._lost: list[_Item] = []
         self._saved_at = time.monotonic()
+        self._clock = ExpiryClock()
+        self.error = ""
 
     def run(self, items: list[_Item], end: _Reached, keys: bytes, then: Callable[[Archive], T]) -> T | NodeError:
         """Store items, and call a function. After a failure, everything since the last save becomes a gap."""
@@ -180,19 +193,18 @@ class _Writer:
             self._store(archive, [*self._lost, *items, end])
             is_due = time.monotonic() >= self._saved_at + SAVE_S
             if is_due or self._lost or archive.manifest.sealed_by != self._ring.active_id:
-                archive.expire(time.time())
+                archive.expire(self._clock.now(archive.manifest, time.time(), time.monotonic()))
                 archive.save()
                 self._saved_at = time.monotonic()
             self._lost = []
+            self.error = ""
             return then(archive)
         except Exception as error:  # noqa: BLE001 - even a bug must leave a gap, and not hide writes
             self._archive = None
             self._pending.clear()
-            self._lost = [replace(end, gap_reason="the history could not be written")]
-            text = f"the history in {self._directory} cannot be used: {error}"
-            if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
-                return DiskFull(f"{text}; free some disk space")
-            return NodeError(text)
+            self._lost = [*_purges_among([*self._lost, *items]), replace(end, gap_reason=_UNWRITTEN)]
+            self.error = f"the history in {self._directory} cannot be used: {error}"
+            return DiskFull(f"{self.error}; free some disk space") if is_disk_full(error) else NodeError(self.error)
 
     def _store(self, archive: Archive, items: list[_Item]) -> None:
         manifest = archive.manifest
@@ -220,6 +232,20 @@ class _Writer:
             archive.append(*self._pending.popitem())
         if last is not None:
             archive.advance(last.index, seconds_of(last.envelope.at))
+
+
+def _purges_among(items: list[_Item]) -> Iterator[_Item]:
+    """Yield what must be repeated after a failure. A purge that is skipped would cost the whole history."""
+    purge_index = 0
+    for item in items:
+        if isinstance(item, _Reached):
+            if item.gap_reason and item.purge_index > purge_index:  # it may report a purge that was not observed
+                purge_index = item.purge_index
+                yield item
+        elif HISTORY_PURGE_KEY in item.keys:
+            purge_index = item.index
+            yield _Reached(item.index - 1, seconds_of(item.envelope.at), 0, _UNWRITTEN)
+            yield item
 
 
 def _reach(archive: Archive, state: _Reached) -> None:

@@ -1,84 +1,120 @@
-"""Compares recorded changes with the current state, and decides which can be reverted. Pure.
-
-It compares content and not indexes. An undo can therefore be repeated, and writes can be undone in reverse order.
-"""
+"""The second half of a plan: compares each object with the current state, and decides whether it can be reverted."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable
 from typing import Any
 
-import msgspec
 from msgspec.structs import replace
 
 from node.backend.protocol import history_rpcs as h
-from node.backend.protocol.history_rpcs import Obstacle, Reversal, RowChange, UndoCursor, UndoPage, WriteRecord
+from node.backend.protocol.history_rpcs import Obstacle, Registration, Reversal, RowChange, UndoPage
+from node.observability.history import older
 from node.observability.history.capture import has_private_key
+from node.observability.history.rows import ABSENT, fingerprint, row_of
+from node.observability.history.selection import Viewer
+from node.observability.history.survey import Trace
+from node.observability.history.timeline import is_managed
 from raftstate.entries.key_material import sanitized, without_secrets
 from raftstate.model.rows.acl import Policy, Role
 from raftstate.model.rows.intention import Intention
-from raftstate.model.rows.kv import KVEntry
-from raftstate.model.values.equality import is_identical
 from raftstate.state.acl import policy_of
 from raftstate.state.canaries import Canaries
 from raftstate.state.entry_jwt import EntryJwt, stored_jwt
 from raftstate.state.global_objects import LOCAL_KINDS
 from raftstate.state.intention_tables import intention_key
+from raftstate.state.prepared_queries import PreparedQueries
 from raftstate.state.replication_tables import replication_state
 from raftstate.state.setting_tables import ConfigEntry
 from raftstate.state.store import Store
 
-_ROW_TYPES = {h.KEY: KVEntry, h.INTENTION: Intention, h.ENTRY_JWT: EntryJwt, h.POLICY: Policy, h.ROLE: Role}
 _CANARY_KINDS = ("service-resolver", "service-splitter")
-_STAMPS = frozenset({"CreateIndex", "ModifyIndex", "CreatedAt", "UpdatedAt", "Position"})
 
 
-def row_of(kind: str, recorded: Any) -> Any:
-    """Return a row from its decoded form; None for None."""
-    return recorded and msgspec.convert(recorded, _ROW_TYPES.get(kind, ConfigEntry))
+class Comparison:
+    """Builds one page.
+
+    ``point``: for a restore, the index at which the objects are wanted; otherwise 0. ``is_for_older``: whether an
+    agent of 0.8.0 has asked.
+    """
+
+    def __init__(self, store: Callable[[], Store], viewer: Viewer, point: int, *, is_for_older: bool) -> None:
+        self._store = store
+        self._viewer = viewer
+        self._point = point
+        self._is_for_older = is_for_older
+        self.page = UndoPage()
+
+    def add(self, change: RowChange, trace: Trace) -> Reversal | None:
+        """Add an object by the first change that is reverted. Return its reversal, if it needs and has one."""
+        outcome = self._compare(change, trace) if self._viewer.may_read(change) else None
+        if isinstance(outcome, str):
+            self.page.obstacles.append(Obstacle(change.object, outcome))
+            return None
+        if outcome is not None:
+            self.page.reversals.append(outcome)
+        return outcome
+
+    def _compare(self, change: RowChange, trace: Trace) -> Reversal | str | None:
+        """Return the reversal, or why there is none; None if the object is already as it was."""
+        if not self._viewer.may_see_values(change):
+            return h.CAUSES[h.FORBIDDEN]
+        if change.obstacle:
+            has_come_and_gone = change.action in h.CREATIONS and trace.last == ABSENT
+            return None if has_come_and_gone else change.obstacle
+        if self._is_for_older and not older.knows(change):
+            return "upgrade this agent first"
+        store = self._store()
+        target = row_of(change.kind, change.before)
+        if self._point and getattr(target, "modify_index", 0) > self._point:
+            return "the history lacks a write that has changed it since"
+        current = _current(store, change, target or row_of(change.kind, change.after))
+        if fingerprint(current) == fingerprint(target):
+            return None
+        if trace.is_imported:
+            return h.CAUSES[h.IMPORTED]
+        reason = _owner(store, change, trace, current) or _conflict(trace, current)
+        return reason or Reversal(change.kind, change.name, _without_private_key(current), target)
+
+    def finish(self) -> UndoPage:
+        """Adapt the reversals to each other, and return the page."""
+        store = self._store()
+        page = self.page
+        reverted_pairs = {
+            intention_key(item.current) for item in page.reversals if isinstance(item.current, Intention)
+        }
+        for item in [item for item in page.reversals if _has_moved(store, item.target, reverted_pairs)]:
+            page.reversals.remove(item)
+            page.obstacles.append(Obstacle(f"{item.kind}/{item.name}", "it has another source or destination now"))
+        restored_policies = {item.target.id for item in page.reversals if isinstance(item.target, Policy)}
+        nodes = set()
+        for item in page.reversals:
+            if isinstance(item.target, Role):  # it may list deleted policies, which a write must not
+                ids = tuple(id for id in item.target.policies if id in restored_policies or policy_of(store, id))
+                item.target = replace(item.target, policies=ids)
+            elif item.kind == h.ENTRY_JWT:
+                page.entry_jwts[item.name] = item.target and item.target.jwt
+            elif isinstance(item.target, Intention) and (jwt := stored_jwt(store, item.target.destination_name)):
+                page.entry_jwts.setdefault(item.target.destination_name, jwt)
+            elif isinstance(item.target, Registration):
+                node = item.target.service.node
+                item.target = _missing_parts(store, item.target, node in nodes or node in store.nodes.rows)
+                nodes.add(node)
+        return page
 
 
-def plan_reversal(store: Store, records: Sequence[WriteRecord], next_page: UndoCursor | None) -> UndoPage:
-    """Return what reverts the records' changes."""
-    page = UndoPage(next=next_page)
-    for record in records:
-        for change in record.changes:
-            if reason := _plan(store, record, change, page):
-                page.obstacles.append(Obstacle(change.object, reason))
-    restored_policies = {item.target.id for item in page.reversals if isinstance(item.target, Policy)}
-    for item in page.reversals:
-        if isinstance(item.target, Role):  # it may list deleted policies, which a write must not
-            ids = tuple(id for id in item.target.policies if id in restored_policies or policy_of(store, id))
-            item.target = replace(item.target, policies=ids)
-        elif item.kind == h.ENTRY_JWT:
-            page.entry_jwts[item.name] = item.target and item.target.jwt
-        elif isinstance(item.target, Intention) and (jwt := stored_jwt(store, item.target.destination_name)):
-            page.entry_jwts.setdefault(item.target.destination_name, jwt)
-    return page
-
-
-def _plan(store: Store, record: WriteRecord, change: RowChange, page: UndoPage) -> str:
-    """Add a change's reversal to the page if one is needed, or return why there is none."""
-    if not change.is_restorable:
-        return h.WITHHELD[change.withheld]
-    before = row_of(change.kind, change.before)
-    after = row_of(change.kind, change.after)
-    current = _current(store, change, before or after)
-    if _is_same(current, before):
-        return ""
-    if owner := _owner(store, record, change, current):
-        return owner
+def _conflict(trace: Trace, current: Any) -> str:
+    """Say what has changed an object after the reverted writes. The row also shows what the history lacks."""
+    if trace.conflict:
+        return f"write {trace.conflict} has changed it since"
     index = getattr(current, "modify_index", 0)
-    if index != record.index and (change.withheld or not _is_same(current, after)):
-        if current is None:
-            return "it has been deleted since"
-        if 0 < index < record.index:
-            return "a restored snapshot has changed it since"
-        return f"write {index} has changed it since" if index else "it has changed since"
-    if isinstance(before, Intention) and _has_moved(store, record, before):
-        return "it has another source or destination now"
-    page.reversals.append(Reversal(change.kind, change.name, _without_private_key(current), before))
-    return ""
+    if index > trace.last_index:
+        return f"write {index} has changed it since"
+    if index == trace.last_index or fingerprint(current) == trace.last:
+        return ""
+    if current is None:
+        return "it has been deleted since"
+    return "a restored snapshot has changed it since" if index else "it has changed since"
 
 
 def _current(store: Store, change: RowChange, recorded: Any) -> Any:
@@ -94,35 +130,37 @@ def _current(store: Store, change: RowChange, recorded: Any) -> Any:
             return store.acl_policies.rows.get(recorded.id)
         case h.ROLE:
             return store.acl_roles.rows.get(recorded.id)
+        case h.QUERY:
+            query = store.of(PreparedQueries).rows.get(recorded.id)
+            return query and replace(query, sealed_token=b"")
+        case h.SERVICE:
+            instance = store.services.rows.get((change.node, change.instance))
+            return instance and Registration(instance)
     return store.config_entries.rows.get((change.kind, change.name))
 
 
-def _is_same(first: Any, second: Any) -> bool:
-    if first is None or second is None:
-        return first is second
-    if isinstance(first, KVEntry):
-        return (first.value, first.flags) == (second.value, second.flags)
-    return is_identical(_content(first), _content(second))
-
-
-def _content(row: Any) -> dict[str, Any]:
-    fields = msgspec.msgpack.decode(msgspec.msgpack.encode(row))
-    return {name: value for name, value in fields.items() if name not in _STAMPS}
-
-
-def _has_moved(store: Store, record: WriteRecord, intention: Intention) -> bool:
+def _has_moved(store: Store, target: Any, reverted_pairs: set[Any]) -> bool:
     """Whether another write has given an intention's ID to another pair, which restoring it would remove."""
-    holder = store.intentions.by_id.get(intention.id)
-    if holder is None or intention_key(holder) == intention_key(intention):
-        return False
-    written = (row_of(change.kind, change.after) for change in record.changes if change.kind == h.INTENTION)
-    return not any(_is_same(holder, row) for row in written)
+    holder = store.intentions.by_id.get(target.id) if isinstance(target, Intention) else None
+    return holder is not None and intention_key(holder) not in reverted_pairs
 
 
-def _owner(store: Store, record: WriteRecord, change: RowChange, current: Any) -> str:
+def _missing_parts(store: Store, target: Registration, has_node: bool) -> Registration:
+    """Leave out the node and the checks that exist."""
+    checks = (check for check in target.checks if (check.node, check.check_id) not in store.checks.rows)
+    if has_node:
+        return Registration(target.service, None, tuple(check for check in checks if check.service_id))
+    return replace(target, checks=tuple(checks))
+
+
+def _owner(store: Store, change: RowChange, trace: Trace, current: Any) -> str:
     """Say who else controls an object; empty if nobody does."""
     if change.kind == h.KEY:
         return "a session holds its lock" if current and current.session else ""
+    if change.kind == h.SERVICE:
+        return f"an agent manages the node {change.node} now" if is_managed(store, change.node) else ""
+    if change.kind == h.QUERY:
+        return ""
     replication = replication_state(store)
     if replication and replication.is_secondary and change.kind not in LOCAL_KINDS:
         primary = replication.primary.datacenter
@@ -130,7 +168,7 @@ def _owner(store: Store, record: WriteRecord, change: RowChange, current: Any) -
     canary = store.of(Canaries).rows.get(change.name) if change.kind in _CANARY_KINDS else None
     if canary and canary.is_active:
         return f"it belongs to the canary rollout of {change.name}; use lictor canary abort first"
-    return f"a canary rollout of {record.canary} made this write; use lictor canary" if record.canary else ""
+    return f"a canary rollout of {trace.canary} made this write; use lictor canary" if trace.canary else ""
 
 
 def _without_private_key(row: Any) -> Any:

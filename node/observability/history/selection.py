@@ -5,13 +5,15 @@ from __future__ import annotations
 import msgspec
 
 from node.backend.acl.commands import config_permission
+from node.backend.acl.permissions import intention_permission
 from node.backend.acl.readable import can_read_instance, can_read_intentions
 from node.backend.protocol import history_rpcs as h
 from node.backend.protocol.audit_log_rpcs import Actor
 from node.backend.protocol.callers import AGENT, UNKNOWN
 from node.backend.protocol.history_rpcs import RowChange, Selector
 from node.observability.audit_log.objects import entry_of
-from raftstate.acl import LIST, READ, Authorizer
+from node.observability.history.capture import UNNAMED
+from raftstate.acl import LIST, READ, WRITE, Authorizer
 
 
 def selects(selector: Selector, change: RowChange) -> bool:
@@ -22,6 +24,7 @@ def selects(selector: Selector, change: RowChange) -> bool:
     entry = id if selector.is_exact else entry_of(id)
     return (
         id.startswith(selector.prefix)
+        and (not selector.search or selector.search in id.lower())
         and (not selector.kinds or change.kind in selector.kinds)
         and (not selector.objects or id in selector.objects or entry in selector.objects)
         and (not selector.service or selector.service in change.services or change.services[:1] == ("*",))
@@ -53,6 +56,8 @@ class Viewer(msgspec.Struct, frozen=True):
     token: Authorizer
     needs_list: bool = False
     """Whether learning a key's name takes the ``list`` permission."""
+    needs_write: bool = False
+    """Whether seeing old values takes write permission."""
 
     def may_read(self, change: RowChange) -> bool:
         """Whether the token could read the object, if it existed."""
@@ -62,16 +67,43 @@ class Viewer(msgspec.Struct, frozen=True):
                 return token.allows("key", change.name, LIST if self.needs_list else READ)
             case h.INTENTION:
                 return any(can_read_intentions(token, service) for service in change.services)
-            case h.POLICY | h.ROLE:
+            case h.POLICY | h.ROLE | h.TOKEN | h.AUTH_METHOD | h.BINDING_RULE:
                 return token.allows("acl", "", READ)
+            case h.QUERY:
+                return self._allows_query(change, READ)
+            case h.NODE:
+                return token.allows("node", change.name, READ)
+            case h.PEERING:
+                return token.allows("peering", "", READ)
             case h.SERVICE | h.CHECK:
                 return can_read_instance(token, change.node, change.services[0] if change.instance else "")
             case h.CANARY:
                 return token.allows("service", change.name, READ)
-            case h.SNAPSHOT:
+            case h.SNAPSHOT | h.JOIN_TOKEN | h.SETTING:
                 return token.allows("operator", "", READ)
         permission = config_permission(change.kind, change.name, READ)
         return permission is None or permission.is_granted(token)
+
+    def may_see_values(self, change: RowChange) -> bool:
+        """Whether the token may also see the values of a change that it may read."""
+        if not self.needs_write or not (change.before or change.after):
+            return True
+        match change.kind:
+            case h.KEY | h.SERVICE:
+                return self.token.allows(change.kind, change.name, WRITE)
+            case h.INTENTION:
+                return intention_permission(change.services[0], WRITE).is_granted(self.token)
+            case h.POLICY | h.ROLE:
+                return self.token.allows("acl", "", WRITE)
+            case h.QUERY:
+                return self._allows_query(change, WRITE)
+        permission = config_permission(change.kind, change.name, WRITE)
+        return permission is None or permission.is_granted(self.token)
+
+    def _allows_query(self, change: RowChange, access: int) -> bool:
+        if change.detail == UNNAMED:  # as in the list of queries
+            return self.token.allows("acl", "", WRITE)
+        return self.token.allows("query", change.name, access)
 
     def readable_services(self, change: RowChange) -> tuple[str, ...]:
         """Return a change's services. A node's check must not reveal what else runs on that node."""

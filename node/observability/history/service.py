@@ -6,6 +6,8 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 
+import msgspec
+
 from node.backend.acl.tokens import TokenResolver
 from node.backend.interface import Applied
 from node.backend.protocol import history_rpcs as rpcs
@@ -16,7 +18,7 @@ from node.observability.history.listing import list_history
 from node.observability.history.purge import purge_command
 from node.observability.history.recorder import DiskFull, Recorder
 from node.observability.history.selection import Viewer
-from node.observability.history.undo import plan_undo
+from node.observability.history.undo import Planner
 from node.security.ca.key_ring import KeyRing
 from proxy.net.jobs import rounds
 from raftstate.acl import ALLOW_ALL
@@ -26,6 +28,7 @@ from raftstate.state.commands import Command
 log = logging.getLogger("lictor.history")
 
 CALL_TIMEOUT_S = 15.0
+STATUS_TIMEOUT_S = 2.0
 BACKFILL_S = 2.0
 BACKFILL_S_MAX = 60.0
 """The time between attempts to fill gaps. It doubles while they remain the same."""
@@ -56,6 +59,7 @@ class HistoryService:
         self._apply = apply
         self._other_servers = other_servers
         self._key_list_policy = key_list_policy
+        self._planner = Planner(recorder, lambda: replica.machine.store)
         self._listings = asyncio.Semaphore(SEARCHES_MAX)
         self._plans = asyncio.Semaphore(SEARCHES_MAX)
 
@@ -63,7 +67,8 @@ class HistoryService:
         if self._tokens is None:
             return Viewer(ALLOW_ALL)
         principal = await self._tokens.resolve(token)
-        return Viewer(principal.authorizer, self._key_list_policy and not names_keys)
+        needs_list = self._key_list_policy and not names_keys
+        return Viewer(principal.authorizer, needs_list, self._recorder.values_need_write)
 
     async def list_entries(self, query: rpcs.ListHistory) -> rpcs.Entries:
         """See `ListHistory`."""
@@ -76,8 +81,20 @@ class HistoryService:
         """See `PlanUndo`."""
         async with self._plans:
             await self._replica.reads.barrier("default")
-            viewer = await self._viewer(request.token)
-            return await plan_undo(self._recorder, lambda: self._replica.machine.store, viewer, request)
+            viewer = await self._viewer(request.token, names_keys=bool(request.selector.objects))
+            return await self._planner.page(viewer, request)
+
+    async def statuses(self, request: rpcs.GetHistoryStatus) -> list[rpcs.HistoryStatus]:
+        """See `GetHistoryStatus`. Other findings report the servers that do not respond."""
+        error = self._recorder.error
+        statuses = [rpcs.HistoryStatus(self._name, error)] if error else []
+        if not request.local:
+            local = rpcs.GetHistoryStatus(local=True)
+            calls = (asyncio.wait_for(call(local), STATUS_TIMEOUT_S) for call in self._other_servers().values())
+            for reply in await asyncio.gather(*calls, return_exceptions=True):
+                if isinstance(reply, bytes):
+                    statuses += msgspec.msgpack.decode(reply, type=list[rpcs.HistoryStatus])
+        return statuses
 
     async def purge(self, request: rpcs.PurgeHistory) -> rpcs.Purged:
         """See `PurgeHistory`."""

@@ -10,20 +10,23 @@ from collections.abc import Mapping
 from functools import lru_cache
 from zlib import crc32
 
-from node.backend.protocol.history_rpcs import EVENT_KINDS, KEY, WriteRecord
+from node.backend.protocol.history_rpcs import EVENT_KINDS, KEY, SERVICE, UNKEPT_KINDS, WriteRecord
 
 TREES = "keys-trees"
 SERIES = "series"
+EXPIRED = "expired"
+"""No stream has this name. Among the evictions, it stands for what has expired from all of them."""
 _FREQUENT_KEYS = "keys-frequent"
 _FREQUENT = "frequent"
 _CATALOG = "catalog"
 _CONFIGURATION = "configuration"
+_CATALOG_KINDS = EVENT_KINDS | UNKEPT_KINDS | {SERVICE}
 _CONTENTS = {
     TREES: "deletions of large trees",
     SERIES: "commands that made several writes",
     _FREQUENT_KEYS: "changes of frequently written keys",
     _FREQUENT: "changes of flapping checks and other frequently changed objects",
-    _CATALOG: "changes of instances, checks and canaries",
+    _CATALOG: "changes of instances, checks, canaries and tokens",
     _CONFIGURATION: "changes of intentions, entries, policies and roles",
 }
 FOLDER_STREAMS = 8
@@ -47,7 +50,7 @@ class Streams:
         if change.kind != KEY:
             if self._is_frequent(change.object + change.instance, record.time):
                 return _FREQUENT
-            return _CATALOG if change.kind in EVENT_KINDS else _CONFIGURATION
+            return _CATALOG if change.kind in _CATALOG_KINDS else _CONFIGURATION
         if record.part or record.has_next_part:
             return TREES
         if self._is_frequent(change.name, record.time):
@@ -73,6 +76,18 @@ def _folder_stream(folder: str) -> str:
 def has_only_keys(stream: str) -> bool:
     """Whether a search for other objects can skip a stream."""
     return stream.startswith("keys-")
+
+
+def may_hold(stream: str, kind: str) -> bool:
+    """Whether a stream can have changes of a kind. A transaction can take keys into any stream."""
+    if kind == KEY:
+        return True
+    return kind in _CATALOG_KINDS if stream == _CATALOG else not has_only_keys(stream)
+
+
+def is_frequent(stream: str) -> bool:
+    """Whether a stream has an object's changes only after `CHANGES_PER_HOUR` of them are in another."""
+    return stream in (_FREQUENT, _FREQUENT_KEYS)
 
 
 def contents(stream: str) -> str:

@@ -2,27 +2,73 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from node.backend.protocol import history_rpcs as h
-from node.backend.protocol.history_rpcs import RowChange
-from raftstate.model.rows.catalog import PASSING, ServiceInstance
+from node.backend.protocol.history_rpcs import Registration, RowChange
+from raftstate.model.rows.catalog import PASSING, SERF_HEALTH, Check, ServiceInstance
+from raftstate.model.rows.migration import CONSUL_HEALTH
+from raftstate.model.values.pods import SYNC_PREFIX
 from raftstate.state.catalog_tables import destination_of
 from raftstate.state.store import Store
 
 OUTPUT_CHARS_MAX = 500
+OldRows = Mapping[tuple[Any, Any], Any]
+"""The rows before a write, by table and key."""
+
+
+def node_change(store: Store, old: Any, new: Any) -> RowChange | None:
+    """A node has arrived, moved or left."""
+    if old is not None and new is not None and old.address == new.address:
+        return None
+    row = new or old
+    return RowChange(h.NODE, row.node, _action(old, new), detail=row.address)
+
+
+def _action(old: Any, new: Any) -> str:
+    if old is None:
+        return h.REGISTERED
+    return h.DEREGISTERED if new is None else h.UPDATED
 
 
 def instance_change(store: Store, old: Any, new: Any) -> RowChange:
     """An instance has arrived, changed or left."""
     row = new or old
-    action = h.REGISTERED if old is None else h.UPDATED
-    if new is None:
-        action = h.DEREGISTERED
     detail = f"{row.address} port {row.port}".lstrip() if row.port else row.address
     return RowChange(
-        h.SERVICE, row.service, action, services=_names(row), node=row.node, instance=row.id, detail=detail
+        h.SERVICE, row.service, _action(old, new), services=_names(row), node=row.node, instance=row.id, detail=detail
     )
+
+
+def is_managed(store: Store, node: str) -> bool:
+    """Whether an agent, a migration or the catalog sync of Kubernetes keeps a node's instances up to date."""
+    return node.startswith(SYNC_PREFIX) or any((node, id) in store.checks.rows for id in (SERF_HEALTH, CONSUL_HEALTH))
+
+
+def keep_registrations(store: Store, old_rows: OldRows, changes: Iterable[RowChange]) -> None:
+    """Add the values to the changes of instances that were registered directly in the catalog."""
+    direct = [change for change in changes if change.kind == h.SERVICE and not is_managed(store, change.node)]
+    if not direct:
+        return
+    removed: defaultdict[tuple[str, str], list[Check]] = defaultdict(list)
+    for (table, key), row in old_rows.items():
+        if table is store.checks and row is not None and key not in table.rows:
+            removed[row.node, row.service_id].append(row)
+    for change in direct:
+        key = change.node, change.instance
+        node_checks = removed[change.node, ""]
+        if any(check.check_id in (SERF_HEALTH, CONSUL_HEALTH) for check in node_checks):
+            continue
+        old = old_rows[store.services, key]
+        new = store.services.rows.get(key)
+        change.after = new and Registration(new)
+        if change.node in store.nodes.rows:
+            change.before = old and Registration(old, store.nodes.rows[change.node], tuple(removed[key]))
+        else:
+            node = old_rows.get((store.nodes, change.node))
+            change.before = old and Registration(old, node, (*node_checks, *removed[key]))
 
 
 def check_change(store: Store, old: Any, new: Any) -> RowChange | None:

@@ -1,107 +1,105 @@
-"""Finds the records of a write, or of its whole operation, and plans their reversal a page at a time."""
+"""Makes plans, a page at a time, so that a large tree is never in memory as a whole."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 
 import msgspec
+from msgspec.structs import replace
 
-from node.backend.protocol.history_rpcs import (
-    END,
-    EVENT_KINDS,
-    KEY,
-    PlanUndo,
-    RowChange,
-    UndoCursor,
-    UndoPage,
-    WriteRecord,
-)
-from node.errors import Refused
+from node.backend.protocol import history_rpcs as h
+from node.backend.protocol.history_rpcs import Gap, Obstacle, PlanUndo, UndoCursor, UndoPage
 from node.observability.history.capture import PART_BYTES_MAX, PART_KEYS_MAX
+from node.observability.history.listing import latest_by_reason
 from node.observability.history.recorder import Recorder
-from node.observability.history.reversal import plan_reversal
+from node.observability.history.reversal import Comparison
+from node.observability.history.rows import Identity, identity_of
 from node.observability.history.scan import scan
 from node.observability.history.selection import Viewer
-from node.observability.history.streams import SERIES
+from node.observability.history.survey import Survey, Trace, make_survey, needles_for, outdated
+from node.observability.traffic.merge import time_text
 from raftstate.state.store import Store
 
-
-async def plan_undo(recorder: Recorder, store: Callable[[], Store], viewer: Viewer, request: PlanUndo) -> UndoPage:
-    """See `PlanUndo`. Raises Refused if the write is unknown, or if any record of it is missing."""
-    cursor = request.cursor
-    operation = cursor.operation if cursor else await _series_of(recorder, viewer, request.index)
-    page = _Page()
-    async for record in _records(recorder, request.index, operation, cursor):
-        if not _is_next(record, cursor):
-            break
-        record.changes = _revertible(viewer, record)
-        if not page.add(record):
-            return plan_reversal(store(), page.records, cursor)
-        cursor = UndoCursor(record.position, record.number, operation)
-        if record.is_first:
-            return plan_reversal(store(), page.records, None)
-    raise Refused(
-        f"the history has only a part of write {request.index}, so it cannot be undone: the rest was evicted or is "
-        "in a gap. Restore a backup instead",
-        http_status=409,
-    )
+SURVEYS_MAX = 4
+_CURSOR_FORMAT = "survey"
+"""It tells our cursors from those that an earlier leader of 0.8.0 has issued."""
 
 
-async def _series_of(recorder: Recorder, viewer: Viewer, index: int) -> str:
-    """Return the series that a write belongs to, if any. A hidden write looks like one that does not exist."""
-    async for record in _records(recorder, index, "", None):
-        if _revertible(viewer, record):
-            return record.operation if record.number else ""
-    raise Refused(
-        f"the history has no write {index} of a key, intention, configuration entry, policy or role that this "
-        "token may read. To list the writes: lictor history",
-        reason="unknown-write",
-        http_status=404,
-    )
+class Planner:
+    """Remembers the surveys of the plans in progress. That only saves time: another leader makes the same ones."""
+
+    def __init__(self, recorder: Recorder, store: Callable[[], Store]) -> None:
+        self._recorder = recorder
+        self._store = store
+        self._surveys: dict[tuple[PlanUndo, int], Survey] = {}
+
+    async def page(self, viewer: Viewer, request: PlanUndo) -> UndoPage:
+        """See `PlanUndo`. The first page has all objects that are not keys, because they may refer to each other."""
+        cursor = request.cursor
+        request = replace(request, cursor=None)
+        if cursor and cursor.operation != _CURSOR_FORMAT:
+            raise outdated()
+        index = cursor.number if cursor else self._store().index
+        survey = self._surveys.pop((request, index), None) if cursor else None
+        survey = survey or await make_survey(self._recorder, self._store(), viewer, request, index)
+        count = len(survey.traces)
+        if cursor and cursor.position[1] != count:
+            raise outdated()
+
+        point = survey.point if request.is_restore else 0
+        comparison = Comparison(self._store, viewer, point, is_for_older=not request.version)
+        if cursor:
+            end = cursor.position[0]
+        else:
+            comparison.page.obstacles += (_obstacle(request.selector, gap) for gap in latest_by_reason(survey.gaps))
+            end = sum(kind != h.KEY for (kind, _, _), _ in survey.traces)
+            await self._compare(survey.traces[:end], comparison)
+        keys_max = PART_KEYS_MAX if cursor else max(0, PART_KEYS_MAX - end)
+        end += await self._compare(survey.traces[end : end + keys_max], comparison)
+
+        page = comparison.finish()
+        page.index = index
+        page.point = survey.point
+        if end < count:
+            page.next = UndoCursor((end, count), index, _CURSOR_FORMAT)
+            self._surveys[request, index] = survey
+            if len(self._surveys) > SURVEYS_MAX:
+                del self._surveys[next(iter(self._surveys))]
+        return page
+
+    async def _compare(self, traces: list[tuple[Identity, Trace]], comparison: Comparison) -> int:
+        """Read the first reverted change of each object. Return how many objects were covered."""
+        if not traces:
+            return 0
+        used_streams = {trace.stream for _, trace in traces}
+        index, part = traces[0][1].first
+        found = scan(
+            self._recorder,
+            after_index=traces[-1][1].first[0] - 1,
+            before=(index, part + 1),
+            needles=needles_for([identity for identity, _ in traces]),
+            wants=lambda segment: segment.stream in used_streams,
+        )
+        are_keys = traces[0][0][0] == h.KEY
+        size = 0
+        remaining = iter(traces)
+        identity, trace = next(remaining)
+        done = 0
+        async for _, record in found:
+            if record.position != trace.first:
+                continue
+            changes = {identity_of(change): change for change in record.changes}
+            while trace.first == record.position:
+                if identity not in changes:
+                    raise outdated()
+                size += len(msgspec.msgpack.encode(comparison.add(changes[identity], trace)))
+                done += 1
+                if done == len(traces) or (are_keys and size > PART_BYTES_MAX):
+                    return done
+                identity, trace = next(remaining)
+        raise outdated()
 
 
-def _revertible(viewer: Viewer, record: WriteRecord) -> list[RowChange]:
-    return [change for change in record.changes if change.kind not in EVENT_KINDS and viewer.may_read(change)]
-
-
-def _records(recorder: Recorder, index: int, series: str, cursor: UndoCursor | None) -> AsyncIterator[WriteRecord]:
-    before = cursor.position if cursor else END
-    if series:
-        found = scan(recorder, before=before, needles=[series.encode()], wants=lambda item: item.stream == SERIES)
-    else:
-        found = scan(recorder, after_index=index - 1, before=min(before, (index + 1, 0)))
-    return (record async for _, record in found if series in ("", record.operation))
-
-
-def _is_next(record: WriteRecord, cursor: UndoCursor | None) -> bool:
-    """Whether no record is missing between this one and the later one at the cursor."""
-    if cursor is None:
-        return not record.has_next_part
-    index, part = cursor.position
-    if part:
-        return record.position == (index, part - 1)
-    return not record.has_next_part and record.number == cursor.number - 1
-
-
-class _Page:
-    """One record, or several small ones that change different keys, as those of ``lictor kv import`` do."""
-
-    def __init__(self) -> None:
-        self.records: list[WriteRecord] = []
-        self._keys: set[str] = set()
-        self._bytes = 0
-
-    def add(self, record: WriteRecord) -> bool:
-        """Add a record; return False if it belongs on the next page."""
-        if not record.changes:
-            return True
-        names = {change.name for change in record.changes}
-        if self.records:
-            are_keys = self.records[0].changes[0].kind == record.changes[0].kind == KEY
-            fits = len(self._keys) + len(names) <= PART_KEYS_MAX and self._bytes < PART_BYTES_MAX
-            if not (are_keys and fits and self._keys.isdisjoint(names)):
-                return False
-        self.records.append(record)
-        self._keys |= names
-        self._bytes += len(msgspec.msgpack.encode(record))
-        return True
+def _obstacle(selector: h.Selector, gap: Gap) -> Obstacle:
+    name = ", ".join(selector.objects) or f"{selector.prefix}*"
+    return Obstacle(name, f"the history has a gap until {time_text(gap.until)}, which may hide changes: {gap.reason}")

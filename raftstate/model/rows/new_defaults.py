@@ -108,6 +108,12 @@ ACCESS_LOGS = NewDefault(
     "only Envoy follows AccessLogs in proxy-defaults, so the built-in sidecars and gateways write no such log",
     "docs/tasks/monitoring.md",
 )
+HISTORY_NEEDS_WRITE = NewDefault(
+    "history-needs-write",
+    "a token that may only read an object sees its old values in the history, even those that were deleted before "
+    "the token existed",
+    "docs/tasks/history.md",
+)
 NEW_DEFAULTS = {
     item.name: item
     for item in (
@@ -124,6 +130,7 @@ NEW_DEFAULTS = {
         CANARY_CLIENT_ERRORS,
         HISTORY_VALUES,
         ACCESS_LOGS,
+        HISTORY_NEEDS_WRITE,
     )
 }
 CREATED_BY_0_7 = (

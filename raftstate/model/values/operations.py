@@ -7,12 +7,29 @@ from collections.abc import Iterator
 from itertools import count
 
 PREFIX = "operation:"
+IMPORT_PREFIX = "import:"
+"""Begins the request IDs of a migration or an import, whose writes are the starting point of the history."""
+_UNDO_MARK = b"undo".hex()
+_POINT_DIGITS = 14
 _REQUEST_ID = re.compile(PREFIX + r"([0-9a-f]{32}):([0-9]{1,9})(?:#.*)?")
 
 
 def request_ids(operation: str, *, is_series: bool) -> Iterator[str]:
     """Yield the request IDs of an operation. A single write has the number 0, and a series is numbered from 1."""
     return (f"{PREFIX}{operation}:{number}" for number in count(int(is_series)))
+
+
+def undo_operation(point: int, random: str) -> str:
+    """Return the operation of an undo that reverts writes after the index ``point``. ``random``: 10 hex digits.
+
+    The point is a part of the operation, so that servers of every release record it.
+    """
+    return f"{_UNDO_MARK}{point:0{_POINT_DIGITS}x}{random}"
+
+
+def point_of_undo(operation: str) -> int | None:
+    """Return the point of `undo_operation`; None for any other operation."""
+    return int(operation.removeprefix(_UNDO_MARK)[:_POINT_DIGITS], 16) if operation.startswith(_UNDO_MARK) else None
 
 
 def parse_operation(request_id: str) -> tuple[str, int]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
-from node.api.client.subject import Params, Read, Subject, switches
+from node.api.client.subject import Params, Read, Subject
 
 if TYPE_CHECKING:
     from node.api.client.results import HistoryListing, Purged, UndoResult
@@ -21,14 +21,21 @@ class History(Subject):
         """The newest changes."""
         return self._read("/v1/history", filters)
 
-    def undo_plan(self, index: int) -> Read[UndoResult]:
+    def undo_plan(self, write: str, params: Params) -> Read[UndoResult]:
         """What undoing a write would do."""
-        return self._read(f"/v1/history/undo/{index}")
+        return self._read(f"/v1/history/undo/{write}", params)
 
-    def undo(self, index: int, *, partial: bool = False) -> UndoResult:
+    def undo(self, write: str, params: Params) -> UndoResult:
         """Undo a write."""
-        params = switches(partial=partial)
-        return cast("UndoResult", self._call("PUT", f"/v1/history/undo/{index}", params=params, takes_s=UNDO_S))
+        return cast("UndoResult", self._call("PUT", f"/v1/history/undo/{write}", params=params, takes_s=UNDO_S))
+
+    def restore_plan(self, params: Params) -> Read[UndoResult]:
+        """What returning objects to a time would do."""
+        return self._read("/v1/history/restore", params)
+
+    def restore(self, params: Params) -> UndoResult:
+        """Return objects to a time."""
+        return cast("UndoResult", self._call("PUT", "/v1/history/restore", params=params, takes_s=UNDO_S))
 
     def purge(self, selector: Params) -> Purged:
         """Remove old values from all servers."""

@@ -140,7 +140,7 @@ async def _explain_url(ctx: Context, text: str, method: str) -> web.StreamRespon
 
 async def _respond(ctx: Context, reason: Reason, **details: object) -> web.StreamResponse:
     recent = await recent_changes(collector_of(ctx), reason.objects, reason.cause)
-    details |= {"changes": recent.texts, "undo_index": recent.undo_index}
+    details |= recent.fields
     reason = replace(reason, text=with_display_names(reason.text))
     return json_response(from_fields_of(Why, reason, status=CAUSES[reason.cause], **details))
 
@@ -173,8 +173,7 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
             cause=reason.cause,
             text=reason.text,
             remedy=reason.remedy,
-            changes=recent[reason.objects, reason.cause].texts,
-            undo_index=recent[reason.objects, reason.cause].undo_index,
+            **recent[reason.objects, reason.cause].fields,
         )
         for route, (reason, gates) in zip(routes, results, strict=True)
     ]

@@ -26,6 +26,12 @@ class HistoryChange(Wire, frozen=True):
     instance: str = ""
     detail: str = ""
     """A check's output, an instance's address, or the reason for a canary's state."""
+    note: str = ""
+    """Why values are missing, in words."""
+    can_undo: bool = False
+    """In a listing: whether it has an old value that the token may restore."""
+    id: str = ""
+    """In a listing: the ID of its write, which may be one of several in its entry."""
 
 
 class HistoryEntry(Wire, frozen=True):
@@ -39,6 +45,13 @@ class HistoryEntry(Wire, frozen=True):
     """The number of further changes."""
     can_undo: bool
     """Whether it has old values to restore. A later change may still prevent that."""
+    id: str = ""
+    """Unlike the index, it is valid only in this cluster. Empty if the server runs 0.8.0."""
+    has_others: bool = False
+    """Whether it has also changed objects that do not match the filters."""
+    lost: Obstacle | None = None
+    lost_count: int = 0
+    """The first of its deletions that cannot be undone, and their number."""
 
 
 class HistoryGap(Wire, frozen=True):
@@ -58,6 +71,8 @@ class HistoryListing(Wire, frozen=True):
     keeps_values: bool
     restricted: bool
     """Whether the token lacks any read permission. It does not tell whether something was hidden."""
+    next_before: int = 0
+    """With ``more``: the ``before`` of the next page."""
 
 
 class UndoResult(Wire, frozen=True):
@@ -73,3 +88,5 @@ class UndoResult(Wire, frozen=True):
     """See `HistoryListing`. An undo leaves alone what the token may not read."""
     operation: str = ""
     """Set if something was written. ``/v1/history?operation=`` finds its entry."""
+    reviewed: int = 0
+    """Send it with the ``PUT``, and no object is written that this plan does not cover."""

@@ -186,7 +186,9 @@ class Why(Reason, frozen=True, kw_only=True):
     changes: list[str] = []
     """From the history: the recent changes to its ``objects``, the newest first."""
     undo_index: int = 0
-    """The write of the first change, for ``lictor undo``; 0 if it cannot be undone."""
+    undo_id: str = ""
+    undo_object: str = ""
+    """The write and the object of the first change, for ``lictor undo``; empty if it cannot be undone."""
 
 
 class IngressRouteStatus(IngressPath, frozen=True, kw_only=True):
@@ -200,6 +202,8 @@ class IngressRouteStatus(IngressPath, frozen=True, kw_only=True):
     """The settings on the route that admit only some clients, such as ``JWT``."""
     changes: list[str] = []
     undo_index: int = 0
+    undo_id: str = ""
+    undo_object: str = ""
     """See `Why`."""
 
 

@@ -214,6 +214,11 @@ AUDIT_LOG_OFF = Code(
     "the audit log is off on {servers}, so the logins and denied requests that arrive there are not recorded",
     "upgrade these servers if necessary, enable the audit log in their configuration, and restart them",
 )
+HISTORY_FAILING = Code(
+    "history-failing", "history", WARNING,
+    "{node} does not record changes, so lictor undo may be unable to revert them: {error}",
+    "on {node}, free some disk space or fix the path's permissions; it resumes automatically",
+)
 KEYS_FROM_ENCRYPT = Code(
     "keys-from-encrypt", "keys", NOTE,
     "every host with the `encrypt` key may be able to decrypt snapshots and join the servers. To change that, see: "

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -30,13 +30,22 @@ class RecentChanges(NamedTuple):
     """Descriptions of changes, the newest first."""
 
     texts: list[str]
-    undo_index: int
-    """The write of the first one; 0 if it cannot be undone."""
+    undo_index: int = 0
+    undo_id: str = ""
+    undo_object: str = ""
+    """The write and the object of the first one, if it can be undone."""
+
+    @property
+    def fields(self) -> dict[str, Any]:
+        """Its fields in a response."""
+        fields = self._asdict()
+        return {"changes": fields.pop("texts"), **fields}
 
 
 async def recent_entries(collector: Collector, selector: h.Selector) -> list[h.Entry]:
     """Return the last day's entries that the token may read, the newest first; none if they are unavailable."""
-    query = h.ListHistory(caller_token.get(), selector, since=time.time() - RECENT_S, limit=ENTRIES_MAX, stale=True)
+    since = time.time() - RECENT_S
+    query = h.ListHistory(caller_token.get(), selector, since=since, limit=ENTRIES_MAX, stale=True, omits_values=True)
     try:
         async with asyncio.timeout(TIMEOUT_S):
             return msgspec.convert(await call_operator(collector.unfiltered, query), h.Entries).entries
@@ -49,8 +58,10 @@ async def recent_changes(collector: Collector, objects: tuple[str, ...], cause: 
     entries = await recent_entries(collector, h.Selector(objects, is_exact=True)) if objects else []
     suspects = list(_suspects(entries, objects, cause))[:CHANGES_MAX]
     texts = [_describe(entry, change) for entry, change in suspects]
-    can_undo = bool(suspects) and suspects[0][0].can_undo
-    return RecentChanges(texts, suspects[0][0].index if can_undo else 0)
+    if not suspects or not suspects[0][1].can_undo:
+        return RecentChanges(texts)
+    entry, change = suspects[0]
+    return RecentChanges(texts, entry.index, entry.id, change.object)
 
 
 def _suspects(
@@ -64,7 +75,8 @@ def _suspects(
                 return
             if change.object in remaining and _can_explain(change, cause):
                 remaining.remove(change.object)
-                yield entry, change
+                if change.cause != h.IMPORTED:
+                    yield entry, change
 
 
 def _can_explain(change: h.RowChange, cause: str) -> bool:

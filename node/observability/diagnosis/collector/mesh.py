@@ -17,6 +17,7 @@ from node.backend.protocol.ca_rpcs import CaSchedule, GetCaSchedules, GetExterna
 from node.backend.protocol.consensus_rpcs import Consensus, GetConsensus
 from node.backend.protocol.declarations import A, OperatorRpc, call_operator
 from node.backend.protocol.external_rpcs import NO_AGENT, ExternalNode, ListExternal
+from node.backend.protocol.history_rpcs import GetHistoryStatus, HistoryStatus
 from node.backend.protocol.key_rpcs import GetProtection
 from node.backend.protocol.load_rpcs import Load
 from node.backend.protocol.migration_rpcs import GetMigration, MigrationStatus
@@ -220,7 +221,13 @@ async def _from_leader(
             await collector.newer_rows(collector.unfiltered, "config.exposed_keys", ExposedKey) if may_read else None
         )
 
-    servers, external, (entries, modified), keys, (protection, external_ca, audit_log, upgrade) = await gather(
+    (
+        servers,
+        external,
+        (entries, modified),
+        keys,
+        (protection, external_ca, audit_log, history, upgrade),
+    ) = await gather(
         _with_raft_peers(collector, evidence.servers, checks),
         _external_nodes(collector),
         entries_with_indexes(collector.backend),
@@ -229,6 +236,7 @@ async def _from_leader(
             _for_operators(collector, GetProtection()),
             _for_operators(collector, GetExternalCa()),
             _for_operators(collector, GetAuditLogStatus()),
+            _for_operators(collector, GetHistoryStatus()),
             _for_operators(collector, GetPendingUpgrade()),
         ),
     )
@@ -246,6 +254,7 @@ async def _from_leader(
         upgrade=upgrade,
         migration=await _migration(collector),
         audit_log=msgspec.convert(audit_log or [], list[ServerStatus]),
+        history=msgspec.convert(history or [], list[HistoryStatus]),
     ), external
 
 

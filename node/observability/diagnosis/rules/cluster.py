@@ -89,6 +89,13 @@ def audit_log(evidence: Evidence) -> Iterator[Finding]:
 
 
 @rule
+def history(evidence: Evidence) -> Iterator[Finding]:
+    """Servers that cannot write their history."""
+    for status in evidence.history:
+        yield codes.HISTORY_FAILING(node=status.server, error=status.error)
+
+
+@rule
 def nodes(evidence: Evidence) -> Iterator[Finding]:
     """Servers and agents that are down. A server is a problem if it stays down, and no other may fail."""
     servers = evidence.servers

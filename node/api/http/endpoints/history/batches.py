@@ -1,4 +1,4 @@
-"""Turns a page of an undo's plan into conditional batches, in the safe order of ``lictor apply``. Pure."""
+"""Turns a page of an undo's plan into conditional writes. Batches are in the safe order of ``lictor apply``. Pure."""
 
 from __future__ import annotations
 
@@ -11,15 +11,54 @@ from node.api.desired_state.batches import split_batches
 from node.api.desired_state.plan import Change
 from node.api.http.endpoints.history.rendering import desired_row
 from node.backend.protocol import history_rpcs as h
-from node.observability.history.reversal import row_of
+from node.observability.history.rows import row_of
 from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.jwt import JwtRequirement
 from raftstate.state import commands as c
 
+_UNBATCHED_KINDS = (h.SERVICE, h.QUERY)
 
-def batches_of(page: h.UndoPage) -> list[c.Batch]:
+
+def writes_of(page: h.UndoPage) -> list[c.Command]:
+    """Return the writes that carry out a page."""
+    return [*_batches(page), *_single_writes(page)]
+
+
+def writes_to_authorize(page: h.UndoPage) -> list[c.Command]:
+    """Return writes that need the same permissions as `writes_of`, but are cheaper to make."""
+    batched = (_conditional_write(item) for item in page.reversals if item.kind not in _UNBATCHED_KINDS)
+    return [c.Batch(tuple(batched)), *_single_writes(page)]
+
+
+def _single_writes(page: h.UndoPage) -> list[c.Command]:
+    """Return one write for each instance and query. Queries are deleted first, which frees their names."""
+    queries = sorted((item for item in page.reversals if item.kind == h.QUERY), key=lambda item: bool(item.target))
+    return [
+        *(_instance_write(item) for item in page.reversals if item.kind == h.SERVICE),
+        *map(_query_write, queries),
+    ]
+
+
+def _instance_write(item: h.Reversal) -> c.Txn:
+    current = row_of(item.kind, item.current)
+    target = row_of(item.kind, item.target)
+    if target is None:
+        return c.Txn((c.TxnService("delete-cas", current.service, current.modify_index),))
+    node = [c.TxnNode("cas", target.node)] if target.node else []
+    service = c.TxnService("cas", target.service, current.modify_index if current else 0)
+    return c.Txn((*node, service, *(c.TxnCheck("cas", check) for check in target.checks)))
+
+
+def _query_write(item: h.Reversal) -> c.Command:
+    """Queries have no check-and-set: an update in the moment after the plan's last comparison is overwritten."""
+    if item.target is None:
+        return c.DeletePreparedQuery(item.current["ID"])
+    return c.UpsertPreparedQuery(row_of(item.kind, item.target), new=item.current is None)
+
+
+def _batches(page: h.UndoPage) -> list[c.Batch]:
     """Return the batches; a single one if it fits."""
-    reversals = [item for item in page.reversals if item.kind != h.ENTRY_JWT]
+    reversals = [item for item in page.reversals if item.kind not in (h.ENTRY_JWT, *_UNBATCHED_KINDS)]
     changes = [
         Change(desired_row(item.kind, item.current, {}), desired_row(item.kind, item.target, {}))
         for item in reversals
@@ -41,10 +80,10 @@ def _writes(reversals: Iterable[h.Reversal]) -> list[c.BatchChange]:
             steps.append(item)
     # Deletions free names and IDs, and roles refer to policies.
     steps.sort(key=lambda item: (item.target is not None, item.kind != h.POLICY))
-    return list(map(conditional_write, steps))
+    return list(map(_conditional_write, steps))
 
 
-def conditional_write(item: h.Reversal) -> c.BatchChange:
+def _conditional_write(item: h.Reversal) -> c.BatchChange:
     """Return the write for a reversal. It fails if the row has changed since the plan was made."""
     current = row_of(item.kind, item.current)
     target = row_of(item.kind, item.target)

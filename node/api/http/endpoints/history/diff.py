@@ -36,6 +36,26 @@ def _field(path: str, old: Any, new: Any) -> Iterator[str]:
         yield f"  {path}:"
         yield from _text(*([] if value is None else str(value).split("\n") for value in (old, new)))
         return
+    if lines := _json_lines(path, old, new):
+        yield from lines
+        return
+    yield from _value(path, old, new)
+
+
+def _json_lines(path: str, old: Any, new: Any) -> list[str]:
+    """Compare two JSON documents field by field, because one line would show only their first difference."""
+    if not all(isinstance(text, str) and text.lstrip()[:1] in ("{", "[") for text in (old, new)):
+        return []
+    try:
+        before, after = (flatten({path: json.loads(text)}) for text in (old, new))
+    except (ValueError, RecursionError):
+        return []
+    names = (name for name in {**before, **after} if not is_identical(before.get(name), after.get(name)))
+    lines = (line for name in names for line in _value(_excerpt(name), before.get(name), after.get(name)))
+    return list(islice(lines, LINES_MAX + 1))
+
+
+def _value(path: str, old: Any, new: Any) -> Iterator[str]:
     texts = ["" if value is None else json.dumps(value, ensure_ascii=False) for value in (old, new)]
     shared = _shared_length(*texts)
     start = shared - CONTEXT_CHARS if shared > DIFF_CHARS_MAX - CONTEXT_CHARS else 0

@@ -16,7 +16,7 @@ from node.api.http.requests.permit import PRINCIPAL
 from node.api.http.responses.history import HistoryChange, HistoryEntry, HistoryGap, HistoryListing
 from node.backend.protocol import history_rpcs as h
 from node.observability.audit_log.writes import as_shown
-from node.observability.history.reversal import row_of
+from node.observability.history.rows import row_of
 from node.observability.traffic.merge import time_text
 from node.tasks import WorkerThread
 from raftstate.acl import READ
@@ -33,11 +33,21 @@ def is_restricted(request: web.Request) -> bool:
     return principal is not None and not all(principal.authorizer.allows_all(name, READ) for name in _RESOURCES)
 
 
-def desired_row(kind: str, recorded: Any, policies: Mapping[str, str]) -> rows.Row | None:
+def desired_row(
+    kind: str, recorded: Any, policies: Mapping[str, str], *, with_checks: bool = False
+) -> rows.Row | None:
     """Convert a recorded row. ``policies`` has the names of policies by ID."""
     if recorded is None:
         return None
     match kind:
+        case h.QUERY:
+            return rows.Row(kind, recorded["Name"], _set_fields(recorded, "ID", "Name"))
+        case h.SERVICE:
+            service = recorded["Service"]
+            checks = {check["CheckID"]: check["Status"] for check in recorded["Checks"]} if with_checks else {}
+            return rows.Row(
+                kind, service["Service"], _set_fields(service | {"Checks": checks}, "Node", "ID", "Service")
+            )
         case h.KEY:
             return rows.stored_key(recorded["Key"], recorded["Value"] or b"", recorded["Flags"])
         case h.INTENTION:
@@ -52,6 +62,13 @@ def desired_row(kind: str, recorded: Any, policies: Mapping[str, str]) -> rows.R
     return rows.entry_from_api(recorded["Entry"] | {"Kind": kind, "Name": recorded["Name"], "ModifyIndex": 0})
 
 
+def _set_fields(row: Mapping[str, Any], *names: str) -> dict[str, Any]:
+    """Return the fields that have a value, except for indexes and ``names``."""
+    omitted = (*names, "CreateIndex", "ModifyIndex")
+    fields = {name: _set_fields(value) if isinstance(value, dict) else value for name, value in row.items()}
+    return {name: value for name, value in fields.items() if value and name not in omitted}
+
+
 async def policies_for(ctx: Context, changes: Iterable[h.RowChange]) -> Mapping[str, str]:
     """Return the names of the policies, if any change needs them."""
     return await policy_names(ctx) if any(change.kind == h.ROLE for change in changes) else {}
@@ -59,14 +76,16 @@ async def policies_for(ctx: Context, changes: Iterable[h.RowChange]) -> Mapping[
 
 def render_change(change: h.RowChange, policies: Mapping[str, str]) -> HistoryChange:
     """Return a change with its diff."""
-    old, new = (desired_row(change.kind, side, policies) for side in (change.before, change.after))
+    sides = change.before, change.after
+    old, new = (desired_row(change.kind, side, policies, with_checks=None in sides) for side in sides)
     before = old.fields if old else None
     after = new.fields if new else None
     if old and new and old.name != new.name:
         before = {"Name": old.name, **old.fields}
         after = {"Name": new.name, **new.fields}
-    place = change.node, change.instance, change.detail
-    return HistoryChange(change.object, change.action, before, after, diff(before, after), change.withheld, *place)
+    lines = diff(before, after)
+    details = change.withheld, change.node, change.instance, change.detail, change.note, change.can_undo
+    return HistoryChange(change.object, change.action, before, after, lines, *details, change.id)
 
 
 async def render_listing(ctx: Context, request: web.Request, found: h.Entries) -> HistoryListing:
@@ -78,4 +97,4 @@ async def render_listing(ctx: Context, request: web.Request, found: h.Entries) -
 
     entries = await THREAD.run(lambda: list(map(render, found.entries)))
     gaps = [HistoryGap(time_text(gap.since), time_text(gap.until), gap.reason) for gap in found.gaps]
-    return HistoryListing(entries, found.more, gaps, found.keeps_values, is_restricted(request))
+    return HistoryListing(entries, found.more, gaps, found.keeps_values, is_restricted(request), found.next_before)

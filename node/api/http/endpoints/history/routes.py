@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import re
+
 import msgspec
 from aiohttp import web
+from msgspec.structs import replace
 
 from node.api.http.endpoints.audit_log import limit_parameter, time_parameter
 from node.api.http.requests.context import COMMAND, FILTER, OPERATOR_WRITE, Context, Routes
@@ -16,7 +19,12 @@ from node.backend.protocol.declarations import call_operator
 from raftstate.entries import KINDS
 
 OBJECTS_MAX = 64
-_KINDS = (rpcs.KEY, rpcs.INTENTION, rpcs.POLICY, rpcs.ROLE, *sorted(rpcs.EVENT_KINDS), *KINDS)
+SEARCH_CHARS_MAX = 500
+_KEPT_KINDS = (rpcs.KEY, rpcs.INTENTION, rpcs.POLICY, rpcs.ROLE, rpcs.SERVICE, rpcs.QUERY, *KINDS)
+_KINDS = (*_KEPT_KINDS, *rpcs.EVENT_KINDS, *rpcs.UNKEPT_KINDS)
+_ANY_ENTRY = "config-entry"
+_FILTERS = ("object", "prefix", "search", "service", "kind", "author", "operation", "since", "until", "before")
+_WRITE = re.compile(r"([0-9]{1,18})(-[0-9a-f]{8})?")
 _COMMON = ("dc", "datacenter", "token", "pretty")
 routes = Routes("history", read=FILTER)
 
@@ -25,11 +33,13 @@ routes = Routes("history", read=FILTER)
 async def list_entries(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The newest changes that the token may read.
 
-    Filters: ``object``, ``prefix``, ``service``, ``kind``, ``operation``, ``since``, ``until``, ``limit``.
+    Filters: ``object``, ``prefix``, ``search``, ``service``, ``kind``, ``author``, ``operation``, ``since``,
+    ``until``, ``before``, ``limit``. ``?brief`` omits the values.
     """
     from node.api.http.endpoints.history.rendering import render_listing
+    from node.api.http.endpoints.history.undo import older_leader
 
-    _require_only(request, "object", "prefix", "service", "kind", "operation", "since", "until", "limit", "stale")
+    _require_only(request, *_FILTERS, "limit", "brief", "stale")
     query = rpcs.ListHistory(
         caller_token.get(),
         _selector(request),
@@ -38,27 +48,83 @@ async def list_entries(ctx: Context, request: web.Request) -> web.StreamResponse
         time_parameter(request, "until"),
         limit_parameter(request, 50, rpcs.ENTRIES_MAX),
         _switch(request, "stale"),
+        _number(request, "before"),
+        _text(request, "author"),
+        _switch(request, "brief"),
+        rpcs.VERSION,
     )
     entries = msgspec.convert(await call_operator(ctx.unfiltered, query), rpcs.Entries)
+    if not entries.version and (query.before or query.author or query.selector.search):
+        raise older_leader("neither search the history nor page through it")
     return json_response(await render_listing(ctx, request, entries))
 
 
 @routes.add("GET", "/v1/history/undo/{index}", response=UndoResult)
 async def plan(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The plan to undo a write, with the objects that prevent it. Nothing is written."""
-    from node.api.http.endpoints.history.undo import Undo
-
-    _require_only(request)
-    return json_response(await Undo(ctx, request, _index(request)).plan())
+    """The plan to undo a write, by its ID or index. ``object`` or ``prefix`` selects a part of it."""
+    _require_only(request, "object", "prefix")
+    return await _respond(ctx, request, _undo_of(request))
 
 
 @routes.add("PUT", "/v1/history/undo/{index}", access=COMMAND, response=UndoResult)
 async def undo(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Undo a write. With ``?partial``, skip the objects that prevent it instead of responding with a 409."""
+    _require_only(request, "object", "prefix", "partial", "reviewed")
+    return await _respond(ctx, request, _undo_of(request))
+
+
+@routes.add("GET", "/v1/history/restore", response=UndoResult)
+async def plan_restore(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """The plan to return an ``object`` or a ``prefix`` ``to`` a time, or to just after a write."""
+    _require_only(request, "object", "prefix", "to")
+    return await _respond(ctx, request, _restore_of(request))
+
+
+@routes.add("PUT", "/v1/history/restore", access=COMMAND, response=UndoResult)
+async def restore(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Return objects to a time. With ``?partial``, skip those that prevent it instead of responding with a 409."""
+    _require_only(request, "object", "prefix", "to", "partial", "reviewed")
+    return await _respond(ctx, request, _restore_of(request))
+
+
+async def _respond(ctx: Context, request: web.Request, wanted: rpcs.PlanUndo) -> web.StreamResponse:
     from node.api.http.endpoints.history.undo import Undo
 
-    _require_only(request, "partial")
-    return json_response(await Undo(ctx, request, _index(request)).run(is_partial=_switch(request, "partial")))
+    work = Undo(ctx, request, replace(wanted, reviewed=_number(request, "reviewed")))
+    if request.method != "PUT":
+        return json_response(await work.plan())
+    return json_response(await work.run(is_partial=_switch(request, "partial")))
+
+
+def _undo_of(request: web.Request) -> rpcs.PlanUndo:
+    if (write := _write_of(request.match_info["index"])) is None:
+        raise BadRequest("the write must be an ID or an index from the history, such as 812-5f3a9c1e or 812")
+    return replace(write, selector=_plan_selector(request))
+
+
+def _restore_of(request: web.Request) -> rpcs.PlanUndo:
+    selector = _plan_selector(request)
+    if not (selector.objects or selector.prefix) or not request.query.get("to"):
+        raise BadRequest("specify object or prefix, and to: a time, or the ID of a write")
+    write = _write_of(request.query["to"])
+    if write is not None and not write.id:
+        raise BadRequest("to must be a time, or the whole ID of a write, such as 812-5f3a9c1e")
+    return replace(write or rpcs.PlanUndo(time=time_parameter(request, "to")), selector=selector, is_restore=True)
+
+
+def _write_of(text: str) -> rpcs.PlanUndo | None:
+    found = _WRITE.fullmatch(text.lower())
+    return found and rpcs.PlanUndo(index=int(found[1]), id=found[0] if found[2] else "")
+
+
+def _plan_selector(request: web.Request) -> rpcs.Selector:
+    selector = _selector(request)
+    if "prefix" in request.query and (selector.objects or not selector.prefix):
+        raise BadRequest("specify either objects or a prefix that is not empty")
+    for id in (*selector.objects, selector.prefix):
+        if (kind := id.partition("/")[0]) in rpcs.EVENT_KINDS:
+            raise BadRequest(f"a {kind} cannot be restored by itself; an instance returns with its node and checks")
+    return selector
 
 
 @routes.add("PUT", "/v1/history/purge", access=OPERATOR_WRITE, response=rpcs.Purged)
@@ -83,17 +149,25 @@ def _switch(request: web.Request, name: str) -> bool:
     return text in ("", "true", "1")
 
 
-def _index(request: web.Request) -> int:
-    text = request.match_info["index"]
+def _number(request: web.Request, name: str) -> int:
+    text = request.query.get(name) or "0"
     if not (text.isascii() and text.isdigit() and len(text) < 19):
-        raise BadRequest("the index must be a number from the history, such as 812")
+        raise BadRequest(f"{name} must be an index from the history, such as 812")
     return int(text)
+
+
+def _text(request: web.Request, name: str) -> str:
+    text = request.query.get(name, "").strip().lower()
+    if len(text) > SEARCH_CHARS_MAX:
+        raise BadRequest(f"{name} must not be longer than {SEARCH_CHARS_MAX} characters")
+    return text
 
 
 def _selector(request: web.Request) -> rpcs.Selector:
     query = request.query
     objects = tuple(query.getall("object", ()))
-    kinds = tuple(dict.fromkeys(query.getall("kind", ())))
+    named = query.getall("kind", ())
+    kinds = tuple(dict.fromkeys(kind for name in named for kind in (KINDS if name == _ANY_ENTRY else (name,))))
     prefix = query.get("prefix", "")
     if len(objects) > OBJECTS_MAX:
         raise BadRequest(f"at most {OBJECTS_MAX} objects can be named: use a prefix")
@@ -104,4 +178,4 @@ def _selector(request: web.Request) -> rpcs.Selector:
                 f"{id[:80]!r} is not an object of the history: write KIND/NAME. For a key, put key/ before its name. "
                 "Other examples: intention/web/api, service-router/api, policy/deploy, role/ops or service/api"
             )
-    return rpcs.Selector(objects, prefix, query.get("service", ""), kinds)
+    return rpcs.Selector(objects, prefix, query.get("service", ""), kinds, search=_text(request, "search"))

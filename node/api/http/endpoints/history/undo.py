@@ -1,15 +1,17 @@
-"""Runs an undo: checks every page of its plan, and then writes them as ordinary batches."""
+"""Runs an undo: checks every page of its plan, and then writes them as ordinary commands."""
 
 from __future__ import annotations
 
 import secrets
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator
+from operator import attrgetter
 
 import msgspec
 from aiohttp import web
+from msgspec.structs import replace
 
-from node.api.http.endpoints.history.batches import batches_of, conditional_write
+from node.api.http.endpoints.history.batches import writes_of, writes_to_authorize
 from node.api.http.endpoints.history.rendering import THREAD, is_restricted, policies_for, render_change
 from node.api.http.requests.context import Context
 from node.api.http.responses.history import UndoResult
@@ -21,21 +23,20 @@ from node.backend.protocol import history_rpcs as h
 from node.backend.protocol.declarations import call_operator
 from node.errors import Refused
 from node.server.acl_management.batch_writes import write_batch
-from raftstate.model.values.operations import request_ids
-from raftstate.state.commands import Batch
+from raftstate.model.values.operations import request_ids, undo_operation
+from raftstate.state.commands import Batch, Command, Txn
 
 SHOWN_MAX = 50
 
 
 class Undo:
-    """The undo of one write, for one request. It holds one page at a time. The methods raise NodeError."""
+    """One plan, for one request. It holds one page at a time. The methods raise NodeError."""
 
-    def __init__(self, ctx: Context, request: web.Request, index: int) -> None:
+    def __init__(self, ctx: Context, request: web.Request, plan: h.PlanUndo) -> None:
         self._ctx = ctx
         self._request = request
-        self._index = index
-        # Not derived from the request's ID: a retry writes other batches, namely those that remain.
-        self._operation = secrets.token_hex(16)
+        self._plan = replace(plan, token=caller_token.get(), version=h.VERSION)
+        self._operation = ""
         self._request_ids: Iterator[str] | None = None
         self._has_written = False
 
@@ -47,9 +48,10 @@ class Undo:
         return await self._result(summary)
 
     async def run(self, *, is_partial: bool) -> UndoResult:
-        """Revert the write. ``is_partial``: skip the objects that cannot be reverted."""
+        """Carry out the plan. ``is_partial``: skip the objects that cannot be reverted."""
         async for page in self._pages():
             await self._check(page, is_partial)
+            self._plan = replace(self._plan, reviewed=self._plan.reviewed or page.index)
         summary = _Summary()
         try:
             async for page in self._pages():
@@ -63,31 +65,50 @@ class Undo:
         return await self._result(summary)
 
     async def _pages(self) -> AsyncIterator[h.UndoPage]:
-        cursor = None
+        rpc = self._plan
         while True:
-            rpc = h.PlanUndo(caller_token.get(), self._index, cursor)
             page = msgspec.convert(await call_operator(self._ctx.unfiltered, rpc), h.UndoPage)
+            if not page.index and (rpc.id or rpc.is_restore or rpc.selector != h.Selector()):
+                raise older_leader("undo only a whole write by its index")
             yield page
-            if (cursor := page.next) is None:
+            if page.next is None:
                 return
+            rpc = replace(rpc, cursor=page.next)
 
     async def _check(self, page: h.UndoPage, is_partial: bool) -> None:
         if page.obstacles and not is_partial:
             first = page.obstacles[0]
-            raise Refused(f"cannot undo write {self._index} for {first.object}: {first.reason}", http_status=409)
+            status = 403 if first.reason == h.CAUSES[h.FORBIDDEN] else 409
+            what = "restore" if self._plan.is_restore else f"undo write {self._plan.index} for"
+            raise Refused(f"cannot {what} {first.object}: {first.reason}", http_status=status)
         if self._ctx.access is not None:
-            await authorize_command(self._ctx, self._request, Batch(tuple(map(conditional_write, page.reversals))))
+            for command in writes_to_authorize(page):
+                await authorize_command(self._ctx, self._request, command)
 
     async def _write(self, page: h.UndoPage) -> None:
-        batches = await THREAD.run(batches_of, page)
-        is_series = len(batches) > 1 or page.next is not None
-        self._request_ids = self._request_ids or request_ids(self._operation, is_series=is_series)
-        for batch in batches:
-            commands = [change.command for change in batch.changes]
-            await require_within_limits(self._ctx, *commands)
-            await validate_protocols(self._ctx, *commands)
-            await write_batch(self._ctx.unfiltered, caller_token.get(), batch, next(self._request_ids))
+        commands = await THREAD.run(writes_of, page)
+        is_series = len(commands) > 1 or page.next is not None
+        if self._request_ids is None:
+            # Not derived from the request's ID: a retry writes other batches, namely those that remain.
+            self._operation = (
+                undo_operation(page.point, secrets.token_hex(5)) if page.index else secrets.token_hex(16)
+            )
+            self._request_ids = request_ids(self._operation, is_series=is_series)
+        for command in commands:
+            await self._apply(command, next(self._request_ids))
             self._has_written = True
+
+    async def _apply(self, command: Command, request_id: str) -> None:
+        ctx = self._ctx
+        if isinstance(command, Batch):
+            parts = [change.command for change in command.changes]
+            await require_within_limits(ctx, *parts)
+            await validate_protocols(ctx, *parts)
+            await write_batch(ctx.unfiltered, caller_token.get(), command, request_id)
+            return
+        outcome = (await ctx.unfiltered.apply(command, request_id=request_id)).unwrap()
+        if isinstance(command, Txn) and outcome["Errors"]:
+            raise Refused(outcome["Errors"][0]["What"], http_status=409)
 
     async def _result(self, summary: _Summary) -> UndoResult:
         policies = await policies_for(self._ctx, summary.changes)
@@ -100,21 +121,38 @@ class Undo:
             summary.obstacle_count,
             is_restricted(self._request),
             self._operation if self._has_written else "",
+            summary.index,
         )
 
 
+def older_leader(ability: str) -> Refused:
+    """Return the error for parameters that a server of 0.8.0 has ignored."""
+    return Refused(f"the leader runs an older release, which can {ability}: upgrade the servers", http_status=409)
+
+
 class _Summary:
-    """The counts of all pages, and their first items. Pages arrive with the last one first."""
+    """The counts of all pages, and their first items."""
 
     def __init__(self) -> None:
         self.changes: list[h.RowChange] = []
         self.obstacles: list[h.Obstacle] = []
         self.actions: Counter[str] = Counter()
         self.obstacle_count = 0
+        self.index = 0
 
     def add(self, page: h.UndoPage) -> None:
-        changes = [h.row_change(item.kind, item.name, item.current, item.target) for item in page.reversals]
+        changes = list(map(_change_of, page.reversals))
         self.actions.update(change.action for change in changes)
         self.obstacle_count += len(page.obstacles)
-        self.changes = [*changes, *self.changes][:SHOWN_MAX]
-        self.obstacles = [*page.obstacles, *self.obstacles][:SHOWN_MAX]
+        self.index = page.index
+        self.changes = sorted([*self.changes, *changes], key=attrgetter("object"))[:SHOWN_MAX]
+        self.obstacles = [*self.obstacles, *page.obstacles][:SHOWN_MAX]
+
+
+def _change_of(item: h.Reversal) -> h.RowChange:
+    change = h.row_change(item.kind, item.name, item.current, item.target)
+    if item.kind == h.SERVICE:
+        instance = (item.current or item.target)["Service"]
+        change.node = instance["Node"]
+        change.instance = instance["ID"]
+    return change

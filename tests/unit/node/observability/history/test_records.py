@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import json
 import os
 from unittest import mock
 
@@ -11,9 +12,11 @@ import pytest
 from msgspec.structs import replace
 
 from node.api.http.endpoints.history.diff import LINES_MAX, diff
+from node.backend.protocol.history_rpcs import ListHistory, Selector
 from node.errors import NodeError, Refused
 from node.observability.history import recorder
 from node.observability.history.archive import Archive
+from node.observability.history.listing import list_history
 from node.observability.history.selection import Viewer
 from raftstate.acl import DENY, compile_rules, parse_rules
 from raftstate.model.rows import new_defaults
@@ -69,12 +72,22 @@ async def test_a_timeline_has_instances_transitions_configuration_and_canaries(s
     assert await server.changes(service="api", viewer=viewer('node "n1" { policy = "read" }')) == []
 
 
-async def test_tokens_locks_and_vault_are_not_recorded_but_a_deleted_tree_is(server):
-    server.write(c.UpsertToken(Token("accessor", "0" * 64)))
-    server.write(c.SessionCreate(Session("s", "n1", node_checks=())))
+async def test_tokens_locks_and_vault_are_recorded_without_their_values(server):
+    token = server.write(c.UpsertToken(Token("accessor", "0" * 64, description="deploy")))
+    server.write(c.SessionCreate(Session("s", "n1", node_checks=(), behavior="delete")))
     server.write(c.KVLock(key="leader", value=b"a", session="s"))
+    ended = server.write(c.SessionDestroy("s"))
     server.write(c.KVSet("vault/core", b"a"))
-    assert await server.changes() == []
+    changes = (await server.changes())[1:]
+    assert [(item.object, item.action, item.before, item.after, item.cause) for item in changes] == [
+        ("token/accessor", "created", None, None, ""),
+        ("key/leader", "created", None, None, "locked"),
+        ("key/leader", "deleted", None, None, "locked"),
+        ("key/vault/core", "created", None, None, "vault"),
+    ]
+    assert await server.changes("token/accessor", viewer=viewer('operator = "write"')) == []
+    assert await server.undo(token) == ["the history keeps no copy of any token"]
+    assert await server.undo(ended) == ["a value is not kept while a session holds its lock"]
     assert await server.undo(server.write(c.KVDeleteTree("vault/"))) == []
     assert "vault/core" in server.store.kv.rows
 
@@ -90,8 +103,10 @@ async def test_a_full_disk_leaves_a_gap_and_a_warning_but_other_errors_fail_the_
         server.write(c.KVSet("lost"))
         await eventually(lambda: job.done() or "free some disk space" in caplog.text)
     assert not job.done()
+    assert "No space left" in server.recorder.error
     coverage = await server.recorder.use(Archive.coverage)
     assert [gap.reason for gap in coverage.gaps] == ["the history could not be written"]
+    assert not server.recorder.error
 
     with failing_disk(errno.EACCES):
         server.write(c.KVSet("denied"))
@@ -103,7 +118,7 @@ async def test_a_private_key_is_never_kept(server):
     created = server.write(c.KVSet("tls", PEM))
     assert await server.undo(created) == []
     assert await server.undo(created + 1) == ["a value with a private key is never kept"]
-    assert [(item.before, item.after) for item in await server.changes()] == [(None, None)] * 2
+    assert [(item.before, item.after) for item in await server.changes("key/tls")] == [(None, None)] * 2
 
 
 async def test_values_are_kept_only_after_opting_in(server):
@@ -174,7 +189,7 @@ async def test_a_series_is_one_entry_and_is_undone_from_any_of_its_writes(server
     first, *_ = [server.write(c.KVSet(key, b"1"), next(ids)) for key in ("a", "same", "b")]
     server.write(c.KVSet("other", b"1"))
     server.write(c.KVSet("c", b"1"), next(ids))
-    assert [len(entry.changes) for entry in (await server.listing()).entries] == [3, 1, 1]
+    assert [len(entry.changes) for entry in (await server.listing(prefix="key/")).entries] == [3, 1, 1]
     for _ in range(2):
         assert await server.undo(first) == []
         assert list(server.store.kv.order.keys_from("a")) == ["other", "same"]
@@ -184,3 +199,49 @@ def test_a_diff_shows_the_part_that_differs_and_is_bounded():
     assert diff({"Value": "a\nb\nc"}, {"Value": "a\nB\nc"}) == ["  Value:", "-   b", "+   B"]
     assert [line[-4:] for line in diff({"V": "x" * 999 + "old"}, {"V": "x" * 999 + "new"})] == ['old"', 'new"']
     assert len(diff({"V": "a\nb\n" * 50_000}, {"V": "c\nd\n" * 50_000})) == LINES_MAX + 1
+
+
+def test_a_diff_of_one_line_json_shows_each_field():
+    old, new = ({"V": json.dumps({"a": number, "pad": "x" * 999, "z": [number]})} for number in (1, 2))
+    assert diff(old, new) == ["- V.a: 1", "+ V.a: 2", "- V.z[0]: 1", "+ V.z[0]: 2"]
+    assert diff({"V": '{"a":1}'}, {"V": '{"a": 1}'}) != []
+    assert diff({"V": "[" * 9999}, {"V": "[1]"}) != []
+
+
+async def test_a_listing_says_that_a_write_has_changed_more(server, monkeypatch):
+    monkeypatch.setattr("node.observability.history.capture.PART_KEYS_MAX", 2)
+    ids = request_ids("a" * 32, is_series=True)
+    for key in ("app/x", "app/y", "app/z"):
+        server.write(c.KVSet(key), next(ids))
+    server.write(c.KVDeleteTree("app/"))
+
+    async def flags(*objects, **options):
+        return [entry.has_others for entry in (await server.listing(*objects, **options)).entries]
+
+    assert await flags("key/app/x") == await flags("key/app/z") == [True, True]
+    assert await flags(prefix="key/app/") == [False, False]
+    assert await flags("key/app/x", viewer=viewer('key "app/x" { policy = "read" }')) == [False, False]
+
+
+async def test_pages_and_a_search(server):
+    indexes = [server.write(c.KVSet(f"Shop/App/{number}")) for number in range(5)]
+    query = ListHistory(selector=Selector(search="app/"), limit=3)
+    first = await list_history(server.recorder, EVERYTHING, query)
+    second = await list_history(server.recorder, EVERYTHING, replace(query, before=first.next_before))
+    assert [entry.index for entry in (*first.entries, *second.entries)] == indexes[::-1]
+    assert not second.more
+    for author, count in (("unknown", 3), ("alice", 0)):
+        assert len((await list_history(server.recorder, EVERYTHING, replace(query, author=author))).entries) == count
+
+
+async def test_old_values_need_write_permission_after_opting_in(server):
+    reader, writer = (viewer(f'key_prefix "" {{ policy = "{access}" }}') for access in ("read", "write"))
+    server.write(c.KVSet("password", b"hunter2"))
+    deleted = server.write(c.KVDelete("password"))
+    assert "hunter2" in repr(await server.listing(viewer=reader))
+    reader, writer = (replace(item, needs_write=True) for item in (reader, writer))
+    listing = await server.listing(viewer=reader)
+    assert ("hunter2" in repr(listing), [entry.can_undo for entry in listing.entries]) == (False, [False, False])
+    assert await server.undo(deleted, reader) == ["its old values need write permission"]
+    assert "hunter2" in repr(await server.listing(viewer=writer))
+    assert await server.undo(deleted, writer) == []

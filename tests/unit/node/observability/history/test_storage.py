@@ -11,8 +11,9 @@ import pytest
 from node.backend.protocol.history_rpcs import ListHistory, Selector
 from node.errors import NodeError, Refused
 from node.observability.history import streams
-from node.observability.history.archive import DAY_S
+from node.observability.history.archive import DAY_S, Manifest
 from node.observability.history.backfill import fill_gaps
+from node.observability.history.clock import ExpiryClock
 from node.observability.history.listing import list_history
 from node.observability.history.purge import purge_command
 from node.security.ca.key_ring import split_keys
@@ -38,6 +39,10 @@ def pair(tmp_path):
 
 async def values(server):
     return [change.after and change.after["Value"] for change in await server.changes()]
+
+
+def disk_full(*_):
+    raise OSError(errno.ENOSPC, "No space left on device")
 
 
 async def gaps(server):
@@ -101,6 +106,33 @@ async def test_old_changes_expire(pair):
     for days, count in ((29, 2), (31, 0)):
         await server.recorder.use(lambda archive, days=days: archive.expire(time.time() + days * DAY_S))
         assert len(await values(server)) == count
+    assert await gaps(server) == ["changes expire after 30 days"]
+
+
+def test_expiry_believes_a_clock_that_has_jumped_only_after_a_day():
+    now_s = time.time()
+    ahead_s = now_s + 40 * DAY_S
+    manifest = Manifest()
+    assert ExpiryClock().now(manifest, now_s, 0) == now_s
+    manifest.time_s = ahead_s  # as the leader, it has stamped a write
+    assert ExpiryClock().now(manifest, ahead_s, 0) == now_s
+    assert ExpiryClock().now(manifest, now_s + 60, 0) == now_s + 60
+    clock = ExpiryClock()
+    times = [clock.now(manifest, ahead_s + run_s, run_s) for run_s in (0, DAY_S - 1, DAY_S)]
+    assert times == [now_s, now_s + DAY_S - 1, ahead_s + DAY_S]
+    assert clock.now(manifest, now_s, DAY_S + 1) == now_s
+
+
+async def test_a_purge_on_a_full_disk_is_repeated_and_keeps_the_rest(pair, monkeypatch):
+    server, _ = pair
+    await server.recorder.close()
+    with monkeypatch.context() as patch:
+        patch.setattr("node.observability.history.segments.SegmentFiles.append", disk_full)
+        for key in ("password", "none"):
+            server.write(purge_command(Selector((f"key/{key}",)), server.ring))
+            with pytest.raises(NodeError, match="No space"):
+                await server.listing()
+    assert await values(server) == [None, b"10"]
 
 
 async def test_a_partly_evicted_tree_is_not_undone(tmp_path, monkeypatch):
@@ -121,9 +153,6 @@ async def test_a_gap_is_shown_until_another_server_fills_it(pair, monkeypatch, f
     await server.recorder.close()
     other.write(write := c.KVSet("limit", b"20"))
 
-    def fail(*_):
-        raise OSError(errno.ENOSPC, "No space left on device")
-
     with monkeypatch.context() as patch:
         if fault == "slow disk":
             patch.setattr("node.observability.history.recorder.QUEUE_BYTES_MAX", 0)
@@ -134,7 +163,7 @@ async def test_a_gap_is_shown_until_another_server_fills_it(pair, monkeypatch, f
         if fault == "damage":
             next(server.directory.glob("*.segment")).write_bytes(b"garbage")
         if fault == "full disk":
-            patch.setattr("node.observability.history.segments.SegmentFiles.append", fail)
+            patch.setattr("node.observability.history.segments.SegmentFiles.append", disk_full)
             with pytest.raises(NodeError, match="No space"):
                 await server.listing()
     assert len(await gaps(server)) == 1

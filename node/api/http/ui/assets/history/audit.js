@@ -35,6 +35,10 @@ async function show(id) {
 /** Describe who acted, and from where. */
 export const actor = (row) => [who(row), row.Address && ` from ${row.Address}`, row.Node && ` via ${row.Node}`, row.Datacenter && ` in ${row.Datacenter}`];
 
+/** Like `actor`, in a few words. */
+export const author = ({ AccessorID, Description, Identity, Origin, Address, Node }) =>
+  Identity || Description || (AccessorID ? `token ${AccessorID.slice(0, 8)}` : Address || Node || (ORIGINS[Origin] ?? Origin));
+
 function who({ AccessorID, Description, AuthMethod, Identity, Origin }) {
   const label = AuthMethod ? [`auth method ${AuthMethod}`, Identity].filter(Boolean).join(": ") : Description;
   return AccessorID ? ["token ", h("code", {}, AccessorID), label && [" (", h("b", { dir: "auto" }, label), ")"]] : label || (ORIGINS[Origin] ?? Origin);

@@ -1,18 +1,29 @@
-// One change from the history or from an undo's plan, with its diff.
-import { h } from "../dom.js";
+// One line of the history or of a plan. Its values stay folded until it is opened.
+import { fill, h } from "../dom.js";
 import { badge } from "../parts/badge.js";
 
 const TONES = { created: "good", registered: "good", passing: "good", promoted: "good", deleted: "bad", critical: "bad", "rolled-back": "bad", deregistered: "plain", warning: "warn", paused: "warn", restored: "warn" };
-const WITHHELD = { purged: "Its values were purged.", "private-key": "A value with a private key is never kept.", "too-large": "Its values do not fit into this list." };
 const LINE_TAGS = { "-": "del", "+": "ins", " ": "code" };
 
-/** Return a change. `label` is the word for its action. */
-export function change({ Object: id, Action, Diff, Withheld, Node, Instance, Detail }, label = Action) {
-  return h(
-    "div", { class: "change" },
-    h("p", { class: "what" }, badge(label[0].toUpperCase() + label.slice(1).replace("-", " "), TONES[Action] ?? "note"), h("code", { dir: "auto" }, id), Instance && h("span", { class: "faint" }, `${Instance} on ${Node}`)),
-    Detail && h("p", { dir: "auto" }, Detail),
-    Diff.length > 0 && h("div", {}, Diff.map((line) => h(LINE_TAGS[line[0]], {}, line.slice(2)))),
-    WITHHELD[Withheld] && h("p", { class: "faint" }, WITHHELD[Withheld]),
-  );
+const capitalized = (text) => text[0].toUpperCase() + text.slice(1);
+
+/** Return a list item. `content` is called when it is first opened. */
+export function line(cells, content, { open = false } = {}) {
+  const body = h("div", { class: "opened" });
+  const ontoggle = () => body.hasChildNodes() || fill(body, content());
+  return h("li", {}, h("details", { open, ontoggle }, h("summary", {}, cells), body));
 }
+
+/** Return the cell with an object's name, and a `remark` after it. */
+export const objectCell = (id, remark) => h("span", { title: id }, h("code", { dir: "auto" }, id), remark && h("span", { class: "faint", dir: "auto" }, ` ${remark}`));
+
+/** Return the first cells of a change. `label` is the word for its action. */
+export const changeCells = (change, label = change.Action) => [objectCell(change.Object, remarkOf(change)), badge(capitalized(label).replace("-", " "), TONES[change.Action] ?? "note")];
+
+export const remarkOf = ({ Node, Instance, Detail }) => [Instance && `${Instance} on ${Node}`, Detail].filter(Boolean).join(": ");
+
+/** Return a change's diff, and why values are missing. */
+export const values = ({ Diff, Note }) => [
+  Diff.length > 0 && h("div", { class: "diff" }, Diff.map((text) => h(LINE_TAGS[text[0]], {}, text.slice(2)))),
+  Note && h("p", { class: "faint" }, `${capitalized(Note)}.`),
+];

@@ -3,30 +3,38 @@ import { get } from "../api.js";
 import { fill, h } from "../dom.js";
 import { badge } from "../parts/badge.js";
 import { dialog } from "../parts/dialog.js";
-import { count } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
-import { actor, auditButton } from "./audit.js";
-import { change } from "./change.js";
-import { offerUndo } from "./undo.js";
+import { auditButton } from "./audit.js";
+import { groupsOf } from "./bursts.js";
+import { clock, hint, linesOf } from "./lines.js";
 
 const REFRESH_MS = 5000;
 const REFRESH_MS_MAX = 60000;
 /** A slow search is repeated less often, so that an open page takes about this share of a server's time. */
 const LOAD_MAX = 0.02;
-const CLOCK = new Intl.DateTimeFormat("en", { month: "short", day: "numeric", hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" });
+/** A page has this many groups, as far as one response has them. */
+const GROUPS_MAX = 50;
+const ENTRIES_MAX = 1000;
 
-const clock = (time) => h("time", { datetime: time }, CLOCK.format(new Date(time)));
-const hint = (...text) => h("p", { class: "faint" }, text);
-
-/** Return the changes that match the `filters` of /v1/history, the newest first. It stops updating with `signal`. */
-export function historyList(filters, signal) {
-  const element = h("div", { class: "changes" }, hint("Loading…"));
+/**
+ * Return the changes that match the `filters` of /v1/history, the newest first. It stops updating with `signal`.
+ * `pageLink` returns the URL of the page before an index; without it, the list pages in place. `folder`: see `linesOf`.
+ */
+export function historyList(filters, signal, { pageLink, folder, limit = ENTRIES_MAX, before: firstBefore = "" } = {}) {
+  const lines = h("ol", { class: "lines", "aria-label": "Changes" });
+  const footer = h("div", { class: "changes" }, hint("Loading…"));
+  const list = { folder, onWritten: refresh };
+  let before = firstBefore;
+  let drawn = new Map();
   let shown = "";
   let timer;
 
   async function refresh() {
     const started = performance.now();
-    if (!document.hidden) draw(await get(`/v1/history?${new URLSearchParams(filters)}`, { quiet: true, signal }).catch((error) => error.message));
+    const asked = before;
+    const query = new URLSearchParams([...new URLSearchParams(filters), ["limit", limit], ["brief", ""], ["before", before]]);
+    const result = !document.hidden && (await get(`/v1/history?${query}`, { quiet: true, signal }).catch((error) => error.message));
+    if (result && asked === before) draw(result);
     clearTimeout(timer);
     if (!signal.aborted) timer = setTimeout(refresh, Math.min(REFRESH_MS_MAX, Math.max(REFRESH_MS, (performance.now() - started) / LOAD_MAX)));
   }
@@ -35,42 +43,61 @@ export function historyList(filters, signal) {
     const mark = JSON.stringify(result);
     if (mark === shown || signal.aborted) return; // keeps selected text
     shown = mark;
-    fill(element, typeof result === "string" ? hint(result) : listing(result, refresh));
+    if (typeof result === "string") return fill(footer, hint(result));
+    const { Entries, More, NextBefore, Gaps, KeepsValues } = result;
+    const groups = groupsOf(Entries);
+    if (More && groups.at(-1).entries.length > 1) groups.at(-1).isCut = true;
+    const next = groups[GROUPS_MAX]?.entries[0];
+    const older = next ? next.Index + 1 : NextBefore;
+    drawLines(groups.slice(0, GROUPS_MAX));
+    fill(
+      footer,
+      !Entries.length && hint("The history has no change that matches."),
+      Gaps.filter(({ Until }) => !next || Date.parse(Until) >= Date.parse(next.Time)).map(gap),
+      (before || older > 0) && h("div", { class: "actions" }, before && pageButton("Newest", ""), older > 0 && pageButton("Older", older)),
+      !KeepsValues && hint("This cluster keeps no old values. For diffs and undo, turn on the new default ", h("code", {}, "history-values"), "."),
+    );
+  }
+
+  /** Lines that have not changed stay in place, so that they stay open and keep the focus. */
+  function drawLines(groups) {
+    const keyed = groups.map((group) => [JSON.stringify(group), group]);
+    drawn = new Map(keyed.map(([key, group]) => [key, drawn.get(key) ?? linesOf(group, list)]));
+    const wanted = [...drawn.values()].flat();
+    for (const item of [...lines.children]) if (!wanted.includes(item)) item.remove();
+    wanted.forEach((item, n) => lines.children[n] === item || lines.insertBefore(item, lines.children[n] ?? null));
+  }
+
+  function pageButton(label, index) {
+    if (pageLink) return h("a", { class: "button", href: pageLink(index) }, label);
+    const onclick = () => {
+      before = index;
+      refresh();
+    };
+    return h("button", { class: "button", type: "button", onclick }, label);
   }
 
   signal.addEventListener("abort", () => clearTimeout(timer));
   refresh();
-  return element;
+  return h("div", { class: "changes" }, lines, footer);
 }
 
-function listing({ Entries, More, Gaps, KeepsValues }, onUndone) {
-  return [
-    Entries.length ? h("ol", { "aria-label": "Changes" }, Entries.map((one) => entry(one, onUndone))) : hint("The history has no change that matches."),
-    Gaps.map(({ Since, Until, Reason }) => hint(badge("Gap", "warn"), " Changes ", Since ? ["between ", clock(Since), " and "] : "before ", clock(Until), ` may be missing: ${Reason}.`)),
-    More && hint("For older changes, filter the History view, or use ", h("code", {}, "lictor history"), "."),
-    !KeepsValues && hint("This cluster keeps no old values. For diffs and undo, turn on the new default ", h("code", {}, "history-values"), "."),
-  ];
-}
-
-function entry({ Index, Time, Actor, Changes, Omitted, CanUndo }, onUndone) {
-  const undo = async () => (await offerUndo(Index)) && onUndone();
-  return h(
-    "li", {},
-    h("div", { class: "with-action" }, hint(clock(Time), ` · write ${Index} by `, actor(Actor)), CanUndo && h("button", { class: "button", type: "button", "aria-label": `Undo write ${Index}`, onclick: undo }, "Undo")),
-    Changes.map((one) => change(one)),
-    Omitted > 0 && hint(`and ${count(Omitted)} more`),
-  );
-}
+const gap = ({ Since, Until, Reason }) => hint(badge("Gap", "warn"), " Changes ", Since ? ["between ", clock(Since), " and "] : "before ", clock(Until), ` may be missing: ${Reason}.`);
 
 /** Return a card with the changes that match `filters`. */
-export const timeline = (page, filters) => h("section", { class: "card" }, h("h2", {}, "Timeline"), h("div", { class: "scrolls", tabindex: 0, role: "group", "aria-label": "Timeline" }, historyList(filters, page.signal)));
+export const timeline = (page, filters) =>
+  h("section", { class: "card" }, h("h2", {}, "Timeline"), h("div", { class: "scrolls", tabindex: 0, role: "group", "aria-label": "Timeline" }, historyList(filters, page.signal, { limit: GROUPS_MAX })));
 
 /** Return a button that shows the history of an object. `id` returns its `KIND/NAME`. */
-export function historyButton(id) {
+export const historyButton = (id) => panelButton((signal, object = id()) => [h("div", { class: "with-action" }, h("code", {}, object), auditButton(() => object)), historyList({ object }, signal, { limit: GROUPS_MAX })]);
+
+/** Return a button that shows the history of the keys with a prefix, such as `key/app/`. */
+export const folderHistoryButton = (prefix) => panelButton((signal) => [h("p", {}, h("code", { dir: "auto" }, prefix)), historyList({ prefix }, signal, { folder: prefix })]);
+
+function panelButton(content) {
   async function show() {
     const open = new AbortController();
-    const object = id();
-    await dialog("History", () => [h("div", { class: "with-action" }, h("code", {}, object), auditButton(() => object)), historyList({ object }, open.signal)], { side: true });
+    await dialog("History", () => content(open.signal), { side: true });
     open.abort();
   }
   return h("button", { class: "button", type: "button", onclick: show }, icon("history"), "History");

@@ -3,6 +3,7 @@ import { get, send } from "../api.js";
 import { scopeNote } from "../datacenters/scope.js";
 import { go } from "../app.js";
 import { fill, h } from "../dom.js";
+import { folderHistoryButton } from "../history/list.js";
 import { badge } from "../parts/badge.js";
 import { confirm } from "../parts/dialog.js";
 import { count, plural } from "../parts/format.js";
@@ -45,6 +46,7 @@ export async function browse(page, folder) {
   });
   page.title(
     "Keys",
+    folder && folderHistoryButton(`key/${folder}`),
     folder && h("button", { class: "button quiet-danger", type: "button", onclick: remove }, icon("remove"), "Delete folder"),
     h("a", { class: "button primary", href: `/ui/keys?${new URLSearchParams({ new: folder })}` }, icon("add"), "New key"),
   );

@@ -1,12 +1,13 @@
 // Charts of a service's last hour: rate, errors and latency. Pointing at one chart, or the arrow keys, select a time
-// in all three.
-import { path } from "../api.js";
+// in all three. Vertical lines mark the changes to the service.
+import { get, path } from "../api.js";
 import { fill, h, s, set } from "../dom.js";
 import { ms, plural, rate, share } from "../parts/format.js";
 
 const MINUTE_MS = 60 * 1000;
 /** The time axis covers the shortest of these that holds all points, so a new cluster's charts are readable. */
 const SPANS_MIN = [4, 10, 30, 60];
+const CHANGES_REFRESH_MS = 15000;
 const [WIDTH, HEIGHT] = [600, 100];
 const CLOCK = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const UNREPORTED = "Not reported: Envoy does not report the calls that it allows, so the charts omit them.";
@@ -26,6 +27,9 @@ const charts = (gateway, isUnreported) => [
 /** Return `{ element, follow, setUnreported }`. `follow()` keeps the charts current; `setUnreported(true)` explains why they are empty or too low. */
 export function historyCharts(page, service, { gateway = false } = {}) {
   let points = [];
+  let changes = [];
+  let changesReadAt = -Infinity;
+  let stepMs = 0;
   let spanMin = SPANS_MIN.at(-1);
   let end = 0;
   let selectedTime = null;
@@ -48,7 +52,8 @@ export function historyCharts(page, service, { gateway = false } = {}) {
     const scale = h("span", { class: "scale" });
     const plot = s("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", role: "img" });
     const cursor = h("div", { class: "cursor", hidden: true });
-    const area = h("div", { class: "plot", onpointermove: point, onpointerdown: point, onpointerleave: () => select(null) }, plot, scale, cursor);
+    const marks = h("div", {});
+    const area = h("div", { class: "plot", onpointermove: point, onpointerdown: point, onpointerleave: () => select(null) }, plot, marks, scale, cursor);
     const axis = h("div", { class: "axis", "aria-hidden": "true" });
 
     function point({ clientX }) {
@@ -65,6 +70,7 @@ export function historyCharts(page, service, { gateway = false } = {}) {
         const lines = series.map(([, name, value]) => [name, runs(points, value).map((run) => run.map((one) => [position(one) * WIDTH, HEIGHT * (1 - value(one) / top)]))]);
         fill(plot, lines.toReversed().map(([name, found]) => s("g", { class: name }, s("path", { class: "area", d: found.map(areaPath).join("") }), s("path", { class: "line", d: found.map(linePath).join("") }))));
         set(plot, { "aria-label": `${title} in the last hour; peak ${format(peak)}` });
+        fill(marks, points.filter((one) => changesAt(one).length).map((one) => h("div", { class: "mark", style: { "--at": position(one) } })));
         fill(scale, format(top).replace(/\.0(?!\d)/, ""));
         fill(axis, [`${spanMin} min ago`, `${spanMin / 2} min`, "now"].map((text) => h("span", {}, text)));
       },
@@ -80,7 +86,19 @@ export function historyCharts(page, service, { gateway = false } = {}) {
     selectedTime = time;
     const selected = points.find((one) => one.at === time);
     for (const panel of panels) panel.show(selected ?? points.at(-1), Boolean(selected));
-    fill(note, selected ? CLOCK.format(selected.at) : unreported ? UNREPORTED : remark);
+    fill(note, selected ? [CLOCK.format(selected.at), describe(changesAt(selected))] : unreported ? UNREPORTED : remark);
+  }
+
+  /** The changes during a point's interval. The last point also has those that are newer. */
+  const changesAt = (point) => changes.filter(({ at }) => at >= point.at && (at < point.at + stepMs || point.at === end));
+
+  async function readChanges() {
+    if (performance.now() - changesReadAt < CHANGES_REFRESH_MS) return;
+    changesReadAt = performance.now();
+    const query = new URLSearchParams({ service, since: new Date(end - SPANS_MIN.at(-1) * MINUTE_MS).toISOString(), limit: 200, brief: "" });
+    const { Entries = [] } = await get(`/v1/history?${query}`, { quiet: true, signal: page.signal }).catch(() => ({}));
+    changes = Entries.flatMap(({ Time, Changes }) => Changes.filter((one) => !one.Object.startsWith("check/")).map((one) => ({ ...one, at: Date.parse(Time) })));
+    for (const panel of panels) panel.draw();
   }
 
   function step(event) {
@@ -96,6 +114,7 @@ export function historyCharts(page, service, { gateway = false } = {}) {
     // Where a server's record is missing, zero means unknown, and is drawn as a gap.
     points = Points.map((one) => ({ ...one, at: Date.parse(one.Time), mayBeLow: UnreachableServers > 0 || Date.parse(one.Time) + StepSeconds * 1000 < since }));
     end = points.at(-1)?.at ?? 0;
+    stepMs = StepSeconds * 1000;
     spanMin = SPANS_MIN.find((minutes) => points.length * StepSeconds <= minutes * 60) ?? SPANS_MIN.at(-1);
     grid.hidden = !points.some((one) => one.CallsPerSecond || one.RefusalsPerSecond);
     if (!CompleteSince) remark = "The servers run an older release, which keeps no history.";
@@ -104,6 +123,7 @@ export function historyCharts(page, service, { gateway = false } = {}) {
     else remark = since > points[0].at + 2 * StepSeconds * 1000 ? `A server restarted at ${CLOCK.format(since)}, so earlier values may be too low.` : "";
     for (const panel of panels) panel.draw();
     select(selectedTime);
+    if (!grid.hidden) readChanges();
   }
 
   grid.hidden = true;
@@ -118,6 +138,8 @@ export function historyCharts(page, service, { gateway = false } = {}) {
     },
   };
 }
+
+const describe = ([first, ...others]) => first && ` · ${first.Object} ${first.Action}${others.length ? `, and ${others.length} more` : ""}`;
 
 /** Return the smallest of 1, 2, 5, 10, 20, … that is at least `value`. */
 function roundUp(value) {
