@@ -72,7 +72,9 @@ async def test_commands_print_how_to_undo_them_and_acls_apply(tmp_path, monkeypa
         for read in ("/v1/history", path):
             text = (await dc.request("GET", read, node="client-1", token=token)).text
             assert ("app/a" in text, "app/secret" in text, "127.0.0.1" in text) == (True, False, False)
-        for write in (path, "/v1/history/purge?all"):
+        restore = f"/v1/history/restore?prefix=key/&to={hint(undone).split()[1]}"
+        assert "app/secret" not in (await dc.request("GET", restore, token=token)).text
+        for write in (path, restore, "/v1/history/purge?all"):
             assert (await dc.request("PUT", write, node="client-1", token=token)).status == 403
 
         await dc.put("/v1/kv/app/b", b"newer")
@@ -114,7 +116,7 @@ async def test_a_restore_asks_on_a_terminal_and_covers_queries_and_external_serv
             assert (result[0], "2 to create, 1 to update" in result[1]) == (code, True), result
             assert len(await dc.get("/v1/query")) == count
         assert [row["Node"]["Address"] for row in (await dc.get("/v1/query/near/execute"))["Nodes"]] == ["10.0.0.9"]
-        assert (await lictor(dc, "kv get app/a"))[1] == "1\n"
+        assert (await dc.request("GET", "/v1/kv/app/a?raw")).text == "1"
         for line in (
             "undo",
             "undo -to 10m",

@@ -283,7 +283,7 @@ ELSEWHERE = {
     "GET /v1/health/ingress/{service}", "PUT /v1/txn", "GET /v1/query/{id}/execute", "GET /v1/mesh/traffic",
     "GET /v1/mesh/status", "PUT /v1/mesh/simulate", "GET /v1/mesh/gateways", "GET /v1/internal/ui/service-kinds",
     "GET /v1/history", "GET /v1/history/undo/{index}", "PUT /v1/history/undo/{index}",
-    "PUT /v1/history/purge",  # in tests/e2e/test_history.py
+    "GET /v1/history/restore", "PUT /v1/history/restore", "PUT /v1/history/purge",  # in tests/e2e/test_history.py
     "PUT /v1/batch/warnings",  # in test_entry_warnings
     "PUT /v1/agent/connect/start-error/{id}",  # in test_shared_proxy
 }  # fmt: skip

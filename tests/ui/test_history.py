@@ -122,12 +122,12 @@ async def test_bursts_are_folded_and_a_folder_is_restored(browser: Browser, tmp_
 
 async def test_a_change_is_marked_on_the_charts(shop: Node, page: Page) -> None:
     async def respond(route: Route) -> None:
-        change = {"Object": "service-router/api", "Action": "updated"}
+        change = {"Object": "service-router/cart", "Action": "updated"}
         await route.fulfill(json={"Entries": [{"Time": "2100-01-01T00:00:00Z", "Changes": [change]}]})
 
     await page.route(re.compile(r"/v1/history\?.*since="), respond)
-    await page.goto("/ui/services/api")
+    await page.goto("/ui/services/cart")
     charts = page.get_by_role("region", name="Last hour")
     await expect(charts.locator(".mark")).to_have_count(3)
     await charts.get_by_role("group").press("ArrowRight")
-    await expect(charts.locator("header")).to_contain_text("service-router/api updated")
+    await expect(charts.locator("header")).to_contain_text("service-router/cart updated")

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from cli.api.changes import JSON_FLAG, reporting
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.undo_hint import undoable
 from cli.commands.acl.rows import (
     APPEND,
     DESCRIPTION,
@@ -149,6 +150,7 @@ def delete(args: Args) -> None:
     api = Api.of(args)
     with reporting(args) as report:
         accessor = _accessor(args, api)
-        report.is_changed = api.acl.tokens.delete(accessor, allow_404=args.boolean("json"))
+        with undoable(args, api) as writer:
+            report.is_changed = writer.acl.tokens.delete(accessor, allow_404=args.boolean("json"))
         if report.is_changed:
             print_deleted("Token", accessor, f"Token deleted: {accessor}")

@@ -8,6 +8,7 @@ from typing import Any
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.host_defaults import is_host_agent
+from cli.api.undo_hint import undoable
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, whole_number
 from cli.terminal.output import echo, make_stdout_private, note, print_table
@@ -147,5 +148,6 @@ def revoke(args: Args) -> None:
         raise UsageError("lictor join-token revoke: give one of NAME, -all")
     api = Api.of(args)
     for name in args.positional or [row["Name"] for row in api.hosts.join_tokens().fetch()]:
-        api.hosts.revoke_join_token(name)
+        with undoable(args, api) as writer:
+            writer.hosts.revoke_join_token(name)
         echo(f"Revoked join token: {name}")

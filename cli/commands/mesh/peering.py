@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.undo_hint import undoable
 from cli.errors import CliError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import resolve_text_argument
@@ -170,5 +171,6 @@ def delete(args: Args) -> None:
     name = args.text("name")
     if api.peerings.by_name(name).find() is None:
         note(f"Note: there is no peering named {name!r}. See: lictor peering list")
-    api.peerings.delete(name)
+    with undoable(args, api) as writer:
+        writer.peerings.delete(name)
     echo(f"Successfully submitted peering connection, {name}, for deletion")
