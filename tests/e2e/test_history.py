@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import hashlib
 import io
 import itertools
@@ -11,12 +12,15 @@ import re
 import shlex
 import shutil
 import signal
+import uuid
 from contextlib import redirect_stderr, redirect_stdout
+from unittest import mock
 
 import aiohttp
 import pytest
 
 from cli.main import main
+from node.observability.history.archive import Archive
 from node.processes.startup.process import NodeProcess
 from tests.e2e.test_audit_log import SERVERS, World, until
 from tests.e2e.test_why import PATIENT
@@ -126,6 +130,23 @@ async def test_a_restore_asks_on_a_terminal_and_covers_queries_and_external_serv
             "undo check/a/b -to 1m",
         ):
             assert (await lictor(dc, line))[0] != 0, line
+
+
+async def test_status_reports_a_history_that_cannot_be_written(tmp_path):
+    async with federation(tmp_path, datacenters=1, servers=2, clients=1) as fed:
+        dc = fed["dc1"]
+
+        async def failing():
+            problems = (await dc.get("/v1/mesh/status", node="client-1"))["Troubles"]
+            return {problem["Node"] for problem in problems if problem["Code"] == "history-failing"}
+
+        async def is_reported(nodes):
+            await dc.put("/v1/kv/a", uuid.uuid4().bytes)
+            return await failing() == nodes
+
+        with mock.patch.object(Archive, "append", side_effect=OSError(errno.ENOSPC, "No space left on device")):
+            await until(lambda: is_reported({"server-1", "server-2"}))
+        await until(lambda: is_reported(set()))
 
 
 @pytest.mark.slow

@@ -20,7 +20,7 @@ export const objectCell = (id, remark) => h("span", { title: id }, h("code", { d
 /** Return the first cells of a change. `label` is the word for its action. */
 export const changeCells = (change, label = change.Action) => [objectCell(change.Object, remarkOf(change)), badge(capitalized(label).replace("-", " "), TONES[change.Action] ?? "note")];
 
-export const remarkOf = ({ Node, Instance, Detail }) => [Instance && `${Instance} on ${Node}`, Detail].filter(Boolean).join(": ");
+const remarkOf = ({ Node, Instance, Detail }) => [Instance && `${Instance} on ${Node}`, Detail].filter(Boolean).join(": ");
 
 /** Return a change's diff, and why values are missing. */
 export const values = ({ Diff, Note }) => [

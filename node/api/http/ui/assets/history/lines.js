@@ -5,7 +5,7 @@ import { badge } from "../parts/badge.js";
 import { count, plural } from "../parts/format.js";
 import { actor, author } from "./audit.js";
 import { sharedName, sizeOf } from "./bursts.js";
-import { changeCells, line, objectCell, remarkOf, values } from "./change.js";
+import { changeCells, line, objectCell, values } from "./change.js";
 import { offerRestore, offerUndo } from "./undo.js";
 
 const FOLDED_SHOWN = 100;
@@ -31,7 +31,6 @@ function changeLine(entry, change, list) {
   const hasOthers = entry.HasOthers || sizeOf([entry]) > 1;
   const isVersion = ID && object.startsWith("key/") && Action !== "deleted" && !change.Withheld;
   return line([changeCells(change), whoAndWhen(entry)], () => [
-    h("p", { dir: "auto" }, h("code", {}, object), " ", remarkOf(change)),
     loadedValues(change),
     origin(entry),
     hasOthers && hint("The same write has changed other objects too."),
