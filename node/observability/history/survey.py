@@ -99,6 +99,7 @@ class _Scope(msgspec.Struct, frozen=True):
 async def make_survey(recorder: Recorder, store: Store, viewer: Viewer, request: PlanUndo, index: int) -> Survey:
     """Read the history up to an index. Raises NodeError."""
     reviewed = min(request.reviewed or index, index)
+    earlier = await recorder.use(Archive.coverage)  # a gap may be filled behind the search
     if request.is_restore:
         scope = await _scope_of_restore(recorder, store, viewer, request, reviewed)
     else:
@@ -114,7 +115,8 @@ async def make_survey(recorder: Recorder, store: Store, viewer: Viewer, request:
             if (identity := rows.identity_of(change)) not in scope.objects:
                 continue
             if (trace := traces.get(identity)) is None:
-                trace = traces[identity] = Trace(record.index, rows.fingerprint_after(change))
+                trace = Trace(record.index, rows.fingerprint_after(change))
+                traces[identity] = trace
             if record.index in scope.reverted:
                 trace.add_reverted(stream, record, change)
             else:
@@ -122,7 +124,7 @@ async def make_survey(recorder: Recorder, store: Store, viewer: Viewer, request:
     if sum(bool(trace.stream) for trace in traces.values()) < len(scope.objects):
         raise outdated()
     coverage = await recorder.use(Archive.coverage)
-    gaps += (gap for gap in coverage.gaps if gap.last_index > scope.after_index)
+    gaps += (gap for gap in (*earlier.gaps, *coverage.gaps) if gap.last_index > scope.after_index)
     for stream, gap in coverage.evicted.items():
         if gap.last_index > scope.after_index and _may_hide_a_change(store, request, traces, stream, gap):
             gaps.append(gap)

@@ -216,7 +216,7 @@ AUDIT_LOG_OFF = Code(
 )
 HISTORY_FAILING = Code(
     "history-failing", "history", WARNING,
-    "{node} does not record changes, so lictor undo may be unable to revert them: {error}",
+    "{node} does not record changes, so they may be impossible to undo: {error}",
     "on {node}, free some disk space or fix the path's permissions; it resumes automatically",
 )
 KEYS_FROM_ENCRYPT = Code(
