@@ -4,8 +4,11 @@ Election safety: one leader per term, one vote per server and term, whatever cra
 Log matching: an (index, term) names one command and one predecessor, everywhere, for ever.
 Leader completeness: a new leader's log has every entry that any server ever applied.
 State machine safety: every server applies the same command at an index, in order, without gaps.
-Lease: no leader is elected while another one may still answer reads under its lease.
+Lease: no leader is elected while another one may still answer reads under its lease. A leader has none before
+it has committed an entry of its term, or once it has asked another server to take over.
 Durability: an acknowledged write stays applied; promises name only what the sender's disk holds.
+Commits: a leader commits only what a majority has synced, and a follower only what a leader has committed.
+Membership: a leader begins no change before the previous one is committed.
 Linearizability: the log's order is the witness. A write or read that began after another had ended comes later, and
 a read returns what the log up to its index says. (Until a backup is restored: from there on it is the end that is
 judged, by replaying the whole log on a machine of the referee's own.)
@@ -21,8 +24,18 @@ import msgspec
 
 from raftstate.raft.core import RaftCore
 from raftstate.raft.interfaces import Entry
-from raftstate.raft.membership import encode_members
-from raftstate.raft.messages import AppendReply, Message, RequestVote, VoteReply
+from raftstate.raft.membership import Members, encode_members
+from raftstate.raft.messages import (
+    AppendEntries,
+    AppendReply,
+    Heartbeat,
+    InstallSnapshot,
+    Message,
+    RequestVote,
+    SnapshotReply,
+    TimeoutNow,
+    VoteReply,
+)
 from raftstate.raft.pysyncobj_adapter import MEMBERS, REGULAR, RESTORE
 from raftstate.raft.restore import LogRestore
 from tests.simulation.world import Violation, World
@@ -54,6 +67,13 @@ class Referee:
         """server -> applied index up to which its terms were checked."""
         self._log: dict[int, tuple[int, bytes]] = {}
         """index -> (term, command) of every applied entry."""
+        self._stored: dict[tuple[int, str], int] = {}
+        """(term, follower) -> the highest index that it has acknowledged."""
+        self._last_seen: dict[str, tuple[int, int, Members, int]] = {}
+        """server -> its term, commit index, members and their index after its previous event."""
+        self._commit_announced = 0
+        """The highest commit index that a leader has reached or sent."""
+        self._transferred_terms: set[int] = set()
         self.others: Callable[[str], Iterable[RaftCore]] = lambda _server: ()
         """The cores that run, but for that of the named server."""
         self.restores = 0
@@ -113,6 +133,8 @@ class Referee:
                         )
             elif known != server:
                 raise Violation(f"election safety: {server} and {known} both lead term {term}")
+            if (core.term_at(core.commit) != term or term in self._transferred_terms) and core.lease_valid():
+                raise Violation(f"lease: {server} has one before its first commit, or after a transfer")
         checked = self._checked.get(server, 0)
         if applied != checked:
             for index in range(max(checked, first) + 1, applied + 1):
@@ -123,6 +145,7 @@ class Referee:
                 if index not in self._log:
                     self._log[index] = term_there, core.entries(index, 1)[0][0]
             self._checked[server] = applied
+        self._check_changes(server, core)
         commit, at = core.commit, core.membership_index
         if at > commit:
             found = core.entries(at, 1)
@@ -130,6 +153,27 @@ class Referee:
                 raise Violation(f"{server} goes by a membership at index {at} that its log does not hold")
         if not first <= applied <= commit <= core.last_index and not core.install:
             raise Violation(f"{server}: first {first}, applied {applied}, commit {commit}, last {core.last_index}")
+
+    def _check_changes(self, server: str, core: RaftCore) -> None:
+        current = (core.term, core.commit, core.members, core.membership_index)
+        term, commit, members, members_index = self._last_seen.get(server, current)
+        self._last_seen[server] = current
+        if core.term != term:
+            return
+        if core.is_leader and core.membership_index > members_index > core.commit:
+            raise Violation(f"{server} began a membership change before the one at index {members_index} committed")
+        if core.commit <= commit:
+            return
+        if self.leaders.get(term) != server:
+            if core.commit > self._commit_announced:
+                raise Violation(f"{server} committed index {core.commit} before any leader")
+            return
+        self._commit_announced = max(self._commit_announced, core.commit)
+        holders = [item.id for item in members.all if self._stored.get((term, item.id), 0) >= core.commit]
+        if core.log.durable_index >= core.commit:
+            holders.append(server)
+        if core.is_leader and not (members.is_quorum(holders) or core.members.is_quorum(holders)):
+            raise Violation(f"{server} committed index {core.commit}, which only {holders} have synced")
 
     def _check_complete(self, server: str, core: RaftCore) -> None:
         """Paper, figure 3: what was committed in a term is in the log of the leader of every later term.
@@ -152,6 +196,15 @@ class Referee:
                 self._voted(source, message.term, target)
             case RequestVote():
                 self._voted(source, message.term, source)
+            case AppendReply(success=True, match=index) | SnapshotReply(done=True, index=index):
+                self._stored[message.term, source] = max(index, self._stored.get((message.term, source), 0))
+                return
+            case Heartbeat(commit=index) | AppendEntries(commit=index) | InstallSnapshot(index=index):
+                self._commit_announced = max(self._commit_announced, index)
+                return
+            case TimeoutNow():
+                self._transferred_terms.add(message.term)
+                return
             case _:
                 return
         if journal.durable_term < message.term:

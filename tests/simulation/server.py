@@ -362,6 +362,10 @@ class SimServer:
 
     # -- snapshots -------------------------------------------------------------------------------------------------
 
+    @property
+    def is_compacting(self) -> bool:
+        return self._maker is not None
+
     def _snapshot_step(self) -> None:
         maker = self._maker
         assert maker is not None

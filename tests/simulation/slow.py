@@ -34,6 +34,7 @@ ATTEMPTS = 6
 MBIT = 125_000.0
 """In bytes per second."""
 LARGE_KEYS = 8
+NO_SNAPSHOTS = 10**6
 
 
 @dataclass(frozen=True)
@@ -142,7 +143,7 @@ class SlowScenario:
         self.network.mood = NetworkMood(ordered=True)
         names = [f"s{number}" for number in range(1, (size or rng.choice((3, 3, 3, 5))) + 1)]
         members = Members.of(Member(name, name) for name in names)
-        self._tuning = Tuning(CONFIG, LargeRegisters, snapshot_entries=10**6, segment_bytes=1 << 20, stall=0.0)
+        self._tuning = Tuning(CONFIG, LargeRegisters, snapshot_entries=NO_SNAPSHOTS, segment_bytes=1 << 20, stall=0.0)
         self._tuning.sync_jitter = speeds.sync_jitter
         for name in names:
             server = SimServer(name, world, self.referee, self.network, self._tuning, members, bugs or Bugs())
@@ -338,7 +339,6 @@ class SlowScenario:
             self._propose(leader, 0)
         self._settle()
         self._catch_up(follower)
-        self._tuning.snapshot_entries = 10**6
 
     def _fall_behind(self) -> SimServer:
         (follower,) = self._kill_followers(1)
@@ -371,6 +371,10 @@ class SlowScenario:
 
         self._expect("catching up", has_caught_up, within_s)
         self._expect_write("after catching up", self.speeds.election_s if is_needed else 0.0)
+        # A deadline is derived from what a server lacks, so the log must not be compacted as the others return.
+        self._tuning.snapshot_entries = NO_SNAPSHOTS
+        while any(server.is_compacting for server in self._running()):
+            self._wait(STEP_S)
         for server in others:
             server.revive()
 

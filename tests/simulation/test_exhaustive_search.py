@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -18,6 +20,14 @@ LEASE = "a leader has its lease, but lacks a committed entry"
 STALE = "a consistent read is stale"
 DIVERGED = "two entries are committed at one index"
 STUCK = "a follower never catches up"
+
+
+@pytest.fixture(autouse=True)
+def no_garbage_collection() -> Iterator[None]:
+    """A search frees nothing before its end, and collections would take much of its time."""
+    gc.disable()
+    yield
+    gc.enable()
 
 
 @pytest.mark.parametrize("profile", PROFILES)

@@ -12,16 +12,13 @@ from tests.simulation.scenario import play
 pytestmark = pytest.mark.slow
 
 FROM = {
-    "campaigns right after a restart": 6,
+    "campaigns right after a restart": 222,
     "extends its lease with stall notices": 87,
     "counts a vote twice": 144,
-    "counts itself before its sync": 1508,
-    "commits beyond the match": 683,
-    "reads before its no-op": 130,
+    "consistent read without a round": 23,
     "keeps a membership taken back": 31,
-    "two membership changes at once": 1136,
     "makes a snapshot amid a restore": 85,
-    "votes with a shortened journal": 9,
+    "votes with a shortened journal": 17,
 }
 """Where to begin to look; elsewhere it takes longer."""
 

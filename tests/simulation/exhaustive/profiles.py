@@ -15,15 +15,19 @@ class Profile:
     """A message may arrive late, again or out of order if the name of its type contains this."""
     interrupts: bool = False
     """Whether an exchange may break off after any step, such as before a sync."""
+    renews_lease: bool = True
+    """Whether a leader may send heartbeats after all timeouts have passed, so that only some followers time out."""
     crashes_max: int = 0
     checks_recovery: bool = False
     term_max: int = 3
     index_max: int = 4
     round_max: int = 2
+    time_share: int = 1
 
 
 PROFILES = {
-    "reads": Profile(("read", "time_out"), delays="Heartbeat"),
+    # A late reply from the same leader's earlier term takes seven moves to do harm.
+    "reads": Profile(("read", "time_out"), delays="Heartbeat", renews_lease=False, time_share=10),
     "votes": Profile(("write",), delays="Vote", crashes_max=1),
     "appends": Profile(("write", "time_out"), delays="Append"),
     "stalls": Profile(("stall", "read", "time_out"), delays="StallNotice"),

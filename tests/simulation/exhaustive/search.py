@@ -127,7 +127,7 @@ class Search:
         leads = self._views[cluster.servers[at]].leads
         if not leads or "time_out" in self._profile.inputs:
             yield TIME_OUT
-        if leads:
+        if leads and self._profile.renews_lease:
             yield HEARTBEAT
         yield from self._common_inputs
 
