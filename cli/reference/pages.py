@@ -16,6 +16,7 @@ from cli.command_table import TOP_LEVEL_COMMANDS, load
 from cli.reference.consul import consul_page
 from cli.reference.entries import entries_page
 from cli.reference.filters import filters_page
+from cli.reference.new_defaults import new_defaults_page
 from cli.reference.settings import schema_text, settings_page
 from cli.terminal.flags import Command, Flag, synopsis
 from node.observability.diagnosis.reference import alert_rules, codes_page
@@ -228,6 +229,7 @@ PAGES = {
     "findings.md": codes_page,
     "config-entries.md": entries_page,
     "filters.md": filters_page,
+    "new-defaults.md": new_defaults_page,
 }
 ALERTS = DOCS.parents[1] / "examples" / "monitoring" / "findings.yml"
 

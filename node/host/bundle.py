@@ -1,4 +1,9 @@
-"""The self-contained installation that the .deb, the .rpm and the archive share. See ``docs/design/packaging.md``."""
+"""The self-contained installation that the .deb, the .rpm and the archive share. ``packaging/bundler`` builds it.
+
+A package manager replaces files under running processes, which later import modules and start workers. So each
+installation hard-links the bundle into ``/opt/lictor/snapshots``, and new processes run from that snapshot. They hold
+a shared lock on it, and the next installation deletes the snapshots that nobody locks.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,20 @@
-"""Builds the self-contained packages for ``packaging/build``. See ``docs/design/packaging.md``."""
+"""Builds the self-contained packages for ``packaging/build``.
+
+The build makes one relocatable directory, the *bundle*, and wraps it in each format. This package has the build
+steps, and ``packaging/bundle/`` has the files that they use. All formats share the units and the installation steps,
+which are in ``lifecycle.sh`` there.
+
+Python and OpenSSL come from conda-forge, which builds them for an old glibc and with relative library paths. So does
+the C compiler, which targets glibc 2.28. The build fails if any file needs a newer glibc, needs another library of
+the host, or searches an absolute path for libraries.
+
+OpenSSL has built-in paths for its configuration and modules. They are under ``/opt/lictor``, wherever the archive is
+unpacked, so that only root can create them. `proxy.net.system_cas` finds the host's CAs. The bundle sets no
+environment variable, because wrapped applications would inherit it.
+
+The files in ``/etc`` are created by the first installation, and do not belong to the package. Otherwise, dpkg would
+prompt whenever both the operator and a release had changed one.
+"""
 
 from __future__ import annotations
 

@@ -43,7 +43,7 @@ def build(tree: Path, usr: Path, work: Path) -> None:
 def copy_manual(directory: Path) -> None:
     """Copy the manual with the repository's paths, by which messages cite its pages."""
     shutil.copytree(ROOT / "docs", directory / "docs", ignore=shutil.ignore_patterns("site"))
-    for name in ("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "cluster.toml"):
+    for name in ("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "TESTING.md", "SECURITY.md", "cluster.toml"):
         copy(ROOT / name, directory / name)
 
 

@@ -35,7 +35,7 @@ from raftstate.entries.schema import BadEntry, type_info_of
 from raftstate.entries.spelling import normalize_keys
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
+PAGES = sorted([ROOT / "README.md", ROOT / "TESTING.md", *(ROOT / "docs").rglob("*.md")])
 SECTIONS: dict[str, type[msgspec.Struct]] = {
     "cluster": settings.ClusterConfig,
     "raft": settings.RaftTimings,
@@ -76,6 +76,7 @@ OTHER_NAMES = {
     "Prometheus alerts": "LictorCallersThrottled LictorLeaderChanges LictorServerStalls "
     "LictorCaNotRotated LictorCaRotationAhead LictorOldCaExpires",
     "simulation steps": "check_decades check_long_outage check_wrong_boots",
+    "test helpers": "in_socket_time in_virtual_time",
     "systemd": "CapabilityBoundingSet PrivateNetwork RestrictAddressFamilies RestrictNamespaces",
 }
 """Names in the manual that look like keys, but belong to another product or API."""
@@ -232,7 +233,12 @@ def problems(page: str, *, names_code: bool = False) -> list[str]:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_named_keys_exist(page: Path) -> None:
-    names_code = page.parent.name == "design" or page.name in ("architecture.md", "filters.md", "pytest.md")
+    names_code = page.parent.name == "design" or page.name in (
+        "architecture.md",
+        "filters.md",
+        "pytest.md",
+        "TESTING.md",
+    )
     assert problems(page.read_text(), names_code=names_code) == [], "fix the name, or add it to OTHER_NAMES"
 
 

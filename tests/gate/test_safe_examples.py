@@ -18,7 +18,7 @@ HAZARDS = {
 
 @pytest.mark.parametrize("hazard", HAZARDS)
 def test_no_example(hazard):
-    files = [ROOT / "README.md", ROOT / "cluster.toml", *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/**/*.*")]
+    files = [*ROOT.glob("*.md"), ROOT / "cluster.toml", *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/**/*.*")]
     texts = {file: file.read_text(errors="replace") for file in files if file.is_file()}
     assert [file for file, text in texts.items() if re.search(HAZARDS[hazard], text)] == []
 

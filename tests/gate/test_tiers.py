@@ -65,7 +65,7 @@ def test_every_expensive_layer_has_a_smoke_test(inventory: Inventory) -> None:
 @pytest.mark.parametrize("tier", BUDGETS_S)
 def test_a_tier_is_within_its_budget(inventory: Inventory, tier: Tier) -> None:
     total_s = costs.total_s(in_tier(inventory, tier), COSTS)
-    assert total_s <= BUDGETS_S[tier], "make tests cheaper, or mark some slow; see docs/design/testing.md"
+    assert total_s <= BUDGETS_S[tier], "make tests cheaper, or mark some slow; see TESTING.md"
 
 
 def test_the_table_of_costs_is_current(inventory: Inventory) -> None:

@@ -1,4 +1,4 @@
-"""Which tests run when. ``docs/design/testing.md`` is the manual.
+"""Which tests run when. ``TESTING.md`` is the manual.
 
 Every test has one *tier*: the first of quick, merge and full that runs it (`rules`). Its markers and its folder
 decide that, together with its *cost*, if ``costs.txt`` has one (`costs`). The costs in a tier must fit its *budget*.
