@@ -89,10 +89,11 @@ class Pages:
     def _path_of(self, source: Path) -> Path:
         docs = self._root / "docs"
         path = source.relative_to(docs) if docs in source.parents else "repository" / source.relative_to(self._root)
+        path = Path(*(part.lstrip(".") for part in path.parts))  # Zensical skips hidden files and folders
         if path.name == "README.md":
             path = path.with_name("index.md")
         elif path.suffix not in {".md", *IMAGES}:
-            path = path.with_name(f"{path.name.lstrip('.')}-source.md")
+            path = path.with_name(f"{path.name}-source.md")
         return self._directory / path
 
     def _markdown(self, source: Path) -> str:

@@ -1,1 +1,1 @@
-"""``/v1/history``: what has changed, and how to undo it (Lictor extensions). See ``docs/design/history.md``."""
+"""``/v1/history``: what has changed, and how to undo it (Lictor extensions). See `node.observability.history`."""
