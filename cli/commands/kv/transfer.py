@@ -6,7 +6,6 @@ import base64
 import binascii
 import hashlib
 import json
-import marshal
 import sys
 import tempfile
 from collections.abc import Iterable, Iterator
@@ -85,16 +84,16 @@ def import_(args: Args) -> None:
     prefix = args.text("prefix")
     last_line = ""  # it follows the hint
     with _spool() as checked:
-        for entry in _warning_of_duplicates(_entries(args.positional[0])):  # nothing is written unless all are valid
-            marshal.dump(entry, checked)
-        end = checked.tell()
+        # Nothing is written unless all entries are valid.
+        for key, flags, value in _warning_of_duplicates(_entries(args.positional[0])):
+            checked.write(json.dumps([key, flags, len(value)]).encode() + b"\n" + value)
         checked.seek(0)
         with undoable(args, Api.of(args), is_series=True) as api:
-            while checked.tell() < end:
-                key, flags, value = marshal.load(checked)  # noqa: S302 - written above
+            while header := checked.readline():
+                key, flags, size = json.loads(header)
                 echo(last_line, end="")
                 target = f"{prefix.rstrip('/')}/{key.lstrip('/')}" if prefix else key
-                api.kv.put(target, value, {"flags": str(flags)})
+                api.kv.put(target, checked.read(size), {"flags": str(flags)})
                 last_line = f"Imported: {one_line(target)}\n"
     echo(last_line, end="")
 
