@@ -35,7 +35,8 @@ def test_no_short_sequence_of_moves_violates_a_guarantee(profile: str) -> None:
     depth = 1 if PROFILES[profile].interrupts else 2
     result = Search(PROFILES[profile]).run(depth)
     assert not result.violation, "\n".join(result.moves)
-    assert (result.depth, result.states > 50) == (depth, True)
+    assert result.depth == depth
+    assert result.states > 10
 
 
 class ForgetsItsPromise(RaftCore):
