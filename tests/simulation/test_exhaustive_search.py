@@ -90,7 +90,7 @@ class NeverResumesSnapshots(RaftCore):
 PLANTED = [
     (ForgetsItsPromise, "votes", 4, LEASE),
     (MakesNoPromise, "votes", 3, LEASE),
-    (EchoesOldRounds, "reads", 7, STALE),
+    (EchoesOldRounds, "reads", 7, LEASE),
     (NoticeConfirmsReads, "stalls", 4, LEASE),
     (NeverChecks, "members", 1, STUCK),
     (NeverResumesSnapshots, "chunks", 3, STUCK),
