@@ -174,6 +174,8 @@ class WaitQueue:
     def wait_for(self, condition: Callable[[], Any], timeout_s: float | None = None) -> Any:
         """Block until the condition's result is true or the time is up, and return that result."""
         deadline = math.inf if timeout_s is None else KERNEL.now + timeout_s
+        if timeout_s is not None and timeout_s > 0:  # a rebooted host's clock is finer, and would wait for ever
+            deadline = max(deadline, math.nextafter(KERNEL.now, math.inf))
         while not (result := condition()) and KERNEL.now < deadline:
             thread = KERNEL.thread
             self._threads.append(thread)
