@@ -8,10 +8,9 @@ from typing import TYPE_CHECKING
 
 from cli.api.changes import JSON_FLAG, reporting_changes, stored
 from cli.api.check_and_set import cas_flags, cas_params, require_cas_success
-from cli.api.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.client import API_FLAGS, QUERY_FLAGS, READ_FLAGS, Api
 from cli.api.undo_hint import undoable
-from cli.commands.kv import transfer
-from cli.commands.kv.transfer import decode_base64
+from cli.commands.kv.values import decode_base64
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, whole_number
 from cli.terminal.input.files import read_bytes
@@ -180,4 +179,23 @@ def delete(args: Args) -> None:
         echo(f"Success! Deleted key{'s with prefix' if args.boolean('recurse') else ''}: {key}")
 
 
-commands |= transfer.commands
+@commands.add("kv export", *QUERY_FLAGS, arguments="[PREFIX]", example="config/ > config.json")
+def export(args: Args) -> None:
+    """Print the keys with this prefix, and their values, as JSON."""
+    from cli.commands.kv.transfer import export_keys
+
+    export_keys(args)
+
+
+@commands.add(
+    "kv import",
+    Flag("prefix", "prefix to add to each key", "PREFIX"),
+    *API_FLAGS,
+    arguments="DATA | @FILE | -",
+    example="@config.json",
+)
+def import_(args: Args) -> None:
+    """Import keys from the output of lictor kv export or consul kv export."""
+    from cli.commands.kv.transfer import import_keys
+
+    import_keys(args)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import base64
-import binascii
 import hashlib
 import json
 import sys
@@ -12,10 +10,11 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from typing import IO, Any
 
-from cli.api.client import API_FLAGS, QUERY_FLAGS, Api
+from cli.api.client import Api
 from cli.api.undo_hint import undoable
+from cli.commands.kv.values import decode_base64
 from cli.errors import CliError, UsageError
-from cli.terminal.flags import Args, Commands, Flag
+from cli.terminal.flags import Args
 from cli.terminal.input.files import lower_keys, source_name
 from cli.terminal.input.json_list import NotAList, NoText, list_items, text_blocks
 from cli.terminal.output import echo, one_line
@@ -30,8 +29,6 @@ _HINT = "Give @FILE to read a file, - to read stdin"
 Entry = tuple[str, int, bytes]
 """A key, its flags and its value."""
 
-commands = Commands()
-
 
 @contextmanager
 def _spool() -> Iterator[IO[bytes]]:
@@ -45,8 +42,7 @@ def _spool() -> Iterator[IO[bytes]]:
         raise CliError(f"cannot write the keys: {error.strerror}. {advice}") from None
 
 
-@commands.add("kv export", *QUERY_FLAGS, arguments="[PREFIX]", example="config/ > config.json")
-def export(args: Args) -> None:
+def export_keys(args: Args) -> None:
     """Print the keys with this prefix, and their values, as JSON."""
     prefix = args.positional[0] if args.positional else ""
     api = Api.of(args)
@@ -72,15 +68,8 @@ def _print_rows(rows: Iterable[Any]) -> None:
     echo("[]" if separator == "[\n" else "\n]")
 
 
-@commands.add(
-    "kv import",
-    Flag("prefix", "prefix to add to each key", "PREFIX"),
-    *API_FLAGS,
-    arguments="DATA | @FILE | -",
-    example="@config.json",
-)
-def import_(args: Args) -> None:
-    """Import keys from the output of lictor kv export or consul kv export."""
+def import_keys(args: Args) -> None:
+    """Write the keys of an export."""
     prefix = args.text("prefix")
     last_line = ""  # it follows the hint
     with _spool() as checked:
@@ -150,11 +139,3 @@ def _entry(entry: Any, position: int) -> Entry:
     if not isinstance(key, str) or not key or not isinstance(flags, int) or not isinstance(value, str | None):
         raise UsageError(f"{where} needs a key (string), flags (number) and a value (base64)")
     return key, flags, decode_base64(value or "", key)
-
-
-def decode_base64(value: bytes | str, key: str) -> bytes:
-    """Return the bytes of a key's encoded value. Raises UsageError."""
-    try:
-        return base64.b64decode(value, validate=True)
-    except (binascii.Error, ValueError):
-        raise UsageError(f"the value of {key} is not base64") from None
