@@ -116,11 +116,9 @@ class Policies:
         if not typical:
             return instance
         other = self._pick_weighted(typical, slow_start_now)
-        return (
-            instance
-            if instance.standing.would_respond_sooner(instance.active, other.standing, other.active)
-            else other
-        )
+        if instance.standing.would_respond_sooner(instance.active, other.standing, other.active):
+            return instance
+        return other
 
     def _less_busy(self, instance: Instance, usable: list[Instance], slow_start_now: float | None) -> Instance:
         """Return a random other instance if that is typical and less busy, else this one."""

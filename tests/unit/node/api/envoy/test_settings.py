@@ -13,6 +13,7 @@ from node.api.envoy.resources import Resources, resources
 from node.api.envoy.settings import ClusterSettings
 from node.backend.selection.proxy_settings import sidecar_config, upstream_config
 from proxy.http.options import HttpOptions
+from proxy.message.local_reply import APP_DOWN_HEADER
 from raftstate.entries import check_entry, compile_plan
 from raftstate.model.proxy.plan import ResolverNode
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
@@ -92,6 +93,15 @@ def test_a_dead_application_is_ejected_at_any_request_rate() -> None:
     found = made(msgspec.structs.replace(web({}), protocol="http"))[types.CLUSTER][WAY]["outlier_detection"]
     assert found["enforcing_consecutive_gateway_failure"] == 100
     assert found["consecutive_gateway_failure"] == 10, "a few errors eject nobody"
+
+
+def test_only_an_envoy_whose_bootstrap_asks_for_it_marks_a_dead_application() -> None:
+    """The listener of a running Envoy must not change, or it would close its connections."""
+    snapshot = make_snapshot(protocol="http")
+    assert APP_DOWN_HEADER not in str(resources(snapshot))
+    listener = resources(snapshot, marks_dead_app=True)[types.LISTENER][types.MESH_LISTENER]
+    messages.encode(types.LISTENER, listener)
+    assert APP_DOWN_HEADER in str(listener)
 
 
 def test_ejections_reach_the_load_balancer_without_delay() -> None:
