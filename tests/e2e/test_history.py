@@ -132,6 +132,18 @@ async def test_a_restore_asks_on_a_terminal_and_covers_queries_and_external_serv
             assert (await lictor(dc, line))[0] != 0, line
 
 
+async def test_a_deleted_tree_returns_without_its_locks(tmp_path):
+    async with federation(tmp_path, datacenters=1, clients=1) as fed:
+        dc = fed["dc1"]
+        session = (await lictor(dc, "session create"))[1].strip()
+        await lictor(dc, "kv put app/limit 10")
+        await lictor(dc, f"kv put -acquire -session {session} app/leader me")
+        _, _, deleted = await lictor(dc, "kv delete -recurse app/")
+        code, output, _ = await lictor(dc, hint(deleted))
+        assert (code, "skip key/app/leader: a value is not kept" in output) == (0, True)
+        assert (await lictor(dc, "kv get -keys app/"))[1] == "app/limit\n"
+
+
 async def test_status_reports_a_history_that_cannot_be_written(tmp_path):
     async with federation(tmp_path, datacenters=1, servers=2, clients=1) as fed:
         dc = fed["dc1"]

@@ -87,7 +87,7 @@ class Recorded:
         reasons = []
         ids = None
         async for page in self.pages(request, viewer):
-            reasons += [obstacle.reason for obstacle in page.obstacles]
+            reasons += [obstacle.reason for obstacle in (*page.obstacles, *page.skipped)]
             ids = ids or request_ids(undo_operation(page.point, secrets.token_hex(5)), is_series=True)
             for command in writes_of(page):
                 self.write(command, next(ids))

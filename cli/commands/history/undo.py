@@ -86,7 +86,8 @@ def undo(args: Args) -> None:
     with calling("Reverting"):
         result = (partial(api.history.undo, write) if write else api.history.restore)(params)
     if not print_if_json(args, {**result, "Changed": True}):
-        echo(f"Undone, except for {result['ObstacleCount']:,} skipped." if result["Obstacles"] else "Undone.")
+        skipped = result["ObstacleCount"] + result.get("SkippedCount", 0)
+        echo(f"Undone, except for {skipped:,} skipped." if skipped else "Undone.")
     if result["Operation"]:
         print_undo_hint(args, api, result["Operation"])
 
@@ -146,8 +147,15 @@ def _print_plan(plan: UndoResult, point: str) -> None:
         echo(Styled("cannot revert", "red"), one_line(f"{obstacle['Object']}: {obstacle['Reason']}"))
     if more := plan["ObstacleCount"] - len(plan["Obstacles"]):
         echo(f"and {more:,} more that cannot be reverted")
+    skipped = plan.get("Skipped", [])
+    for key in skipped:
+        echo(Styled("skip", "yellow"), one_line(f"{key['Object']}: {key['Reason']}"))
+    if more := plan.get("SkippedCount", 0) - len(skipped):
+        echo(f"and {more:,} more locked keys")
     if _count(plan):
         echo(f"{plan['Created']:,} to create, {plan['Updated']:,} to update, {plan['Deleted']:,} to delete.")
+    elif skipped and not plan["Obstacles"]:
+        echo("Nothing else to do.")
     elif not plan["Obstacles"]:
         echo(
             "Nothing to do: no such object differs from what it was then. For all keys in a folder, use -prefix."

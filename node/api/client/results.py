@@ -1949,6 +1949,8 @@ class UndoResult(TypedDict, total=False):
     Restricted: bool
     Operation: str
     Reviewed: int
+    Skipped: list[Obstacle]
+    SkippedCount: int
 
 
 class Upstream(TypedDict, total=False):

@@ -304,6 +304,8 @@ class UndoPage(msgspec.Struct):
     """The index at which the plan was made. A leader of 0.8.0 sends none."""
     point: int = 0
     """The index after which the reverted writes were made."""
+    skipped: list[Obstacle] = []
+    """The keys that a session held. A lock cannot be given back, so they do not prevent the rest of the plan."""
 
 
 class PlanUndo(OperatorRpc[UndoPage], frozen=True):

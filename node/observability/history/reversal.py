@@ -49,7 +49,8 @@ class Comparison:
         """Add an object by the first change that is reverted. Return its reversal, if it needs and has one."""
         outcome = self._compare(change, trace) if self._viewer.may_read(change) else None
         if isinstance(outcome, str):
-            self.page.obstacles.append(Obstacle(change.object, outcome))
+            reported = self.page.skipped if outcome == h.CAUSES[h.LOCKED] else self.page.obstacles
+            reported.append(Obstacle(change.object, outcome))
             return None
         if outcome is not None:
             self.page.reversals.append(outcome)

@@ -90,3 +90,6 @@ class UndoResult(Wire, frozen=True):
     """Set if something was written. ``/v1/history?operation=`` finds its entry."""
     reviewed: int = 0
     """Send it with the ``PUT``, and no object is written that this plan does not cover."""
+    skipped: list[Obstacle] = []
+    """The keys that a session held. Unlike ``obstacles``, they do not prevent the undo."""
+    skipped_count: int = 0

@@ -122,6 +122,8 @@ class Undo:
             is_restricted(self._request),
             self._operation if self._has_written else "",
             summary.index,
+            summary.skipped,
+            summary.skipped_count,
         )
 
 
@@ -138,6 +140,8 @@ class _Summary:
         self.obstacles: list[h.Obstacle] = []
         self.actions: Counter[str] = Counter()
         self.obstacle_count = 0
+        self.skipped: list[h.Obstacle] = []
+        self.skipped_count = 0
         self.index = 0
 
     def add(self, page: h.UndoPage) -> None:
@@ -147,6 +151,8 @@ class _Summary:
         self.index = page.index
         self.changes = sorted([*self.changes, *changes], key=attrgetter("object"))[:SHOWN_MAX]
         self.obstacles = [*self.obstacles, *page.obstacles][:SHOWN_MAX]
+        self.skipped = [*self.skipped, *page.skipped][:SHOWN_MAX]
+        self.skipped_count += len(page.skipped)
 
 
 def _change_of(item: h.Reversal) -> h.RowChange:

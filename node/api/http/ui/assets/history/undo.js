@@ -33,15 +33,17 @@ function offer(title, [verb, done], path, params) {
   });
 }
 
-function content({ Changes, Obstacles, ObstacleCount, Created, Updated, Deleted, Restricted }, verb, submit, cancel) {
+function content({ Changes, Obstacles, ObstacleCount, Skipped = [], SkippedCount = 0, Created, Updated, Deleted, Restricted }, verb, submit, cancel) {
   const total = Created + Updated + Deleted;
-  if (!total && !ObstacleCount) return h("p", {}, "Nothing to do: the objects are already as they were then.");
+  if (!total && !ObstacleCount && !SkippedCount) return h("p", {}, "Nothing to do: the objects are already as they were then.");
   const more = (number, text) => number > 0 && h("p", { class: "faint" }, `and ${count(number)} ${text}`);
   return [
     h(
       "div", { class: "changes scrolls", tabindex: 0, role: "group", "aria-label": "Plan" },
       Obstacles.map(({ Object: id, Reason }) => h("p", {}, badge("Cannot revert", "bad"), " ", h("code", { dir: "auto" }, id), `: ${Reason}`)),
       more(ObstacleCount - Obstacles.length, "more that cannot be reverted"),
+      Skipped.map(({ Object: id, Reason }) => h("p", {}, badge("Skipped", "warn"), " ", h("code", { dir: "auto" }, id), `: ${Reason}`)),
+      more(SkippedCount - Skipped.length, "more locked keys"),
       h("ol", { class: "lines plan" }, Changes.map((one) => line(changeCells(one, one.Action.replace(/d$/, "")), () => values(one), { open: !isKey(one) }))),
       more(total - Changes.length, "more"),
     ),
