@@ -181,7 +181,10 @@ def delete(args: Args) -> None:
 
 @commands.add("kv export", *QUERY_FLAGS, arguments="[PREFIX]", example="config/ > config.json")
 def export(args: Args) -> None:
-    """Print the keys with this prefix, and their values, as JSON."""
+    """Print the keys with this prefix, and their values, as JSON.
+
+    More than 16 MiB need as much space in TMPDIR.
+    """
     from cli.commands.kv.transfer import export_keys
 
     export_keys(args)
@@ -195,7 +198,10 @@ def export(args: Args) -> None:
     example="@config.json",
 )
 def import_(args: Args) -> None:
-    """Import keys from the output of lictor kv export or consul kv export."""
+    """Import keys from the output of lictor kv export or consul kv export.
+
+    It checks all entries before it writes the first. More than 16 MiB need as much space in TMPDIR.
+    """
     from cli.commands.kv.transfer import import_keys
 
     import_keys(args)

@@ -7,7 +7,7 @@ import json
 import sys
 import tempfile
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import nullcontext
 from typing import IO, Any
 
 from cli.api.client import Api
@@ -30,24 +30,12 @@ Entry = tuple[str, int, bytes]
 """A key, its flags and its value."""
 
 
-@contextmanager
-def _spool() -> Iterator[IO[bytes]]:
-    try:
-        with tempfile.SpooledTemporaryFile(IN_MEMORY_BYTES_MAX) as file:
-            yield file
-    except BrokenPipeError:
-        raise
-    except OSError as error:
-        advice = f"If {tempfile.gettempdir()} has no room for a copy, set TMPDIR to another directory"
-        raise CliError(f"cannot write the keys: {error.strerror}. {advice}") from None
-
-
 def export_keys(args: Args) -> None:
     """Print the keys with this prefix, and their values, as JSON."""
     prefix = args.positional[0] if args.positional else ""
     api = Api.of(args)
     # The response is stored first, so that it can be retried, and a slow reader of the output does not hold it up.
-    with _spool() as body:
+    with tempfile.SpooledTemporaryFile(IN_MEMORY_BYTES_MAX) as body:
         response = api.kv.entries(prefix, recurse=True).download(body, accepted=(404,))
         has_rows = response.status == 200 and body.tell() > len(b"[]\n")
         api.report_filtered(response, is_empty=not has_rows)
@@ -72,11 +60,8 @@ def import_keys(args: Args) -> None:
     """Write the keys of an export."""
     prefix = args.text("prefix")
     last_line = ""  # it follows the hint
-    with _spool() as checked:
-        # Nothing is written unless all entries are valid.
-        for key, flags, value in _warning_of_duplicates(_entries(args.positional[0])):
-            checked.write(json.dumps([key, flags, len(value)]).encode() + b"\n" + value)
-        checked.seek(0)
+    with tempfile.SpooledTemporaryFile(IN_MEMORY_BYTES_MAX) as checked:
+        _store(_warning_of_duplicates(_entries(args.positional[0])), checked)  # so that all are checked first
         with undoable(args, Api.of(args), is_series=True) as api:
             while header := checked.readline():
                 key, flags, size = json.loads(header)
@@ -85,6 +70,15 @@ def import_keys(args: Args) -> None:
                 api.kv.put(target, checked.read(size), {"flags": str(flags)})
                 last_line = f"Imported: {one_line(target)}\n"
     echo(last_line, end="")
+
+
+def _store(entries: Iterable[Entry], file: IO[bytes]) -> None:
+    try:
+        for key, flags, value in entries:
+            file.write(json.dumps([key, flags, len(value)]).encode() + b"\n" + value)
+        file.seek(0)
+    except OSError as error:
+        raise CliError(f"cannot store the checked keys: {error.strerror}. Set TMPDIR to a larger disk") from None
 
 
 def _warning_of_duplicates(entries: Iterable[Entry]) -> Iterator[Entry]:
