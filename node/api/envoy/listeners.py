@@ -37,8 +37,12 @@ from raftstate.model.values.clusters import describe_cluster
 HTTP2_PROTOCOLS = frozenset({"http2", "grpc"})
 SHARED_CONNECTION_LIFETIME = "5s"
 """Maximum duration of an HTTP connection on a filter chain that several instances share."""
-DELAYED_CLOSE_TIMEOUT = "0.1s"
-"""How long Envoy waits for the peer to close a connection after a truncated response. Its default is 1 s."""
+DELAYED_CLOSE_TIMEOUT = "0s"
+"""Makes Envoy close a connection once it has written everything.
+
+Any other value also limits how long a client may read nothing, and Envoy then drops the end of the response. A long one
+would make clients wait that long for the end of a truncated response.
+"""
 CONNECT_ATTEMPTS_MAX = 5
 """Maximum connection attempts for a TCP call.
 
