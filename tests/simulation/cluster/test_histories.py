@@ -147,7 +147,7 @@ def test_a_deleted_token_is_denied_through_a_lagging_server(simulate: Simulate) 
 
 
 def test_a_holder_learns_of_its_loss_on_every_host(simulate: Simulate) -> None:
-    steps = " ".join(f"check_lock_holders:leader:{seed}" for seed in (1, 5, 7))
+    steps = " ".join(f"check_lock_holders:leader:{seed}" for seed in (1, 3, 8))
     output = simulate(f"replay 13 --steps {steps}")
     assert all(f"{fault} of " in output for fault in ("hung_disk", "failing_disk", "isolation"))
 
