@@ -60,7 +60,7 @@ def shop(start_mesh, database):
         stock = mesh.service("stock", "python upstreams.py grpc")
         db = mesh.service("db", port=database.info.port)
         mesh.allow("app", api, stock, db)
-        app = mesh.service("app", "python apps.py", upstreams=[api, stock, db])
+        app = mesh.service("app", "python apps.py", upstreams=[api, stock, db], env={"PGSSLMODE": "disable"})
         with grpc.insecure_channel(str(stock.endpoint), [("grpc.enable_http_proxy", 0)]) as channel:
             counters = {
                 "api": lambda: api.get("/orders").json(),

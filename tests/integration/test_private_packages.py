@@ -106,7 +106,7 @@ def test_the_pytest_plugin_finds_an_installation_in_a_target_directory(site, var
 import pathlib, sys
 sys.path.append("target")
 from pytest_lictor.program import Program
-program = Program(pathlib.Path("mesh").absolute(), pathlib.Path("project").absolute(), {})
+program = Program(pathlib.Path("mesh").absolute(), pathlib.Path("project").absolute())
 print(program.run("version").stdout)
 program.close()
 """

@@ -28,9 +28,6 @@ if TYPE_CHECKING:
 ELECTION_TIMEOUT_S = 30.0
 _ANY_PORT = 1
 """``-port-offset auto`` replaces the port of each app that it starts."""
-_RELAY_DEFAULTS = {"PGSSLMODE": "allow"}
-"""PostgreSQL's clients then try plaintext first, which the relay can read. If the relay declined TLS instead, it
-would lock out the clients that require it."""
 
 Party = App | str
 """A service or an instance, its name, or ``"*"``."""
@@ -60,7 +57,7 @@ class Mesh:
         self.services: dict[str, Service] = {}
         self.checks = Checks()
         """What the plugin verifies after each test."""
-        self._program = Program(self.directory, Path(cwd).absolute(), _RELAY_DEFAULTS if explore else {})
+        self._program = Program(self.directory, Path(cwd).absolute())
         self._faults = Faults(self._program, self.timeline)
         self._traffic_loop = BackgroundLoop()  # one for all traffic, because clients keep connections on it
         self.show_progress: Callable[[str], None] = lambda text: print(text, file=sys.stderr)  # noqa: T201

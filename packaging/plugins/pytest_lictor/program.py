@@ -7,7 +7,6 @@ import os
 import shlex
 import subprocess
 import sys
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -24,10 +23,9 @@ class MeshError(Exception):
 
 
 class Program:
-    """The commands of the cluster in ``directory``. They run in ``cwd``, and the apps inherit ``defaults``."""
+    """The commands of the cluster in ``directory``. They run in ``cwd``."""
 
-    def __init__(self, directory: Path, cwd: Path, defaults: Mapping[str, str]) -> None:
-        self._defaults = defaults
+    def __init__(self, directory: Path, cwd: Path) -> None:
         self.directory = directory
         self.cwd = cwd
         # The guard waits for a line or for the end of its pipe, which the kernel closes even after kill -9.
@@ -55,7 +53,6 @@ class Program:
         if _IS_IN_TARGET:
             inherited["PYTHONPATH"] = os.pathsep.join(filter(None, (inherited.get("PYTHONPATH"), str(_INSTALLATION))))
         return {
-            **self._defaults,
             **inherited,
             "PATH": os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()]),
             "PYTHONUNBUFFERED": "1",
