@@ -168,6 +168,7 @@ class AppService:
             trust=config.trust,
             limiter=config.limiter,
             tests=config.tests,
+            on_fault=self._count_fault,
             mirrors=self.mirrors,
             router_of=self.router_of,
             identifies_caller=self.cluster.in_mesh,
@@ -176,6 +177,9 @@ class AppService:
             on_rejected=self.traffic.rate_limited,
         )
         manager.pipeline = build_pipeline(context)
+
+    def _count_fault(self, source: str) -> None:
+        self._metrics.count("lictor_http_faults_total", direction="inbound", source=source, destination=self.name)
 
     # Reports
 

@@ -79,6 +79,8 @@ class FilterContext(msgspec.Struct, frozen=True):
     limiter: RequestLimiter | None = None
     tests: tuple[RequestTests, ...] = ()
     """Injected faults and mirrors."""
+    on_fault: Callable[[str], None] | None = None
+    """Called with the caller's service when a request gets an injected fault."""
     mirrors: Mirrors | None = None
     identifies_caller: bool = False
     """Whether the app is told the caller's identity. External services are not."""

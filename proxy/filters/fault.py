@@ -33,10 +33,15 @@ class FaultFilter(Filter):
     """Applies the first fault that matches a request."""
 
     def __init__(
-        self, entries: Iterable[RequestTests], random: Callable[[], float], clock: Callable[[], float]
+        self,
+        entries: Iterable[RequestTests],
+        random: Callable[[], float],
+        clock: Callable[[], float],
+        on_fault: Callable[[str], None] | None = None,
     ) -> None:
         """``clock`` returns Unix time."""
         self._random, self._clock = random, clock
+        self._on_fault = on_fault
         self._faults = [InjectedFault(fault, entry) for entry in entries for fault in entry.faults]
 
     def pick(self, request: Request, caller: str) -> InjectedFault | None:
@@ -52,9 +57,12 @@ class FaultFilter(Filter):
         return None
 
     def on_request(self, exchange: Exchange) -> LocalReply | Pause | None:
-        choice = self.pick(exchange.request(), exchange.client.identity.source)
+        caller = exchange.client.identity.source
+        choice = self.pick(exchange.request(), caller)
         if choice is None:
             return None
+        if self._on_fault is not None:
+            self._on_fault(caller)
         return Pause(asyncio.sleep(choice.fault.delay_s, choice.reply)) if choice.fault.delay_s else choice.reply
 
 
@@ -62,4 +70,4 @@ def build(context: FilterContext) -> Filter | None:
     """Return the filter if faults are configured."""
     if not any(entry.faults for entry in context.tests):
         return None
-    return FaultFilter(context.tests, random.random, time.time)
+    return FaultFilter(context.tests, random.random, time.time, context.on_fault)

@@ -33,6 +33,7 @@ HELP: Final = {
     "lictor_http_failures_total": "HTTP and gRPC requests that got a local error, no complete response, a 5xx"
     " (server-error) or a gRPC server error (grpc-error), by reason code. Callers also count the application's 4xx"
     " responses and gRPC client errors (app-client-error, or app-regression if such requests used to succeed).",
+    "lictor_http_faults_total": "HTTP and gRPC requests that got an injected delay or error.",
     "lictor_http_request_seconds": "Duration of HTTP requests.",
     "lictor_http_requests_total": "Finished HTTP requests, by method, status code and origin of the response.",
     DROPPED.name: DROPPED.help,

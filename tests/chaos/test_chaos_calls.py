@@ -120,6 +120,10 @@ def test_a_fault_that_meets_no_call_fails_the_test(mesh):
     api = mesh.services["web"].upstream("api")
     with mesh.fail("web", "api", path="/old"):
         assert api.get("/new").status == 200
+    with mesh.fail("web", "api", percent=0.001), mesh.delay("web", "api", 0.01, path="/old"):
+        assert api.get("/new").status == 200
+    with mesh.delay("web", "api", 0.01, path="/new"):
+        assert api.get("/new").status == 200
     with mesh.fail("web", "api", path="/new"):
         assert api.get("/new").status == 503
     with mesh.reset("web", "db"), pytest.raises(ConnectionError), connect(mesh) as connection:
@@ -128,6 +132,8 @@ def test_a_fault_that_meets_no_call_fails_the_test(mesh):
     mesh.blackhole("web", "db")
     assert [str(problem).partition(". ")[0] for problem in mesh.checks.run()] == [
         "no call got the fault web -> api: fail /old with 503",
+        "no call got the fault web -> api: fail with 503",
+        "no call got the fault web -> api: delay /old by 0.01 s",
         "no call got the fault web -> db: black-hole",
     ]
 

@@ -133,6 +133,9 @@ def explore(mesh, check=lambda count: None, **options):
 
 def test_denied(mesh):
     explore(mesh)
+def test_denied_injection(mesh):
+    with mesh.inject("shop -> payments: down"):
+        charges(mesh)
 def test_allowed(mesh):
     mesh.allow("shop", "payments")
     explore(mesh)
@@ -188,6 +191,7 @@ def test_used_injection(mesh):
 """
 VERDICTS = {
     "denied": 'No intention allows shop -> payments. Add: mesh.allow("shop", "payments")',
+    "denied_injection": "No intention allows shop -> payments",
     "return": "left the loop of mesh.explore() before its end",
     "leaves_after_a_failure[break]": "1 of 1 runs failed",
     "leaves_after_a_failure[skip]": "1 of 1 runs failed",

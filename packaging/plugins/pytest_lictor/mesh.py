@@ -210,7 +210,9 @@ class Mesh:
     ) -> Fault:
         """Add latency to each round trip. ``percent`` and ``path`` select requests, so they need HTTP."""
         flags = (f"-delay={seconds:f}s", f"-percent={percent}", f"-path={path}")
-        return self._between(f"delay by {seconds:g} s", source, destination, flags, required)
+        effect = f"delay {path} by {seconds:g} s" if path else f"delay by {seconds:g} s"
+        selects_requests = bool(path) or percent != 100
+        return self._between(effect, source, destination, flags, required, selects_requests=selects_requests)
 
     def fail(
         self,
@@ -225,7 +227,7 @@ class Mesh:
         """Respond to HTTP requests with an error. For other protocols, use `reset`."""
         flags = (f"-status={status}", f"-percent={percent}", f"-path={path}")
         effect = f"fail {path} with {status}" if path else f"fail with {status}"
-        return self._between(effect, source, destination, flags, required, fails_requests=percent == 100)
+        return self._between(effect, source, destination, flags, required, selects_requests=True)
 
     def reset(self, source: Party, destination: Party, *, required: bool = True) -> Fault:
         """Reset open and new connections."""
@@ -243,20 +245,20 @@ class Mesh:
         flags: Sequence[str],
         is_required: bool,
         *,
-        fails_requests: bool = False,
+        selects_requests: bool = False,
     ) -> Fault:
         """Inject a fault. If it is required, the test fails unless a call meets it."""
         description = f"{source} -> {destination}: {effect}"
         pair = (str(source), str(destination))
         if not is_required:
             return self._faults.between(description, [pair], *flags)
-        usage = Usage(self._program, *pair, must_fail_requests=fails_requests)
+        usage = Usage(self._program, *pair, selects_requests=selects_requests)
 
         def check() -> None:
             usage.end()
             if usage.is_unused:
                 raise NotTested(
-                    f"no call got the fault {description}. The app must call the address in its environment.\n"
+                    f"no call got the fault {description}. {usage.advice}\n"
                     "If the test expects no call, pass required=False."
                 )
 

@@ -13,6 +13,7 @@ from pytest_lictor.program import Program
 _ADMIN_LINE = re.compile(r"^  admin +http://(127\.0\.0\.1:[0-9]+)/stats$", re.MULTILINE)
 """A sidecar prints it when it starts."""
 _REQUEST_COUNTERS = ("lictor_http_requests_total", "lictor_grpc_calls_total")
+_FAULT_COUNTER = "lictor_http_faults_total"
 
 
 class _Unknown(Exception):
@@ -22,13 +23,14 @@ class _Unknown(Exception):
 class Usage:
     """Create it before the fault begins. It reports a fault as unused only if the counters prove that.
 
-    They do not show what an open connection carries, so that counts as a call.
+    They count each request that gets a fault. They do not show what an open connection carries, so for a fault of
+    connections, that counts as a call.
     """
 
-    def __init__(self, program: Program, source: str, destination: str, *, must_fail_requests: bool) -> None:
+    def __init__(self, program: Program, source: str, destination: str, *, selects_requests: bool) -> None:
         self._program = program
         self._parties = (source, destination)
-        self._must_fail_requests = must_fail_requests
+        self._selects_requests = selects_requests
         self._before = self._read()
         self._after: Counter[str] | None = None
         self._has_ended = False
@@ -45,9 +47,16 @@ class Usage:
         after = self._after
         if before is None or after is None or before["starts"] != after["starts"]:
             return False
-        if self._must_fail_requests:
+        if self._selects_requests:
             return before["faults"] == after["faults"]
         return before == after and not after["open"]
+
+    @property
+    def advice(self) -> str:
+        """The likely causes of an unused fault."""
+        if self._before and self._after and self._after["requests"] > self._before["requests"]:
+            return "Other requests arrived. Check its path, or make enough requests for its percent."
+        return "No call arrived. The app may have cached the result, or may not use the address in its environment."
 
     def _read(self) -> Counter[str] | None:
         if not self._program.is_open:
@@ -77,5 +86,8 @@ class Usage:
                 counts.update(bytes=row["bytes_from_app"] + row["bytes_to_app"])
         for sample in stats["gauges"]:
             if sample["name"] in _REQUEST_COUNTERS and pair.items() <= sample["labels"].items():
-                counts["faults" if sample["labels"]["origin"] == "fault" else "requests"] += sample["value"]
+                counts["requests"] += sample["value"]
+        for sample in stats["counters"]:
+            if sample["name"] == _FAULT_COUNTER and pair.items() <= sample["labels"].items():
+                counts["faults"] += sample["value"]
         return counts

@@ -17,7 +17,8 @@ from pytest_lictor.explore.page import page
 from pytest_lictor.explore.protocols.http1 import operation_of
 from pytest_lictor.explore.protocols.names import command, statement
 from pytest_lictor.explore.recording import Recording
-from pytest_lictor.explore.search import BASELINE_RUNS, Options, Outcome, Search, Verdict
+from pytest_lictor.explore.search import BASELINE_RUNS, Options, Search
+from pytest_lictor.explore.steps import Outcome, Verdict
 
 
 class Exploration:
@@ -174,6 +175,7 @@ def test_each_call_of_the_baseline_must_succeed_again(afterwards):
     done = Exploration(test)
     assert done.verdicts == {Verdict.NO_RECOVERY}
     assert "no longer succeeds in clean runs: app -> db, GET /second" in summary.failures(done.search)
+    assert "last clean run:\n      app -> db, GET /first #1" in summary.failures(done.search)
 
 
 @pytest.mark.parametrize("asserts", [True, False])

@@ -21,12 +21,22 @@ Calls = dict[CallId, RecordedCall]
 """The calls of a run, in their order."""
 
 
-def _names(calls: Iterable[RecordedCall]) -> set[Name]:
+def names_of(calls: Iterable[RecordedCall]) -> set[Name]:
     return {(call.edge, name) for call in calls for name in call.operation.names}
+
+
+def without_success(names: Iterable[Name], calls: Iterable[RecordedCall]) -> list[Name]:
+    """Return the names that none of these calls has succeeded with."""
+    succeeded = names_of(call for call in calls if call.status is Status.SUCCEEDED)
+    return [name for name in names if name not in succeeded]
 
 
 def _usual_name(call: RecordedCall) -> Name:
     return call.edge, call.operation.name
+
+
+def _masked_name(id: CallId) -> Name:
+    return id.edge, (id.masked or id).operation
 
 
 def _shared_by_different_calls(run: Sequence[RecordedCall]) -> set[Name]:
@@ -40,7 +50,7 @@ class Baseline:
     def __init__(self, runs: Sequence[Sequence[RecordedCall]], ignored: Sequence[Selection] = ()) -> None:
         self._ignored = ignored
         typical = runs[-2:]
-        self._steady_names = set.intersection(*map(_names, typical))
+        self._steady_names = set.intersection(*map(names_of, typical))
         self._ambiguous_names = set.union(*map(_shared_by_different_calls, runs))
         self._names_of_changing_calls = self._changing_names(typical)
 
@@ -54,12 +64,16 @@ class Baseline:
         self.targets = self._targets(named[-2:])
         """The calls to inject faults into."""
         succeeded = (id for id in self.steady if any(run[id].status is Status.SUCCEEDED for run in named[-2:]))
-        self._working = list(dict.fromkeys((id.edge, (id.masked or id).operation) for id in succeeded))
+        self.working = list(dict.fromkeys(map(_masked_name, succeeded)))
+        """The steady calls that succeeded."""
+        others = (id for id, call in self.targets.items() if call.status is Status.SUCCEEDED)
+        self.occasional = [name for name in dict.fromkeys(map(_masked_name, others)) if name not in self.working]
+        """The other targets that succeeded."""
 
     def _changing_names(self, runs: Sequence[Sequence[RecordedCall]]) -> set[Name]:
         """Return the most exact name that each run has, for the calls whose usual name is not in each run."""
         changing = [[call for call in run if _usual_name(call) not in self._steady_names] for run in runs]
-        shared = set.intersection(*map(_names, changing))
+        shared = set.intersection(*map(names_of, changing))
         names = set()
         for call in changing[-1]:
             candidates = [(call.edge, name) for name in call.operation.coarser if (call.edge, name) in shared]
@@ -84,7 +98,7 @@ class Baseline:
         counts: Counter[Name] = Counter()
         calls = {}
         for call in run:
-            counts.update(_names([call]))
+            counts.update(names_of([call]))
             name = self.name_of(call)
             masked = None
             if name in call.operation.finer:
@@ -120,10 +134,9 @@ class Baseline:
 
     def failing(self, calls: Sequence[RecordedCall]) -> list[Name]:
         """Return the calls that succeeded in the baseline, and that were made here without success."""
-        ended = _names(call for call in calls if call.status is not Status.PENDING)
+        ended = names_of(call for call in calls if call.status is not Status.PENDING)
         return [name for name in self.not_working(calls) if name in ended]
 
     def not_working(self, calls: Iterable[RecordedCall]) -> list[Name]:
         """Return the calls that succeeded in the baseline, but not among these."""
-        succeeded = _names(call for call in calls if call.status is Status.SUCCEEDED)
-        return [name for name in self._working if name not in succeeded]
+        return without_success(self.working, calls)

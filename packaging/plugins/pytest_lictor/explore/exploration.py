@@ -14,11 +14,12 @@ from typing import NoReturn
 from pytest_lictor.explore import summary
 from pytest_lictor.explore.baseline import Baseline, Calls
 from pytest_lictor.explore.calls import TEST, Edge, format_faults
-from pytest_lictor.explore.gaps import Gap, Unexplored, gaps_of
+from pytest_lictor.explore.gaps import Gap, Unexplored, background_gaps, gaps_of
 from pytest_lictor.explore.page import page
 from pytest_lictor.explore.relay import Relay
 from pytest_lictor.explore.runs import Run
-from pytest_lictor.explore.search import Outcome, Search
+from pytest_lictor.explore.search import Search
+from pytest_lictor.explore.steps import Outcome
 from pytest_lictor.verdict import ExplorationFailed, ExplorationWarning, NotTested
 
 PROGRESS_INTERVAL_S = 5.0
@@ -154,7 +155,7 @@ class Exploration(Iterator[Run]):
         """Publish the summary and the page, and return what was not explored."""
         search = self._search
         if search.options.only:
-            return []
+            return background_gaps(search)
         relay = self._mesh.relay
         unexplored = Unexplored(self._mesh.upstreams, relay.edges, dict(relay.opaque), self._earlier_calls)
         gaps = list(gaps_of(search, unexplored))

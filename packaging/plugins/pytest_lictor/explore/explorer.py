@@ -13,6 +13,7 @@ from pytest_lictor.explore.calls import TEST, Edge, RecordedCall, Selection, Sta
 from pytest_lictor.explore.effects import DEFAULT, Effect, parse_effects
 from pytest_lictor.explore.exploration import Exploration, Surroundings
 from pytest_lictor.explore.protocols.http1 import operation_of, status_of
+from pytest_lictor.explore.recording import Recording
 from pytest_lictor.explore.relay import Relay
 from pytest_lictor.explore.search import Options, Search
 from pytest_lictor.faults import Fault, Faults
@@ -35,6 +36,10 @@ def _as_mesh_error() -> Iterator[None]:
 
 def _as_list(names: str | Sequence[str]) -> Sequence[str]:
     return [names] if isinstance(names, str) else names
+
+
+def _advice(edge: Edge) -> str:
+    return f'No intention allows {edge}. Add: mesh.allow("{edge.caller}", "{edge.upstream}")'
 
 
 def _record_response(call: RecordedCall, status: int | None) -> None:
@@ -82,7 +87,7 @@ class Explorer:
                 return
             is_checked = True
             repair()
-            if problem := recording.problem():
+            if problem := recording.problem() or self._denial(recording):
                 raise NotTested(problem)
 
         def repair() -> None:
@@ -99,6 +104,16 @@ class Explorer:
         injected = self._faults.inject(format_faults(faults), lambda: None, repair)
         self._checks.add(check)
         return Fault(injected.description, undo)
+
+    def _denial(self, recording: Recording) -> str:
+        """Explain that a fault has changed nothing, because intentions deny its calls; empty if they do not."""
+        answered = {call.edge for call in recording.calls if call.status is Status.SUCCEEDED}
+        for edge in dict.fromkeys(fault.call.edge for fault in recording.hits):
+            if edge in answered or not self._faults.program.is_open:
+                continue
+            if self._faults.program.run("why", *edge, check=False).returncode == _WHY_DENIED:
+                return f"these calls fail without any fault, so inject() has tested nothing.\n{_advice(edge)}"
+        return ""
 
     @staticmethod
     def _require(edges: Sequence[Edge], known: set[Edge]) -> None:
@@ -147,7 +162,7 @@ class Explorer:
     def _diagnose(self, edge: Edge) -> str:
         why = self._faults.program.run("why", *edge, check=False)
         if why.returncode == _WHY_DENIED:
-            return f'No intention allows {edge}. Add: mesh.allow("{edge.caller}", "{edge.upstream}")'
+            return _advice(edge)
         if why.returncode:
             return f"lictor why {edge.caller} {edge.upstream}:\n{(why.stdout + why.stderr).strip()}"
         return ""

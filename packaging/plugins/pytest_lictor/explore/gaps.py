@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from pytest_lictor.explore.baseline import Name
 from pytest_lictor.explore.calls import TEST, Edge, Faults, RecordedCall, Status, format_faults
-from pytest_lictor.explore.search import Search, Verdict
+from pytest_lictor.explore.search import Search
+from pytest_lictor.explore.steps import Verdict
 
 
 class Gap(NamedTuple):
@@ -49,6 +51,7 @@ def gaps_of(search: Search, unexplored: Unexplored) -> Iterator[Gap]:
         Gap("Not explored, because only the first run made the call", first_only, True),
         Gap("Not explored, because the call always failed", list(map(str, search.baseline.unanswered)), True),
         Gap("No call succeeded in the clean runs", _only_rejected(search), True),
+        *background_gaps(search),
         Gap("Not reached, because the calls differ between runs", _texts(search.unreached), True),
         Gap("No call can have this fault", _unusable_effects(search), True),
         Gap("A clean run failed afterwards, although its calls succeeded", _texts(search.aftereffects), True),
@@ -58,6 +61,24 @@ def gaps_of(search: Search, unexplored: Unexplored) -> Iterator[Gap]:
         Gap("Outside this exploration", outside, False),
     ]
     return (gap for gap in gaps if gap.items)
+
+
+def background_gaps(search: Search) -> list[Gap]:
+    """Return the doubts about what faults did outside of the test's block. They apply to a replay too."""
+    found: dict[str, Mapping[Name, Faults]] = {
+        "Not called again, so a background job may have died": search.ceased,
+        "Now called only by a background job, so the app may not have recovered": search.jobs.left_to_jobs,
+        "Called after its run had ended, so no assertion saw it. Have the block wait for it": search.jobs.late,
+    }
+    if search.failures:  # the search has not checked them
+        return []
+    return [
+        Gap(
+            title, [f"{edge}, {name} (after {format_faults(faults)})" for (edge, name), faults in calls.items()], True
+        )
+        for title, calls in found.items()
+        if calls
+    ]
 
 
 def called_edges(search: Search) -> list[Edge]:

@@ -9,7 +9,8 @@ from html import escape
 from pytest_lictor.explore import summary
 from pytest_lictor.explore.calls import CallId, Edge, Injection, format_faults
 from pytest_lictor.explore.gaps import Gap
-from pytest_lictor.explore.search import Search, Trial, Verdict
+from pytest_lictor.explore.search import Search
+from pytest_lictor.explore.steps import Trial, Verdict
 
 _BOX_HEIGHT = 34
 _ROW_HEIGHT = 52

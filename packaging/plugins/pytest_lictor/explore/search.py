@@ -7,14 +7,14 @@ failing set, so the failures that it finds are minimal.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from enum import StrEnum
-from typing import TypeVar
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 
-from pytest_lictor.explore.baseline import Baseline, Calls, Name
+from pytest_lictor.explore.baseline import Baseline, Calls, Name, names_of, without_success
 from pytest_lictor.explore.calls import CallId, Faults, Injection, RecordedCall, Selection
 from pytest_lictor.explore.effects import Effect, Kind
+from pytest_lictor.explore.jobs import LISTEN_S, Jobs
+from pytest_lictor.explore.steps import Outcome, Step, Steps, Trial, Verdict
 
 BASELINE_RUNS = 3
 REPEATS = 2
@@ -42,70 +42,8 @@ class Options:
     """Whether the test has injected other faults before, so that calls may fail in clean runs."""
 
 
-@dataclass(frozen=True)
-class Step:
-    """A run to make. It is *clean* if it has no faults."""
-
-    faults: Faults = ()
-    pause_s: float = 0.0
-    """How long to record calls before the test's block."""
-    wait_s: float = 0.0
-    """How long to wait after the block for a fault that has not happened yet."""
-    must_pass: bool = False
-    """Whether its exception ends the test at once."""
-
-
-@dataclass(frozen=True)
-class Outcome:
-    """What a run did."""
-
-    calls: Sequence[RecordedCall]
-    hits: Mapping[Injection, RecordedCall] = field(default_factory=dict)
-    reached_faults: bool = True
-    error: BaseException | None = None
-    logs: str = ""
-    """What the apps logged."""
-
-
-class Verdict(StrEnum):
-    PASSED = "passed"
-    FAILED = "failed"
-    INTERMITTENT = "failed, but not each time"
-    NO_RECOVERY = "did not recover"
-    UNREACHED = "not reached"
-
-
-@dataclass(eq=False)
-class Trial:
-    """The result for one set of faults."""
-
-    faults: Faults
-    verdict: Verdict
-    outcome: Outcome
-    calls: Calls
-    """Those of the outcome."""
-    parent: Calls
-    """The calls without the last fault."""
-
-
-T = TypeVar("T")
-Steps = Generator[Step, Outcome, T]
-
-
 def _calls_of(faults: Faults) -> frozenset[CallId]:
     return frozenset(fault.call for fault in faults)
-
-
-def _blame(trial: Trial, clean: Outcome, missing: Sequence[Name]) -> None:
-    """Record that the app has not recovered. ``clean`` is the last run, and ``missing`` what it lacked."""
-    trial.verdict = Verdict.NO_RECOVERY
-    if trial.outcome.error:
-        return
-    error = clean.error
-    if error is None:
-        edge, name = missing[0]
-        error = AssertionError(f"this call no longer succeeds in clean runs: {edge}, {name}")
-    trial.outcome = replace(trial.outcome, error=error)
 
 
 class Search:
@@ -114,7 +52,10 @@ class Search:
     def __init__(self, options: Options, now: Callable[[], float]) -> None:
         self.options = options
         self.baseline = Baseline([()])
+        self.jobs = Jobs(self.baseline, [], options.recovery_s, now)
         self.trials: list[Trial] = []
+        self.ceased: dict[Name, Faults] = {}
+        """The calls of only some runs that did not succeed again after these faults."""
         self.slow_recoveries: list[Faults] = []
         """The faults after which a clean run failed because of its calls, and a later one passed."""
         self.aftereffects: list[Faults] = []
@@ -165,16 +106,20 @@ class Search:
     def steps(self) -> Steps[None]:
         deadline = self._now() + self.options.budget_s
         runs = []
-        for _ in range(BASELINE_RUNS):
-            outcome = yield Step(must_pass=True)
-            runs.append(outcome.calls)
-        self.baseline = Baseline(runs, self.options.ignored)
+        for number in range(1, BASELINE_RUNS + 1):
+            outcome = yield Step(pause_s=LISTEN_S if number == BASELINE_RUNS else 0.0, must_pass=True)
+            runs.append(outcome)
+        self.baseline = Baseline([run.calls for run in runs], self.options.ignored)
         if self.has_broken_baseline:
             return
+        self.jobs = Jobs(self.baseline, runs, self.options.recovery_s, self._now)
+        yield from self.jobs.rule_out_coincidences()
         if self.options.only:
             yield from self._try(self.options.only, self.baseline.steady)
         else:
             yield from self._search(deadline)
+        if not self.failures:
+            yield from self.jobs.conclude()
         if self._first_suspect and not self.failures:
             yield from self._confirm_recovery(self._first_suspect)
 
@@ -232,21 +177,41 @@ class Search:
         deadline = self._now() + self.options.recovery_s
         calls: list[RecordedCall] = []
         failed_runs: list[Outcome] = []
+        faulted = names_of(trial.outcome.hits.values())
+        occasional = [name for name in self.baseline.occasional if name in faulted and name not in self.ceased]
         count = 0
-        pause_s = 0.0
+        pause_s = self.jobs.pause_after(trial)
         while count < CLEAN_RUNS_MIN or self._now() < deadline:
             clean = yield Step(pause_s=pause_s)
+            self.jobs.note(clean, trial.faults)
             calls += clean.calls
             missing = self.baseline.not_working(calls)
+            awaited = without_success(occasional, calls)
             if self._has_failed(clean):
                 failed_runs.append(clean)
-            if not clean.error and not missing:
-                self._note_failed_clean_runs(trial, failed_runs)
-                return True
+            if not clean.error and not missing and not awaited:
+                break
+            pause_s = min(2 * pause_s if count else _FIRST_PAUSE_S, _PAUSE_MAX_S)
             count += 1
-            pause_s = min(2 * pause_s or _FIRST_PAUSE_S, _PAUSE_MAX_S)
-        _blame(trial, clean, missing)
-        return False
+        missing += [name for name in awaited if name in self.jobs.frequent]
+        if clean.error or missing:
+            self._blame(trial, clean, missing)
+            return False
+        self.ceased |= dict.fromkeys(awaited, trial.faults)
+        self._note_failed_clean_runs(trial, failed_runs)
+        return True
+
+    def _blame(self, trial: Trial, clean: Outcome, missing: Sequence[Name]) -> None:
+        """Record that the app has not recovered. ``clean`` is the last run, and ``missing`` what it lacked."""
+        trial.verdict = Verdict.NO_RECOVERY
+        trial.clean_calls = self.baseline.identify(clean.calls)
+        if trial.outcome.error:
+            return
+        error = clean.error
+        if error is None:
+            edge, name = missing[0]
+            error = AssertionError(f"this call no longer succeeds in clean runs: {edge}, {name}")
+        trial.outcome = replace(trial.outcome, error=error)
 
     def _has_failed(self, clean: Outcome) -> bool:
         return bool(clean.error or self.baseline.failing(clean.calls))
@@ -258,7 +223,7 @@ class Search:
             clean = yield Step()
             in_a_row = 0 if self._has_failed(clean) else in_a_row + 1
             if not in_a_row and self._now() >= deadline:
-                _blame(trial, clean, self.baseline.failing(clean.calls))
+                self._blame(trial, clean, self.baseline.failing(clean.calls))
                 return
 
     def _note_failed_clean_runs(self, trial: Trial, runs: Sequence[Outcome]) -> None:
@@ -303,7 +268,8 @@ class Search:
 
     def _is_settled(self, faults: Faults, parent: Calls, failures: Sequence[Trial]) -> bool:
         """Whether these calls contain a set that failed, or could not be reached with other faults."""
-        if _calls_of(faults) in self._abandoned:
+        last = faults[-1].call
+        if _calls_of(faults) in self._abandoned or (last.edge, (last.masked or last).operation) in self.ceased:
             return True
         calls = _calls_of(faults) | {self._without_retries(faults, parent)}
         return any(calls >= _calls_of(failure.faults) for failure in failures)

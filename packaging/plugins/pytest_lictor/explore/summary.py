@@ -11,7 +11,8 @@ from textwrap import indent
 from pytest_lictor.explore.baseline import Calls
 from pytest_lictor.explore.calls import Edge, Status, format_faults
 from pytest_lictor.explore.gaps import Gap, called_edges
-from pytest_lictor.explore.search import Outcome, Search, Trial, Verdict
+from pytest_lictor.explore.search import Search
+from pytest_lictor.explore.steps import Outcome, Trial, Verdict
 
 _LISTED_MAX = 5
 _CALLS_MAX = 10
@@ -71,6 +72,8 @@ def _replay(failure: Trial) -> str:
 def details(failure: Trial, *, with_logs: bool = True) -> str:
     """Return the error, the calls and the log lines of that run, and how to replay it."""
     lines = [error_of(failure.outcome), "Calls:", call_table(failure.calls)]
+    if failure.clean_calls is not None:
+        lines += ["Calls of the last clean run:", call_table(failure.clean_calls)]
     if with_logs and failure.outcome.logs:
         lines += ["Logs:", indent(failure.outcome.logs, "  ")]
     return "\n".join([*lines, _replay(failure)])
@@ -103,26 +106,11 @@ def _role(edge: Edge, search: Search) -> str:
     if not passed:
         return "unknown: no fault was injected"
     facts = ["the test passed"]
-    if repeated := sum(map(_has_repeated_call, passed)):
+    if repeated := sum(trial.has_repeated_call for trial in passed):
         facts.append(f"the failed call was repeated in {repeated} of {len(passed)} runs")
     if others := dict.fromkeys(upstream for trial in passed for upstream in _new_upstreams(trial)):
         facts.append(f"{edge.caller} then called {', '.join(others)}")
     return "; ".join(facts)
-
-
-def _has_repeated_call(trial: Trial) -> bool:
-    """Whether the call of the last fault was made once more than without that fault."""
-    failed = trial.outcome.hits[trial.faults[-1]]
-
-    def count(calls: Calls) -> int:
-        return sum(
-            (call.edge, call.operation.name) == (failed.edge, failed.operation.name) for call in calls.values()
-        )
-
-    calls = list(trial.outcome.calls)
-    later = calls[calls.index(failed) + 1 :]
-    is_sent_again = any((call.edge, call.operation) == (failed.edge, failed.operation) for call in later)
-    return is_sent_again and count(trial.calls) > count(trial.parent)
 
 
 def _new_upstreams(trial: Trial) -> list[str]:

@@ -134,7 +134,9 @@ class Postgres(Sequential):
         if self._has_asked_for_encryption:
             self._has_asked_for_encryption = False
             if tag != b"N":
-                raise Opaque("TLS. Set sslmode=disable, or PGSSLMODE=disable in env. The sidecars encrypt the connection")
+                raise Opaque(
+                    "TLS. Set sslmode=disable, or PGSSLMODE=disable in env. The sidecars encrypt the connection"
+                )
             return False
         body = await _read_body(self.replies)
         if tag == b"E":
