@@ -90,7 +90,7 @@ def test_a_poller_does_not_hide_a_breaker_that_stays_open(period_s, open_s):
 
     report = app.explore(block)
     if open_s == math.inf:
-        assert "may not have recovered:\n  app -> api, GET /price (after app -> api, GET /price #1: " in report
+        assert "may not have recovered:\n  app -> api, GET /price (after app -> api, GET /price #" in report
     else:
         assert not report
 

@@ -89,8 +89,11 @@ class Jobs:
             if matters and is_explored and name not in self.frequent:
                 self.late.setdefault(name, faults)
 
-    def conclude(self) -> Steps[None]:
-        """After the last fault, decide `late` and `left_to_jobs`."""
+    def conclude(self, last: Faults) -> Steps[None]:
+        """After the ``last`` faults, decide `late` and `left_to_jobs`."""
+        for name in self._of_block:
+            if name in self.frequent:  # the job may have met each clean run's block
+                self._lacked.setdefault(name, last)
         if self._unwatched:
             self.note((yield Step(pause_s=WATCH_S)), self._unwatched)
         yield from self._drop_recurring_calls()

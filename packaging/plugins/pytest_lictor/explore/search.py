@@ -118,8 +118,8 @@ class Search:
             yield from self._try(self.options.only, self.baseline.steady)
         else:
             yield from self._search(deadline)
-        if not self.failures:
-            yield from self.jobs.conclude()
+        if self.trials and not self.failures:
+            yield from self.jobs.conclude(self.trials[-1].faults)
         if self._first_suspect and not self.failures:
             yield from self._confirm_recovery(self._first_suspect)
 
