@@ -46,7 +46,7 @@ def moment(text: str) -> str:
     try:
         return (utc_now() - _age(text)).isoformat()
     except (ValueError, OverflowError):
-        raise ValueError("expected a duration such as 2h or 7d, or a time such as 2026-01-31T09:00") from None
+        raise ValueError("a duration such as 2h or 7d, or a time such as 2026-01-31T09:00") from None
 
 
 def _fetch(read: Read[T], takes_s: float) -> T:

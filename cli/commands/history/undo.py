@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import re
 import sys
+from collections.abc import Iterable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.undo_hint import print_undo_hint, undo_command
@@ -30,7 +31,7 @@ def _point(text: str) -> str:
     if _ID.fullmatch(text):
         return text
     if text.isdigit():  # it could be an index or a number of seconds
-        raise ValueError("expected a duration with its unit, such as 10m, a time, or the whole ID of a write")
+        raise ValueError("a duration with its unit, such as 10m, a time, or the whole ID of a write")
     return moment(text)
 
 
@@ -86,6 +87,7 @@ def undo(args: Args) -> None:
     with calling("Reverting"):
         result = (partial(api.history.undo, write) if write else api.history.restore)(params)
     if not print_if_json(args, {**result, "Changed": True}):
+        _print_skipped(item for item in result.get("Skipped", []) if item not in plan.get("Skipped", []))
         skipped = result["ObstacleCount"] + result.get("SkippedCount", 0)
         echo(f"Undone, except for {skipped:,} skipped." if skipped else "Undone.")
     if result["Operation"]:
@@ -136,6 +138,11 @@ def _count(plan: UndoResult) -> int:
     return plan["Created"] + plan["Updated"] + plan["Deleted"]
 
 
+def _print_skipped(skipped: Iterable[Mapping[str, Any]]) -> None:
+    for item in skipped:
+        echo(Styled("skip", "yellow"), one_line(f"{item['Object']}: {item['Reason']}"))
+
+
 def _print_plan(plan: UndoResult, point: str) -> None:
     if point:
         echo(f"Returning to {f'just after write {point}' if _ID.fullmatch(point) else local_time(point)}:")
@@ -148,10 +155,9 @@ def _print_plan(plan: UndoResult, point: str) -> None:
     if more := plan["ObstacleCount"] - len(plan["Obstacles"]):
         echo(f"and {more:,} more that cannot be reverted")
     skipped = plan.get("Skipped", [])
-    for key in skipped:
-        echo(Styled("skip", "yellow"), one_line(f"{key['Object']}: {key['Reason']}"))
+    _print_skipped(skipped)
     if more := plan.get("SkippedCount", 0) - len(skipped):
-        echo(f"and {more:,} more locked keys")
+        echo(f"and {more:,} more that are skipped")
     if _count(plan):
         echo(f"{plan['Created']:,} to create, {plan['Updated']:,} to update, {plan['Deleted']:,} to delete.")
     elif skipped and not plan["Obstacles"]:

@@ -43,14 +43,14 @@ JOIN_TOKEN = "join-token"  # noqa: S105 - a name
 PEERING = "peering"
 SETTING = "setting"
 EVENT_KINDS = frozenset({NODE, CHECK, CANARY, SNAPSHOT})
-"""These changes have no values, and a plan ignores them."""
+"""These changes have no values, and a plan does not revert them."""
 UNKEPT_KINDS = frozenset({TOKEN, AUTH_METHOD, BINDING_RULE, JOIN_TOKEN, PEERING, SETTING})
 """These changes have no values, and a plan reports that it cannot revert them."""
 
 VERSION = 1
 """Of the listings and plans in this release. Those of 0.8.0 have none: see `node.observability.history.older`."""
 
-# Actions. That of a check is its new status, and that of a canary its new state.
+# Actions. That of a check is usually its new status, and that of a canary its new state.
 CREATED = "created"
 UPDATED = "updated"
 DELETED = "deleted"
@@ -305,7 +305,7 @@ class UndoPage(msgspec.Struct):
     point: int = 0
     """The index after which the reverted writes were made."""
     skipped: list[Obstacle] = []
-    """The keys that a session held. A lock cannot be given back, so they do not prevent the rest of the plan."""
+    """What is left alone without preventing the rest of the plan, such as a key that a session held."""
 
 
 class PlanUndo(OperatorRpc[UndoPage], frozen=True):

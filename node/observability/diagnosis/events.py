@@ -27,6 +27,8 @@ def finding_events(findings: Iterable[Problem], entries: Sequence[h.Entry], now:
     for entry in reversed(entries):
         at = time_text(parse_time(entry.time))
         for change in entry.changes:
+            if change.action == h.UPDATED:  # a check's settings, and not its status
+                continue
             if (event := lasting.pop(change.object, None)) is not None:
                 events.append(replace(event, last_seen=at, ended=at))
             if change.action in _CODES:

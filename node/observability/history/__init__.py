@@ -52,11 +52,13 @@ that is already as it was needs no write, so an undo can be repeated.
 A time is first turned into an index: that of the last write at or before the time. So the objects return to a state
 that has existed, even if the clocks of two leaders have disagreed.
 
+The changes of nodes and checks have no values, so a plan only names them (`leftovers`).
+
 A gap or a restored snapshot after the point is an obstacle. For ``-to``, so is an eviction from any stream that can
 hold the selected kind. ``undo ID`` knows its objects, and their rows and tombstones tell when they were last written.
 So for that command, an eviction is an obstacle only if a deleted object has no such proof. The undo misses a conflict
 in one case: an object other than a key changes more than 30 times in an hour, ends deleted, and all of those later
-changes are evicted.
+changes are evicted. ``-to`` refuses to cross a restored snapshot even in part.
 
 The agent checks the whole plan, and then writes it as batches in the order that ``lictor apply`` uses. Each batch is
 conditional on its rows' indexes. The agent holds one page of 1,000 keys at a time.
@@ -66,8 +68,9 @@ record. An undo refuses to run if a number is missing. A write's ID is its index
 operation.
 
 The importer marks its request IDs. What it creates or updates, and what a migration copies, is the starting point of
-those objects: ``why`` does not blame such a write, and no plan goes back beyond it. Any client can set that mark, so
-marked writes keep their values in listings.
+those objects: ``why`` does not blame such a write, and no plan goes back beyond it. The mark counts only for a token
+with ``operator`` or ``acl`` write permission. Without ACLs any client can set it, so marked writes keep their values
+in listings.
 
 Secrets
 -------

@@ -8,7 +8,16 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from node.backend.protocol.history_rpcs import NODE, QUERY, SERVICE, UNKEPT_KINDS, RowChange, WriteRecord
+from node.backend.protocol.history_rpcs import (
+    CHECK,
+    NODE,
+    QUERY,
+    SERVICE,
+    UNKEPT_KINDS,
+    UPDATED,
+    RowChange,
+    WriteRecord,
+)
 
 _NEWER_KINDS = UNKEPT_KINDS | {NODE, QUERY}
 
@@ -17,6 +26,8 @@ def knows(change: RowChange) -> bool:
     """Whether 0.8.0 can read a change."""
     if change.kind == SERVICE:
         return not (change.before or change.after)
+    if change.kind == CHECK:
+        return change.action != UPDATED
     return change.kind not in _NEWER_KINDS
 
 

@@ -29,6 +29,7 @@ from raftstate.state.setting_tables import ConfigEntry
 from raftstate.state.store import Store
 
 _CANARY_KINDS = ("service-resolver", "service-splitter")
+_LATE = "it was written after the plan was printed"
 
 
 class Comparison:
@@ -48,8 +49,10 @@ class Comparison:
     def add(self, change: RowChange, trace: Trace) -> Reversal | None:
         """Add an object by the first change that is reverted. Return its reversal, if it needs and has one."""
         outcome = self._compare(change, trace) if self._viewer.may_read(change) else None
+        if outcome is not None and trace.is_late:
+            outcome = _LATE
         if isinstance(outcome, str):
-            reported = self.page.skipped if outcome == h.CAUSES[h.LOCKED] else self.page.obstacles
+            reported = self.page.skipped if outcome in (h.CAUSES[h.LOCKED], _LATE) else self.page.obstacles
             reported.append(Obstacle(change.object, outcome))
             return None
         if outcome is not None:
@@ -87,6 +90,12 @@ class Comparison:
         for item in [item for item in page.reversals if _has_moved(store, item.target, reverted_pairs)]:
             page.reversals.remove(item)
             page.obstacles.append(Obstacle(f"{item.kind}/{item.name}", "it has another source or destination now"))
+        while taken := _with_taken_names(store, page.reversals):  # each one keeps its own name, too
+            for item in taken:
+                page.reversals.remove(item)
+                name = f"{item.kind}/{item.target.name}"
+                advice = f"rename or delete that one first, or use: lictor undo {name} -to TIME"
+                page.obstacles.append(Obstacle(name, f"another one has its name now; {advice}"))
         restored_policies = {item.target.id for item in page.reversals if isinstance(item.target, Policy)}
         nodes = set()
         for item in page.reversals:
@@ -144,6 +153,22 @@ def _has_moved(store: Store, target: Any, reverted_pairs: set[Any]) -> bool:
     """Whether another write has given an intention's ID to another pair, which restoring it would remove."""
     holder = store.intentions.by_id.get(target.id) if isinstance(target, Intention) else None
     return holder is not None and intention_key(holder) not in reverted_pairs
+
+
+def _with_taken_names(store: Store, reversals: list[Reversal]) -> list[Reversal]:
+    """Return the reversals whose name belongs to an object that the plan leaves alone."""
+    tables: dict[str, Any] = {
+        h.POLICY: store.acl_policies,
+        h.ROLE: store.acl_roles,
+        h.QUERY: store.of(PreparedQueries),
+    }
+    taken = []
+    for kind, table in tables.items():
+        if items := [item for item in reversals if item.kind == kind]:
+            reverted = {item.current.id for item in items if item.current}
+            names = {row.name for row in table.rows.values() if row.name and row.id not in reverted}
+            taken += [item for item in items if item.target and item.target.name in names]
+    return taken
 
 
 def _missing_parts(store: Store, target: Registration, has_node: bool) -> Registration:

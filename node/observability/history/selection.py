@@ -106,8 +106,8 @@ class Viewer(msgspec.Struct, frozen=True):
         return self.token.allows("query", change.name, access)
 
     def readable_services(self, change: RowChange) -> tuple[str, ...]:
-        """Return a change's services. A node's check must not reveal what else runs on that node."""
-        if change.kind != h.CHECK or change.instance:
+        """Return a change's services. A node or its check must not reveal what else runs on that node."""
+        if change.kind not in (h.NODE, h.CHECK) or change.instance:
             return change.services
         return tuple(name for name in change.services if self.token.allows("service", name, READ))
 

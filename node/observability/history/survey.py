@@ -18,11 +18,13 @@ from node.backend.protocol.history_rpcs import Gap, PlanUndo, Position, RowChang
 from node.errors import Refused
 from node.observability.history import rows, streams
 from node.observability.history.archive import DAY_S, Archive, seconds_of
+from node.observability.history.leftovers import Leftovers
 from node.observability.history.recorder import Recorder
 from node.observability.history.rows import Identity
 from node.observability.history.scan import scan
 from node.observability.history.selection import Viewer, may_select, needles_of, selects
 from node.observability.history.writes import find_write, index_at, records_of_command
+from node.observability.traffic.merge import time_text
 from raftstate.model.values.operations import point_of_undo
 from raftstate.state.store import Store
 
@@ -43,6 +45,8 @@ class Trace(msgspec.Struct, gc=False):
     canary: str = ""
     is_imported: bool = False
     """What else the reverted writes were."""
+    is_late: bool = False
+    """Whether all of its changes came after the plan that was reviewed, so that it is only named."""
     _standing: int = 0
     """The latest write that the plan does not revert, and that no undo has cancelled."""
     _undo: int = 0
@@ -86,6 +90,7 @@ class Survey(msgspec.Struct, frozen=True):
     """Keys come last, in the order of a `scan`."""
     gaps: list[Gap]
     """Where it does not know what has happened."""
+    leftovers: Leftovers
 
 
 class _Scope(msgspec.Struct, frozen=True):
@@ -94,6 +99,9 @@ class _Scope(msgspec.Struct, frozen=True):
     objects: set[Identity]
     after_index: int
     reverted: Collection[int]
+    leftovers: Leftovers
+    late: Collection[Identity] = ()
+    """See `Trace.is_late`."""
 
 
 async def make_survey(recorder: Recorder, store: Store, viewer: Viewer, request: PlanUndo, index: int) -> Survey:
@@ -101,9 +109,9 @@ async def make_survey(recorder: Recorder, store: Store, viewer: Viewer, request:
     reviewed = min(request.reviewed or index, index)
     earlier = await recorder.use(Archive.coverage)  # a gap may be filled behind the search
     if request.is_restore:
-        scope = await _scope_of_restore(recorder, store, viewer, request, reviewed)
+        scope = await _scope_of_restore(recorder, store, viewer, request, reviewed, index)
     else:
-        scope = await _scope_of_command(recorder, viewer, request, reviewed)
+        scope = await _scope_of_command(recorder, store, viewer, request, reviewed)
     traces: dict[Identity, Trace] = {}
     gaps = []
     needles = [msgspec.msgpack.encode(h.SNAPSHOT), *needles_for(scope.objects)]
@@ -115,9 +123,9 @@ async def make_survey(recorder: Recorder, store: Store, viewer: Viewer, request:
             if (identity := rows.identity_of(change)) not in scope.objects:
                 continue
             if (trace := traces.get(identity)) is None:
-                trace = Trace(record.index, rows.fingerprint_after(change))
+                trace = Trace(record.index, rows.fingerprint_after(change), is_late=identity in scope.late)
                 traces[identity] = trace
-            if record.index in scope.reverted:
+            if record.index in scope.reverted or trace.is_late:
                 trace.add_reverted(stream, record, change)
             else:
                 trace.add_other(record, change, reviewed)
@@ -129,7 +137,7 @@ async def make_survey(recorder: Recorder, store: Store, viewer: Viewer, request:
         if gap.last_index > scope.after_index and _may_hide_a_change(store, request, traces, stream, gap):
             gaps.append(gap)
     ordered = sorted(traces.items(), key=lambda item: (item[0][0] != h.KEY, item[1].first), reverse=True)
-    return Survey(index, scope.after_index, ordered, gaps)
+    return Survey(index, scope.after_index, ordered, gaps, scope.leftovers)
 
 
 def outdated() -> Refused:
@@ -137,23 +145,27 @@ def outdated() -> Refused:
     return Refused("the history has changed while the plan was made: try again", http_status=409)
 
 
-async def _scope_of_command(recorder: Recorder, viewer: Viewer, request: PlanUndo, reviewed: int) -> _Scope:
+async def _scope_of_command(
+    recorder: Recorder, store: Store, viewer: Viewer, request: PlanUndo, reviewed: int
+) -> _Scope:
     write = await find_write(recorder, viewer, request)
     objects: set[Identity] = set()
     indexes = set()
+    leftovers = Leftovers(viewer, request.selector)
     async for record in records_of_command(recorder, write):
         if record.index <= max(reviewed, write.index):
             objects.update(_selected(viewer, request.selector, record))
             indexes.add(record.index)
-    if not objects:
+            leftovers.add(record)
+    if not objects and not any(leftovers.named(store)):
         what = "none of the named objects" if request.selector != h.Selector() else "nothing that can be undone"
         text = f"write {write.index} has changed {what}. To list the writes: lictor history"
         raise Refused(text, reason="unknown-write", http_status=404)
-    return _Scope(objects, min(indexes) - 1, indexes)
+    return _Scope(objects, min(indexes) - 1, indexes, leftovers)
 
 
 async def _scope_of_restore(
-    recorder: Recorder, store: Store, viewer: Viewer, request: PlanUndo, reviewed: int
+    recorder: Recorder, store: Store, viewer: Viewer, request: PlanUndo, reviewed: int, index: int
 ) -> _Scope:
     days = recorder.settings.days_max
     if request.index:
@@ -163,10 +175,26 @@ async def _scope_of_restore(
     else:
         point = await index_at(recorder, request.time)
     objects: set[Identity] = set()
-    found = scan(recorder, after_index=point, before=(reviewed + 1, 0), needles=needles_of(request.selector))
-    async for _, record in found:
-        objects.update(_selected(viewer, request.selector, record))
-    return _Scope(objects, point, range(point + 1, reviewed + 1))
+    later: set[Identity] = set()
+    leftovers = Leftovers(viewer, request.selector)
+    needles = needles_of(request.selector)
+    if h.SERVICE.encode() in needles:  # all services, whose nodes and checks have only their names
+        needles += map(msgspec.msgpack.encode, (h.NODE, h.CHECK))
+    async for _, record in scan(recorder, after_index=point, before=(index + 1, 0), needles=needles):
+        if any(change.kind == h.SNAPSHOT for change in record.changes):
+            raise _across_snapshot(record)
+        (objects if record.index <= reviewed else later).update(_selected(viewer, request.selector, record))
+        leftovers.add(record)
+    return _Scope(objects | later, point, range(point + 1, reviewed + 1), leftovers, later - objects)
+
+
+def _across_snapshot(record: WriteRecord) -> Refused:
+    """Not even a part is safe, because the next write of an object has the snapshot's value as its old one."""
+    return Refused(
+        f"a snapshot was restored at {time_text(seconds_of(record.time))}, and the history does not know what that "
+        f"has changed. Choose a later point, such as {record.id}, or copy earlier values from lictor history",
+        http_status=409,
+    )
 
 
 def _selected(viewer: Viewer, selector: h.Selector, record: WriteRecord) -> list[Identity]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
+from operator import attrgetter
 from typing import Any
 
 from node.backend.protocol import history_rpcs as h
@@ -15,16 +16,28 @@ from raftstate.state.catalog_tables import destination_of
 from raftstate.state.store import Store
 
 OUTPUT_CHARS_MAX = 500
+_NODE_SETTINGS = attrgetter("meta", "tagged_addresses")
+_CHECK_SETTINGS = attrgetter("name", "notes", "service_id", "definition")
 OldRows = Mapping[tuple[Any, Any], Any]
 """The rows before a write, by table and key."""
 
 
 def node_change(store: Store, old: Any, new: Any) -> RowChange | None:
-    """A node has arrived, moved or left."""
-    if old is not None and new is not None and old.address == new.address:
+    """A node has arrived, moved or left. Without an agent, its other settings count too."""
+    if old is None or new is None:
+        row = new or old
+        return RowChange(h.NODE, row.node, _action(old, new), detail=row.address)
+    if old.address != new.address:
+        detail = f"{new.address}, was {old.address}"
+    elif _NODE_SETTINGS(old) != _NODE_SETTINGS(new) and not is_managed(store, new.node):
+        detail = "its metadata or tagged addresses"
+    else:
         return None
-    row = new or old
-    return RowChange(h.NODE, row.node, _action(old, new), detail=row.address)
+    return RowChange(h.NODE, new.node, h.UPDATED, services=_services_on(store, new.node), detail=detail)
+
+
+def _services_on(store: Store, node: str) -> tuple[str, ...]:
+    return tuple(sorted({item.service for item in store.services.by_node.get(node, {}).values()}))
 
 
 def _action(old: Any, new: Any) -> str:
@@ -72,24 +85,35 @@ def keep_registrations(store: Store, old_rows: OldRows, changes: Iterable[RowCha
 
 
 def check_change(store: Store, old: Any, new: Any) -> RowChange | None:
-    """A check's status has changed. A missing check counts as passing, because it does not fail its instance."""
-    if (old.status if old else PASSING) == (new.status if new else PASSING):
-        return None
+    """A check's status has changed or, without an agent, its settings.
+
+    A missing check counts as passing, because it does not fail its instance.
+    """
     row = new or old
+    if (old.status if old else PASSING) != (new.status if new else PASSING):
+        action = new.status if new else h.DEREGISTERED
+    elif _is_redefined(old, new) and not is_managed(store, row.node):
+        action = _action(old, new)
+    else:
+        return None
     if row.service_id:
         instance = store.services.rows.get((row.node, row.service_id))
         services = _names(instance) if instance else (row.service_name,)
     else:
-        services = tuple(sorted({item.service for item in store.services.by_node.get(row.node, {}).values()}))
+        services = _services_on(store, row.node)
     return RowChange(
         h.CHECK,
         f"{row.node}/{row.check_id}",
-        new.status if new else h.DEREGISTERED,
+        action,
         services=services,
         node=row.node,
         instance=row.service_id,
         detail=(new.output or new.notes)[:OUTPUT_CHARS_MAX] if new else "",
     )
+
+
+def _is_redefined(old: Any, new: Any) -> bool:
+    return _CHECK_SETTINGS(old) != _CHECK_SETTINGS(new) if old and new else bool((new or old).definition)
 
 
 def canary_change(store: Store, old: Any, new: Any) -> RowChange | None:

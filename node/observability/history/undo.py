@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from node.backend.protocol import history_rpcs as h
 from node.backend.protocol.history_rpcs import Gap, Obstacle, PlanUndo, UndoCursor, UndoPage
+from node.observability.history.archive import Archive
 from node.observability.history.capture import PART_BYTES_MAX, PART_KEYS_MAX
 from node.observability.history.listing import latest_by_reason
 from node.observability.history.recorder import Recorder
@@ -39,7 +40,7 @@ class Planner:
         request = replace(request, cursor=None)
         if cursor and cursor.operation != _CURSOR_FORMAT:
             raise outdated()
-        index = cursor.number if cursor else self._store().index
+        index = cursor.number if cursor else await self._recorder.use(_last_index)
         survey = self._surveys.pop((request, index), None) if cursor else None
         survey = survey or await make_survey(self._recorder, self._store(), viewer, request, index)
         count = len(survey.traces)
@@ -52,6 +53,9 @@ class Planner:
             end = cursor.position[0]
         else:
             comparison.page.obstacles += (_obstacle(request.selector, gap) for gap in latest_by_reason(survey.gaps))
+            obstacles, skipped = survey.leftovers.named(self._store())
+            comparison.page.obstacles += obstacles
+            comparison.page.skipped += skipped
             end = sum(kind != h.KEY for (kind, _, _), _ in survey.traces)
             await self._compare(survey.traces[:end], comparison)
         keys_max = PART_KEYS_MAX if cursor else max(0, PART_KEYS_MAX - end)
@@ -98,6 +102,11 @@ class Planner:
                     return done
                 identity, trace = next(remaining)
         raise outdated()
+
+
+def _last_index(archive: Archive) -> int:
+    """The store's index does not serve: after a restore, it is that of the snapshot until the next write."""
+    return archive.manifest.index
 
 
 def _obstacle(selector: h.Selector, gap: Gap) -> Obstacle:

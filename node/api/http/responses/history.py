@@ -91,5 +91,5 @@ class UndoResult(Wire, frozen=True):
     reviewed: int = 0
     """Send it with the ``PUT``, and no object is written that this plan does not cover."""
     skipped: list[Obstacle] = []
-    """The keys that a session held. Unlike ``obstacles``, they do not prevent the undo."""
+    """What is left alone, such as a key that a session held. Unlike ``obstacles``, it does not prevent the undo."""
     skipped_count: int = 0

@@ -12,6 +12,7 @@ from aiohttp import web
 from node.api.http.requests.body import Body
 from node.api.http.requests.context import CONTEXT, REQUEST_BODY, Context
 from node.api.http.requests.errors import BadRequest, HttpError
+from node.api.http.requests.permit import PRINCIPAL
 from node.api.http.writes.certificate_keys import with_sealed_keys
 from node.api.http.writes.entry_limits import require_within_limits
 from node.api.http.writes.protocols import validate_protocols
@@ -19,7 +20,9 @@ from node.api.http.writes.write_permissions import authorize_command
 from node.backend.fairness.large_writes import SMALL_BYTES_MAX
 from node.backend.fairness.scheduler import scheduler
 from node.config.input.consul_json import BadJson, loads
+from raftstate.acl import WRITE
 from raftstate.model.values.input_warnings import warn
+from raftstate.model.values.operations import IMPORT_PREFIX
 from raftstate.state.commands import Batch, DeleteConfigEntry, SetConfigEntry, UpsertIntention
 from raftstate.state.request_ids import digest_of_request
 
@@ -45,7 +48,15 @@ def request_id(request: web.Request) -> str | None:
         raise BadRequest(
             f"Invalid {REQUEST_ID_HEADER}: must be 8 to 128 characters, using only letters, digits and . _ : -"
         )
+    if provided is not None and provided.startswith(IMPORT_PREFIX) and not _may_import(request):
+        return provided.replace(":", "/", 1)  # no client can choose an ID with a slash
     return provided
+
+
+def _may_import(request: web.Request) -> bool:
+    """Whether the token may mark its writes as an import, which cannot be undone."""
+    principal = request.get(PRINCIPAL)
+    return principal is None or any(principal.authorizer.allows(name, "", WRITE) for name in ("operator", "acl"))
 
 
 def request_digest(request: web.Request) -> str:

@@ -36,3 +36,11 @@ def test_a_route_is_not_blamed_for_a_denial_or_for_an_app_that_is_down():
     history = entries("http-route", "created")
     causes = [cause for cause in ("route", "denied", "app") if any(_suspects(history, ("http-route/api",), cause))]
     assert causes == ["route"]
+
+
+def test_new_settings_of_a_check_do_not_end_its_failure():
+    history = [
+        Entry(index, f"1970-01-01T00:00:0{index}Z", None, [RowChange("check", "rds/sql", action, node="rds")])
+        for index, action in ((3, "passing"), (2, "updated"), (1, "critical"))
+    ]
+    assert [event.ended for event in finding_events([], history, 60)] == ["1970-01-01T00:00:03.000Z"]

@@ -3,23 +3,29 @@
 from __future__ import annotations
 
 import time
+from types import SimpleNamespace
 
 import msgspec
 import pytest
+from aiohttp.test_utils import make_mocked_request
 from msgspec.structs import replace
 
+from cli.main import main
+from node.api.http.requests.permit import PRINCIPAL
+from node.api.http.writes.writing import REQUEST_ID_HEADER, request_id
 from node.backend.protocol import history_rpcs as h
 from node.errors import Refused
 from node.observability.history.archive import DAY_S, Archive
 from node.observability.history.backfill import copy_page
 from node.observability.history.listing import list_history
 from node.observability.history.selection import Viewer
-from raftstate.acl import DENY, compile_rules
+from raftstate.acl import DENY, compile_rules, parse_rules
+from raftstate.clock import utc_now
+from raftstate.model.rows.acl import Policy, Role
 from raftstate.model.rows.catalog import SERF_HEALTH, Check, Node, ServiceInstance
 from raftstate.model.rows.prepared_query import PreparedQuery, ServiceQuery
 from raftstate.model.values.operations import IMPORT_PREFIX
 from raftstate.state import commands as c
-from raftstate.state.machine import Backup
 from raftstate.state.prepared_queries import PreparedQueries
 from tests.support.history import EVERYTHING, Recorded
 
@@ -83,7 +89,10 @@ async def test_nothing_is_written_that_the_reviewed_plan_did_not_cover(server):
     start = time.time()
     reviewed = server.write(batch(a=b"1", b=b"1"))
     later = server.write(batch(b=b"2", c=b"2"))
-    assert await server.restore("key/", start, reviewed=reviewed) == [f"write {later} has changed it since"]
+    assert await server.restore("key/", start, reviewed=reviewed) == [
+        f"write {later} has changed it since",
+        "it was written after the plan was printed",
+    ]
     assert keys(server) == {"b": b"2", "c": b"2"}
 
 
@@ -97,19 +106,27 @@ async def test_an_import_is_the_starting_point(server):
     assert keys(server) == {"a": b"1"}
 
 
-@pytest.mark.parametrize("cause", ["the disk was too slow", "a snapshot was restored"])
-async def test_a_gap_in_its_range_is_an_obstacle(server, monkeypatch, cause):
+@pytest.mark.parametrize(("rules", "reasons"), [("", []), ('operator = "write"', [h.CAUSES[h.IMPORTED]])])
+async def test_only_an_operator_can_mark_a_write_as_an_import(server, rules, reasons):
+    request = make_mocked_request("PUT", "/v1/kv/a", {REQUEST_ID_HEADER: IMPORT_PREFIX + "12345678"})
+    request[PRINCIPAL] = SimpleNamespace(authorizer=compile_rules(parse_rules(rules), DENY))
+    assert await server.undo(server.write(c.KVSet("a", b"1"), request_id(request))) == reasons
+
+
+@pytest.mark.parametrize("point", ["10", "soon"])
+def test_a_malformed_point_is_explained(point, capsys):
+    assert main(["undo", "key/a", "-to", point]) != 0
+    assert "-to must be a duration" in capsys.readouterr().err
+
+
+async def test_a_gap_in_its_range_is_an_obstacle(server, monkeypatch):
     start = time.time()
     index = server.write(c.KVSet("a", b"1"))
     with monkeypatch.context() as patch:
         patch.setattr("node.observability.history.recorder.QUEUE_BYTES_MAX", 0)
-        if "disk" in cause:
-            server.write(c.KVSet("b", b"1"))
-        else:
-            server.store.index += 1
-            server.recorder.replaced(server.store.index, Backup(1, 0, server.store.clock_us, b""))
+        server.write(c.KVSet("b", b"1"))
     for reasons in (await server.undo(index), await server.restore("key/", start)):
-        assert [reason.endswith(f"may hide changes: {cause}") for reason in reasons] == [True]
+        assert [reason.endswith("may hide changes: the disk was too slow") for reason in reasons] == [True]
     after_gap = time.time()
     server.write(c.KVSet("c", b"1"))
     assert await server.restore("key/", after_gap) == []
@@ -186,3 +203,88 @@ async def test_release_0_8_gets_no_change_that_it_would_misread(server):
         [],
         [h.Obstacle("prepared-query/nearest-db", "upgrade this agent first")],
     )
+
+
+async def test_a_plan_across_a_restored_snapshot_is_refused(server):
+    server.write(c.KVSet("a", b"1"))
+    snapshot = server.machine.snapshot()
+    restorer = server.machine.restorer()
+    for chunk in snapshot:
+        restorer.feed(chunk)
+    snapshot.close()
+    rolled_back = server.write(batch(a=b"2", c=b"good"))
+    then = time.time()
+    restored = rolled_back + 1
+    restorer.finish(restored, msgspec.json.encode((utc_now().isoformat(), "")))
+
+    (reason,) = await server.undo(rolled_back)
+    assert reason.endswith("a snapshot was restored")
+    with pytest.raises(Refused, match="a snapshot was restored"):
+        await server.restore("key/", then)
+    server.store.index = restored
+    server.write(batch(a=b"bad", c=b"bad"))
+    with pytest.raises(Refused, match="a snapshot was restored"):
+        await server.restore("key/", then)
+    assert await server.revert(h.PlanUndo(index=restored, selector=h.Selector(prefix="key/"), is_restore=True)) == []
+    assert keys(server) == {"a": b"1"}
+
+
+def registration(address="10.0.0.9", meta="1", url="http://good", status="passing", port=1):
+    check = Check("rds", "sql", "sql", status, service_id="db", definition={"HTTP": url})
+    instance = ServiceInstance("rds", "db", "db", port=port)
+    return c.CatalogRegister(Node("rds", address, meta={"a": meta}), instance, (check,), external=True)
+
+
+async def unreverted(server, request, viewer=EVERYTHING):
+    """Return the objects that prevent a plan, and those that it skips."""
+    (page,) = [page async for page in server.pages(request, viewer)]
+    return [item.object for item in page.obstacles], [item.object for item in page.skipped]
+
+
+@pytest.mark.parametrize(
+    ("mistake", "expected"),
+    [
+        ({"port": 2}, ([], [])),
+        ({"address": "10.0.0.99"}, (["node/rds"], [])),
+        ({"meta": "2"}, (["node/rds"], [])),
+        ({"url": "http://bad"}, (["check/rds/sql"], [])),
+        ({"status": "critical"}, ([], ["check/rds/sql"])),
+        ({"address": "10.0.0.99", "url": "http://bad", "port": 2}, (["check/rds/sql", "node/rds"], [])),
+    ],
+)
+async def test_a_plan_names_the_parts_of_a_registration_that_it_does_not_revert(server, mistake, expected):
+    good = server.write(registration())
+    assert await unreverted(server, h.PlanUndo(index=good)) == ([], ["node/rds"])
+    wrong = server.write(registration(**mistake))
+    assert await unreverted(server, h.PlanUndo(index=wrong)) == expected
+    for selector in (h.Selector(("service/db",)), h.Selector(prefix="service/")):
+        assert await unreverted(server, h.PlanUndo(index=good, selector=selector, is_restore=True)) == expected
+    other = h.PlanUndo(index=good, selector=h.Selector(("service/other",)), is_restore=True)
+    assert await unreverted(server, other) == ([], [])
+
+
+async def test_a_change_of_a_node_does_not_reveal_its_services(server):
+    good = server.write(registration())
+    server.write(registration(address="10.0.0.99"))
+    viewer = Viewer(compile_rules(parse_rules('node "rds" { policy = "read" }'), DENY))
+    request = h.PlanUndo(index=good, selector=h.Selector(("service/db",)), is_restore=True)
+    assert await unreverted(server, request, viewer) == ([], [])
+    assert await server.changes(service="db", viewer=viewer) == []
+
+
+@pytest.mark.parametrize(
+    ("create", "delete"),
+    [
+        (lambda id: c.UpsertPolicy(Policy(id, "deploy")), c.DeletePolicy),
+        (lambda id: c.UpsertRole(Role(id, "deploy")), c.DeleteRole),
+        (lambda id: c.UpsertPreparedQuery(replace(QUERY, id=id)), c.DeletePreparedQuery),
+    ],
+)
+async def test_a_name_that_was_taken_since_is_an_obstacle(server, create, delete):
+    created = server.write(create("old"))
+    deleted = server.write(delete("old"))
+    server.write(create("new"))
+    (reason,) = await server.undo(deleted)
+    assert "has its name now" in reason
+    name = (await server.changes())[-1].object
+    assert await server.revert(h.PlanUndo(index=created, selector=h.Selector((name,)), is_restore=True)) == []

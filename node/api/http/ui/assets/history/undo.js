@@ -43,7 +43,7 @@ function content({ Changes, Obstacles, ObstacleCount, Skipped = [], SkippedCount
       Obstacles.map(({ Object: id, Reason }) => h("p", {}, badge("Cannot revert", "bad"), " ", h("code", { dir: "auto" }, id), `: ${Reason}`)),
       more(ObstacleCount - Obstacles.length, "more that cannot be reverted"),
       Skipped.map(({ Object: id, Reason }) => h("p", {}, badge("Skipped", "warn"), " ", h("code", { dir: "auto" }, id), `: ${Reason}`)),
-      more(SkippedCount - Skipped.length, "more locked keys"),
+      more(SkippedCount - Skipped.length, "more that are skipped"),
       h("ol", { class: "lines plan" }, Changes.map((one) => line(changeCells(one, one.Action.replace(/d$/, "")), () => values(one), { open: !isKey(one) }))),
       more(total - Changes.length, "more"),
     ),
