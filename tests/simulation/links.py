@@ -39,6 +39,12 @@ class Link:
         if is_idle:
             self._send_record()
 
+    @property
+    def backlog_s(self) -> float:
+        """The time that the link needs for all that it holds now."""
+        queued_bytes = sum(len(frame) for lane in self._lanes for frame in lane)
+        return (queued_bytes + self._buffered_bytes) / self._bytes_per_s
+
     def _fill_buffer(self) -> None:
         if self._is_paused and self._buffered_bytes > BUFFER_BYTES // 2:
             return
@@ -87,6 +93,11 @@ class NarrowNetwork(Network):
         if (source, target) not in self._links:
             self._links[source, target] = Link(self._world, self._bytes_per_s, partial(self._travel, source, target))
         self._links[source, target].send(data)
+
+    @property
+    def backlog_s(self) -> float:
+        """The longest backlog of any link."""
+        return max((link.backlog_s for link in self._links.values()), default=0.0)
 
     def _travel(self, source: str, target: str, frame: bytes | None) -> None:
         link = self._links[source, target]

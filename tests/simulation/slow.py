@@ -159,6 +159,8 @@ class SlowScenario:
             SimClient("c", world, self.referee, self.servers, pace_s=pace_s, wander=0.1, patience_s=patience_s)
         ]
         self._writes = 0
+        self._backlog_ends_at = 0.0
+        """When the links have carried what the faults left in them. Lost or reordered messages cause resends."""
         world.note("run", f"{speeds}, faults: {self._has_faults}, {self._episodes}")
         if speeds.stall_s:
             world.after(rng.random() * speeds.stall_period_s, partial(self._stall, all_servers=rng.random() < 0.3))
@@ -236,10 +238,18 @@ class SlowScenario:
         members = self._members()
         self._expect("agreement", lambda: all(server.core.applied >= goal for server in members), self._catch_up_s())
 
+    def _finish_compactions(self) -> None:
+        """A returning server's limits are derived from what it lacks, and a compaction would change that."""
+        while any(server.is_compacting for server in self._running()):
+            self._wait(STEP_S)
+
     def _catch_up_s(self) -> float:
         """Return the time in which any running server must have sent another what that one lacks."""
         running = self._running()
-        return max(self.speeds.transfer_s(*_missing(target, source)) for target in running for source in running)
+        transfer_s = max(
+            self.speeds.transfer_s(*_missing(target, source)) for target in running for source in running
+        )
+        return max(0.0, self._backlog_ends_at - self.world.now) + transfer_s
 
     def _check_states(self) -> None:
         members = self._members()
@@ -276,6 +286,7 @@ class SlowScenario:
         for server in self.servers.values():
             server.calm()
         self._wait(2.0)  # for late messages
+        self._backlog_ends_at = self.world.now + self.network.backlog_s
         for server in self.servers.values():
             server.revive()
         self._expect_write("after the faults", self.speeds.election_s)
@@ -338,6 +349,7 @@ class SlowScenario:
         for _ in range(2 * CONFIG.trailing_entries):
             self._propose(leader, 0)
         self._settle()
+        self._finish_compactions()
         self._catch_up(follower)
 
     def _fall_behind(self) -> SimServer:
@@ -357,24 +369,24 @@ class SlowScenario:
         missing = _missing(follower, leader)
         size = sum(missing)
         began_at = self.world.now
-        goal = leader.core.commit
-        within_s = self.speeds.transfer_s(*missing)
-        if is_needed:
-            within_s += self.speeds.election_s
+        election_s = self.speeds.election_s if is_needed else 0.0
 
-        def has_caught_up() -> bool:
+        def has_applied(goal: int) -> bool:
             sent = self.network.bulk_bytes[follower.name]
             small_writes = 2000 * (1 + self.world.now - began_at)
             if sent > 2 * size + small_writes:
                 raise Violation(f"progress: {sent} bytes were sent for {size} bytes of data, with {self.speeds}")
             return follower.core.applied >= goal
 
-        self._expect("catching up", has_caught_up, within_s)
-        self._expect_write("after catching up", self.speeds.election_s if is_needed else 0.0)
-        # A deadline is derived from what a server lacks, so the log must not be compacted as the others return.
+        within_s = election_s + self.speeds.transfer_s(*missing)
+        self._expect("catching up", partial(has_applied, leader.core.commit), within_s)
+        # What was written meanwhile must come from the log. A second snapshot would be outdated in its turn.
+        log_bytes, _ = _missing(follower, leader)
+        within_s = election_s + self.speeds.transfer_s(log_bytes)
+        self._expect("catching up with later writes", partial(has_applied, leader.core.commit), within_s)
+        self._expect_write("after catching up", election_s)
         self._tuning.snapshot_entries = NO_SNAPSHOTS
-        while any(server.is_compacting for server in self._running()):
-            self._wait(STEP_S)
+        self._finish_compactions()
         for server in others:
             server.revive()
 

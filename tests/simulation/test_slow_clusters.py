@@ -50,6 +50,17 @@ def test_seeds_make_progress(seeds: range) -> None:
         assert play(seed, slow=True).violation is None, report(play(seed, slow=True, verbose=True), slow=True)
 
 
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(8000013, id="a link still holds entries that were resent during the faults"),
+        pytest.param(8000197, id="the leader is compacting when a follower is due to return", marks=pytest.mark.slow),
+    ],
+)
+def test_a_deadline_counts_what_has_to_be_sent(seed: int) -> None:
+    assert play(seed, slow=True).violation is None
+
+
 class TimesOutWhileItSyncs(RaftCore):
     def _set_term(self, term: int, vote: str | None) -> None:
         super()._set_term(term, vote)
