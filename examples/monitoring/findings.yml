@@ -63,7 +63,7 @@ groups:
         expr: 'lictor_finding{code="server-behind", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "server {{ $labels.node }} has been behind the leader for <duration> (missing log entries: <entries>), so it serves stale data and does not help to commit", action: "lictor status shows the details; check its disk and its log, and that its network carries large packets (MTU)"}
+        annotations: {summary: "server {{ $labels.node }} has been behind the leader for <duration> (missing log entries: <entries>), so it does not help to commit", action: "lictor status shows the details; check its disk and its log, and that its network carries large packets (MTU)"}
       - alert: LictorFindingServerDown
         expr: 'lictor_finding{code="server-down", severity="problem"}'
         for: 1m

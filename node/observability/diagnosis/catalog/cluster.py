@@ -138,8 +138,8 @@ SERVER_IN_OTHER_CLUSTER = Code(
 )
 SERVER_BEHIND = Code(
     "server-behind", "server", DEGRADED,
-    "server {node} has been behind the leader for {duration} (missing log entries: {entries}), so it serves stale "
-    "data and does not help to commit",
+    "server {node} has been behind the leader for {duration} (missing log entries: {entries}), so it does not "
+    "help to commit",
     "check its disk and its log, and that its network carries large packets (MTU)",
     explained_by=[(ANYWHERE, [LEADER_CANNOT_COMMIT])],
 )
