@@ -20,6 +20,8 @@ from raftstate.transport.link import server_address
 DIAL_TIMEOUT_S = 1.0
 DIAL_TIMEOUT_S_MAX = 8.0
 """A handshake that fails doubles the next one's timeout up to this, because the link may only be slow."""
+CALLER_WAIT_S = 1.1 * DIAL_TIMEOUT_S
+"""How long a caller waits for each address. It is enough to get the error of a first attempt."""
 
 
 async def call_server(connection: ClientConnection, rpc: OperatorRpc[A], timeout_s: float) -> A:
@@ -79,8 +81,11 @@ class PeerConnections:
             task = asyncio.get_running_loop().create_task(self._dial(node, address))
             self._dialling[key] = task
             task.add_done_callback(lambda done: self._on_dial_done(key, done))
-        # Shielded: one caller's deadline must not fail the others that wait for the same connection.
-        return await asyncio.shield(task)
+        # A slow handshake continues for later callers, so that a paused server does not hold up this one.
+        await asyncio.wait([task], timeout=CALLER_WAIT_S * len({address, *self._addresses_of(node)}))
+        if not task.done():
+            raise Unreachable(f"server {node} at {address} has not completed its handshake yet")
+        return task.result()
 
     def cached(self, node: str, address: str) -> ClientConnection | None:
         """Return the connection to `node` at ``host:port`` if there is one."""
