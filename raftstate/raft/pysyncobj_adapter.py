@@ -272,6 +272,10 @@ class SyncObjAdapter(SyncObj):  # type: ignore[misc]
 
     # -- pysyncobj's hooks, and its methods that must not run --------------------------------------------------------
 
+    def __dir__(self) -> list[str]:
+        """Hide the properties. pysyncobj's constructor reads every listed name, before the state is consistent."""
+        return [name for name in super().__dir__() if not isinstance(getattr(type(self), name, None), property)]
+
     def _SyncObj__generateRaftTimeout(self) -> float:
         return self._election_timeout()
 

@@ -19,6 +19,7 @@ FOUND: dict[int, str] = {
     50527: "an acknowledgement that waited for the disk left after a new leader had its entries replaced",
     913003819: "the reply to a late message of the leader's older term confirmed later rounds, and so its lease",
     913004103: "a stall outlived the faults, so the cluster never settled (simulation)",
+    8001026: "pysyncobj's constructor read a property too early, so a non-voter could not start from a snapshot",
 }
 """seed -> what it found. Seeds shift when the scenario changes; these stay as samples of that neighbourhood."""
 

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import random
 
+import pytest
+
 from raftstate.raft.core import Member, Members, RaftConfig, RaftCore
+from raftstate.raft.install_snapshot import members_dict
 from raftstate.raft.messages import AppendEntries, Heartbeat, PreVote, PreVoteReply, RequestVote, VoteReply
 from raftstate.raft.pysyncobj_adapter import NO_OP, REGULAR
 from raftstate.storage.journal import Journal
-from tests.support.raft_memory import MemorySnapshots
+from tests.support.raft_memory import MemoryLog, MemorySnapshots
 from tests.support.simdisk import SimDisk
 
 CONFIG = RaftConfig(heartbeat_s=0.1, election_timeout_min_s=0.5, election_timeout_max_s=1.0)
@@ -69,6 +72,20 @@ def test_a_restarted_server_without_a_leader_keeps_its_position() -> None:
     assert again.core.leader is None
     assert again.applied == [b"x", b"y"]
     assert again.core.last_index == 5
+
+
+@pytest.mark.parametrize(
+    "members", [THREE.put(Member("a", "a", voter=False)), THREE.without("a")], ids=["learner", "removed"]
+)
+def test_a_server_without_a_vote_starts_from_its_snapshot(members: Members) -> None:
+    snapshots = MemorySnapshots()
+    snapshots.begin(7, 1, members_dict(members)).commit()
+    now = 100.0
+    core = RaftCore("a", MemoryLog(), snapshots, print, bootstrap=Members(), clock=lambda: now, rng=random.Random(1))
+    assert (core.commit, core.members) == (7, members)
+    now = core.next_deadline()
+    core.tick()
+    assert core.outbox_empty, "it does not campaign"
 
 
 def test_what_was_not_known_to_be_committed_may_still_be_replaced() -> None:
