@@ -33,7 +33,6 @@ NODES_TIMEOUT_S = 120.0
 """The first start after an installation compiles bytecode, perhaps for several clusters at once."""
 STOP_TIMEOUT_S = 10.0
 PROBE_WAIT_S = 0.8
-LISTEN_TIMEOUT_S = 15.0
 _LOG_LINES_SHOWN = 12
 
 Printer = Callable[[str], None]
@@ -282,8 +281,8 @@ class Supervisor:
         pending.unlink(missing_ok=True)
 
     def _tell(self, name: str, request: Callable[[Api], None]) -> None:
-        """Send a request to a node. This retries, because a new process may not be listening yet."""
-        for _ in polls(LISTEN_TIMEOUT_S):
+        """Send a request to a node. This retries, because a new process listens only once it is ready."""
+        for _ in polls(READY_TIMEOUT_S):
             try:
                 request(self.api(name, 3.0))
             except NoAgent as error:
