@@ -14,7 +14,7 @@ from node.observability.history.capture import has_private_key
 from node.observability.history.rows import ABSENT, fingerprint, row_of
 from node.observability.history.selection import Viewer
 from node.observability.history.survey import Trace
-from node.observability.history.timeline import is_managed
+from node.observability.history.timeline import is_managed, replaced_parts
 from raftstate.entries.key_material import sanitized, without_secrets
 from raftstate.model.rows.acl import Policy, Role
 from raftstate.model.rows.intention import Intention
@@ -73,12 +73,20 @@ class Comparison:
         if self._point and getattr(target, "modify_index", 0) > self._point:
             return "the history lacks a write that has changed it since"
         current = _current(store, change, target or row_of(change.kind, change.after))
+        if isinstance(target, Registration):
+            self._add_replaced_parts(store, target)
         if fingerprint(current) == fingerprint(target):
             return None
         if trace.is_imported:
             return h.CAUSES[h.IMPORTED]
         reason = _owner(store, change, trace, current) or _conflict(trace, current)
         return reason or Reversal(change.kind, change.name, _without_private_key(current), target)
+
+    def _add_replaced_parts(self, store: Store, target: Registration) -> None:
+        for name in replaced_parts(store, target):
+            obstacle = Obstacle(name, "it was registered again with other settings; register the right ones yourself")
+            if obstacle not in self.page.obstacles:
+                self.page.obstacles.append(obstacle)
 
     def finish(self) -> UndoPage:
         """Adapt the reversals to each other, and return the page."""

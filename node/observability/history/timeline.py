@@ -112,6 +112,20 @@ def check_change(store: Store, old: Any, new: Any) -> RowChange | None:
     )
 
 
+def replaced_parts(store: Store, registration: h.Registration) -> list[str]:
+    """Return the node and the checks that were removed with an instance, and now exist with other settings."""
+    objects = []
+    old_node = registration.node
+    node = store.nodes.rows.get(registration.service.node)
+    if old_node and node and (old_node.address, _NODE_SETTINGS(old_node)) != (node.address, _NODE_SETTINGS(node)):
+        objects.append(f"{h.NODE}/{node.node}")
+    for old_check in registration.checks:
+        check = store.checks.rows.get((old_check.node, old_check.check_id))
+        if check and _is_redefined(old_check, check):
+            objects.append(f"{h.CHECK}/{check.node}/{check.check_id}")
+    return objects
+
+
 def _is_redefined(old: Any, new: Any) -> bool:
     return _CHECK_SETTINGS(old) != _CHECK_SETTINGS(new) if old and new else bool((new or old).definition)
 

@@ -263,6 +263,15 @@ async def test_a_plan_names_the_parts_of_a_registration_that_it_does_not_revert(
     assert await unreverted(server, other) == ([], [])
 
 
+@pytest.mark.parametrize(("address", "obstacles"), [("10.0.0.99", ["node/rds"]), (None, [])])
+async def test_a_plan_names_a_node_that_has_returned_at_another_address(server, address, obstacles):
+    good = server.write(registration())
+    server.write(c.DeregisterNode("rds"))
+    server.write(registration(address=address) if address else registration())
+    request = h.PlanUndo(index=good, selector=h.Selector(("service/db",)), is_restore=True)
+    assert (await unreverted(server, request))[0] == obstacles
+
+
 async def test_a_change_of_a_node_does_not_reveal_its_services(server):
     good = server.write(registration())
     server.write(registration(address="10.0.0.99"))
