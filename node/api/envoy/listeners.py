@@ -40,8 +40,8 @@ SHARED_CONNECTION_LIFETIME = "5s"
 DELAYED_CLOSE_TIMEOUT = "0s"
 """Makes Envoy close a connection once it has written everything.
 
-Any other value also limits how long a client may read nothing, and Envoy then drops the end of the response. A long one
-would make clients wait that long for the end of a truncated response.
+Any other value also limits how long a client may read nothing, and Envoy then drops the end of the response. A long
+one would make clients wait that long for the end of a truncated response.
 """
 CONNECT_ATTEMPTS_MAX = 5
 """Maximum connection attempts for a TCP call.
