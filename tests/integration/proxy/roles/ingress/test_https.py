@@ -198,7 +198,8 @@ async def test_tls_termination_for_a_tcp_service() -> None:
                 assert await reader.readline() == b"hello\n"
             await member.allow()
             async with promptly():
-                assert await reader.read() == b"", "a deleted intention ends live calls"
+                with pytest.raises(ConnectionResetError):  # a deleted intention ends live calls
+                    await reader.read()
             writer.close()
             await until(lambda: not edge.member.sidecar.upstreams.live_calls())
 

@@ -158,5 +158,6 @@ async def test_a_websocket_is_carried_both_ways(edge: Gateway) -> None:
         assert await reader.readexactly(6) == b"frames"
     await member.allow()
     async with promptly():
-        assert await reader.read() == b"", "a deleted intention ends it"
+        with pytest.raises(ConnectionResetError):  # a deleted intention ends it
+            await reader.read()
     writer.close()
