@@ -19,6 +19,8 @@ from tests.simulation.cluster.verdict import Invariant, eventually, require
 from tests.simulation.cluster.world import World
 from tests.simulation.system.kernel import Process, sleep
 
+FOLDER_STREAMS = 8
+"""As in `node.observability.history.streams`, which must not be imported before the clock is replaced."""
 ROUNDS = 8
 GROWTH_MAX = ROUNDS - 2
 IDLE_S = 70.0
@@ -66,6 +68,7 @@ def check_churn(world: World) -> None:
     checks.check_recovery(world)
     host = world.random.choice(world.hosts)
     with world.clients.suspended(), world.traffic.suspended():
+        world.insist(partial(_open_history_streams, host))
         for _ in range(2):  # these fill the caches
             _churn(world, host)
         sleep(IDLE_S)
@@ -74,6 +77,12 @@ def check_churn(world: World) -> None:
             _churn(world, host)
         sleep(IDLE_S)
         eventually(Invariant.BOUNDED, partial(_require_no_growth, world, before), EXPIRY_S, PAUSE_S)
+
+
+def _open_history_streams(host: Host) -> None:
+    """Write to each stream into which the history hashes folders. A stream's first record starts a file."""
+    for number in range(FOLDER_STREAMS):  # the CRCs of these names differ in their last three bits
+        host.put(f"kv/folder-{number}/key")
 
 
 def _churn(world: World, host: Host) -> None:
