@@ -1,10 +1,13 @@
 """Measure the small requests that applications send to their agent, beside Consul.
 
-    python -m benchmarks.control_plane.everyday [--seconds 1] [--rounds 5] [--clients 16] [--requests read,renew]
+    python -m benchmarks.control_plane.everyday [--seconds 1] [--rounds 5] [--clients 16] [--requests read,read:1]
 
 Each system has three servers and one agent, with ACLs. The clients' token covers only their keys, their service and
 their node's sessions, and no two clients use the same key or session. The systems take turns, and the table has the
 medians of the rounds. CPU time is that of all four nodes. ``CONSUL_PROGRAM`` names Consul, unless it is on the PATH.
+
+A row such as ``read:1`` has its own number of clients. Concurrent requests share batches, which hides what a lone one
+costs. Each write changes a value, and the run fails unless Lictor's history records these values.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ from __future__ import annotations
 import argparse
 import base64
 import json
+import re
 import sys
 import tempfile
 from collections.abc import Callable
@@ -46,9 +50,13 @@ class Request(NamedTuple):
     body: bytes = b""
 
 
+def _value(number: int) -> bytes:
+    return b"%256d" % number
+
+
 def _transaction(number: int) -> bytes:
     key = f"app/txn/{number % KEYS}"
-    write = {"Verb": "set", "Key": key, "Value": base64.b64encode(VALUE).decode(), "Flags": number}
+    write = {"Verb": "set", "Key": key, "Value": base64.b64encode(_value(number)).decode(), "Flags": number}
     return json.dumps([{"KV": {"Verb": "check-not-exists", "Key": "app/none"}}, {"KV": write}]).encode()
 
 
@@ -63,10 +71,10 @@ def _mixed(number: int, session: str) -> Request:
 
 
 REQUESTS: dict[str, Callable[[int, str], Request]] = {
-    "put-at-leader": lambda n, _: Request("PUT", f"kv/app/put/{n % KEYS}", b"%256d" % n),
-    "flags": lambda n, _: Request("PUT", f"kv/app/put/{n % KEYS}?flags={n}", VALUE),
+    "put-at-leader": lambda n, _: Request("PUT", f"kv/app/put/{n % KEYS}", _value(n)),
+    "flags": lambda n, _: Request("PUT", f"kv/app/put/{n % KEYS}?flags={n}", _value(n)),
     "cas": lambda n, _: Request("PUT", f"kv/app/cas/{n}?cas=0", VALUE),
-    "lock": lambda n, session: Request("PUT", f"kv/app/lock/{session}?acquire={session}", b"%256d" % n),
+    "lock": lambda n, session: Request("PUT", f"kv/app/lock/{session}?acquire={session}", _value(n)),
     "txn": lambda n, _: Request("PUT", "txn", _transaction(n)),
     "read": lambda n, _: Request("GET", f"kv/app/read/{n % KEYS}/value"),
     "consistent": lambda n, _: Request("GET", f"kv/app/read/{n % KEYS}/value?consistent"),
@@ -78,6 +86,7 @@ REQUESTS: dict[str, Callable[[int, str], Request]] = {
     "mixed": _mixed,
 }
 """Each returns the n-th request, given a session."""
+ROWS = [*REQUESTS, "read:1", "flags:1", "renew:1"]
 
 
 class Cost(NamedTuple):
@@ -104,6 +113,14 @@ class Application:
         site.write({"KV": {"Verb": "set", "Key": f"app/read/{n}/value", "Value": value}} for n in range(KEYS))
         for number in range(SESSIONS * INSTANCES):
             agent.insist("catalog/register", _registration(f"web-{number // INSTANCES}", number))
+
+    def require_history(self) -> None:
+        """Wait until the history has a value that the clients have written. Raises TimeoutError."""
+        self.measure("flags", 1, WARM_UP_S)
+        self._site.leader().insist(
+            "history?prefix=key/app/put/&limit=1",
+            until=lambda listing: any(entry["Changes"][0]["After"] for entry in listing["Entries"]),
+        )
 
     def measure(self, kind: str, clients: int, seconds: float) -> Cost:
         """Repeat one kind of request. Raises RuntimeError if one fails."""
@@ -135,12 +152,14 @@ class Application:
         ).encode() + body
 
 
-def compare(applications: dict[str, Application], kind: str, options: argparse.Namespace) -> None:
-    """Print a row for each system, with its ratios to the last one."""
+def compare(applications: dict[str, Application], row: str, options: argparse.Namespace) -> None:
+    """Print a line for each system, with its ratios to the last one."""
+    kind, _, own_clients = row.partition(":")
+    clients = int(own_clients or options.clients)
     for application in applications.values():
-        application.measure(kind, options.clients, WARM_UP_S)
+        application.measure(kind, clients, WARM_UP_S)
     rounds = [
-        [application.measure(kind, options.clients, options.seconds) for application in applications.values()]
+        [application.measure(kind, clients, options.seconds) for application in applications.values()]
         for _ in range(options.rounds)
     ]
     for place, name in enumerate(applications):
@@ -148,17 +167,19 @@ def compare(applications: dict[str, Application], kind: str, options: argparse.N
         cpu_ratio = median(costs[place].cpu_us / costs[-1].cpu_us for costs in rounds)
         rate_ratio = median(costs[place].per_s / costs[-1].per_s for costs in rounds)
         ratios = (f"{ratio:.2f}" for ratio in (cpu_ratio, rate_ratio))
-        _print_row(kind, name, *map(round, cost[:-1]), f"{cost.wake_ups:.1f}", *ratios)
+        _print_row(row, name, *map(round, cost[:-1]), f"{cost.wake_ups:.1f}", *ratios)
 
 
-def _print_row(kind: str, *cells: object) -> None:
-    print(f"{kind:14}", *(f"{cell:>10}" for cell in cells), flush=True)
+def _print_row(row: str, *cells: object) -> None:
+    print(f"{row:16}", *(f"{cell:>10}" for cell in cells), flush=True)
 
 
-def _kinds(text: str) -> list[str]:
-    if unknown := set(text.split(",")) - set(REQUESTS):
-        raise argparse.ArgumentTypeError(f"{min(unknown)!r} is not one of {', '.join(REQUESTS)}")
-    return text.split(",")
+def _rows(text: str) -> list[str]:
+    rows = text.split(",")
+    for row in rows:
+        if not re.fullmatch(f"({'|'.join(REQUESTS)})(:[1-9][0-9]*)?", row):
+            raise argparse.ArgumentTypeError(f"{row!r} is not KIND or KIND:CLIENTS; kinds: {', '.join(REQUESTS)}")
+    return rows
 
 
 def _options() -> argparse.Namespace:
@@ -166,7 +187,7 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, default=1, help="duration of each round")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--clients", type=int, default=16)
-    parser.add_argument("--requests", type=_kinds, default=list(REQUESTS), help=", ".join(REQUESTS))
+    parser.add_argument("--requests", type=_rows, default=ROWS, help=", ".join(ROWS))
     parser.add_argument("--via", choices=("follower", "leader"), default="follower", help="the agent's server")
     parser.add_argument("--baseline", help="the program of another Lictor release")
     parser.add_argument("--consul", default=find_program("consul"), help="empty to omit it")
@@ -185,13 +206,14 @@ def main() -> None:
             sites[name] = stack.enter_context(Site(directory, agents=1))
             sites[name].start(programs[name], programs[name])
         applications = {name: Application(site) for name, site in sites.items()}
+        applications["Lictor"].require_history()
         _print_row(
             "request", "system", "per s", "CPU µs", "agent's", "leader's", "wake-ups", "CPU ratio", "rate ratio"
         )
-        for kind in options.requests:
+        for row in options.requests:
             for name, site in sites.items():  # agents move every few minutes
-                site.attach_agent(programs[name], to_leader=options.via == "leader")
-            compare(applications, kind, options)
+                site.attach_agent(programs[name], to_leader=options.via == "leader", calls_leader=name != "Consul")
+            compare(applications, row, options)
 
 
 if __name__ == "__main__":

@@ -261,7 +261,7 @@ async def agents(size: int) -> Figures:
         "change to all, ms": found["change_to_all_ms"]["p50"],
         "at rest, CPU-% of the largest server": max(found["cpu_percent_at_rest"]),
         "all reconnect, CPU-ms of the largest server": max(found["heal"]["cpu_s_servers"]) * 1000,
-        "largest server, MiB": max(found["rss_mib_full"]),
+        "largest server, MiB": max(found["rest"]["rss_mib_servers"]),
     }
 
 

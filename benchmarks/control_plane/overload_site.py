@@ -91,15 +91,21 @@ class Site(ExitStack):
             "operator/raft/configuration", until=lambda raft: sum(row["Voter"] for row in raft["Servers"]) == SERVERS
         )
 
-    def attach_agent(self, program: str, *, to_leader: bool) -> None:
-        """Restart the first agent until the server that it chooses is the leader, or else a follower."""
+    def attach_agent(self, program: str, *, to_leader: bool, calls_leader: bool) -> None:
+        """Restart the first agent until the server that it chooses is the leader, or else a follower.
+
+        ``calls_leader``: whether the agent may have a second connection, to the leader.
+        """
         agent = self.agents[0]
         while True:
             agent.insist("kv/ready")
             process = psutil.Process(self.pids[agent])
             peers = (connection.raddr for connection in process.net_connections("tcp") if connection.raddr)
             leader = self.leader().host
-            if {host == leader for host, port in peers if port == self._ports["server"]} == {to_leader}:
+            servers = {host for host, port in peers if port == self._ports["server"]}
+            if calls_leader and len(servers) > 1:
+                servers.discard(leader)
+            if {host == leader for host in servers} == {to_leader}:
                 return
             process.kill()
             process.wait()

@@ -7,7 +7,8 @@ registers itself and its instances with checks, and watches what a real agent wa
 and the CA roots) plus three services, one of which all agents watch. Reports registrations per second, memory and CPU
 per server, the time for a change to reach the last agent, and the time to recover after all connections break at
 once and after the leader dies. It also reports the CPU seconds of each server and of the simulation, which share
-cores, and any agents marked dead. Every agent needs a file descriptor here and on one server: see `ulimit -n`.
+cores, and any agents marked dead. From the busiest server's cost per agent, it predicts what 10,000 agents would
+need. Every agent needs a file descriptor here and on one server: see `ulimit -n`.
 """
 
 from __future__ import annotations
@@ -22,9 +23,8 @@ import resource
 import statistics
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import aclosing, contextmanager
-from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -50,6 +50,7 @@ WRITES_AT_ONCE = 256
 STARTS_AT_ONCE = 64
 FOLLOWED = 2
 EVERYWHERE = "everywhere"
+PREDICTED_AGENTS = 10_000
 MIB = 1 << 20
 
 
@@ -72,6 +73,7 @@ class Agent:
 
     def __init__(self, number: int, config: ClusterConfig, instances: int, services: int) -> None:
         self.node = f"sim-{number}"
+        self.row = Node(node=self.node, address="127.0.0.1", id=f"{number:032x}", meta={"zone": "a"})
         self.number, self.instances, self.services = number, instances, services
         issue_node_cert(config.tls_dir, self.node, "client", config.datacenter)
         context = client_context(TlsFiles(config.tls_dir), self.node, ALPN_RPC)
@@ -108,11 +110,13 @@ class Agent:
                         self.seen = row["Service"]["Port"]
                     self.on_seen()
 
-    def registrations(self) -> Iterator[commands.CatalogRegister]:
-        """What a real agent writes: itself with its liveness, then each service with its check."""
-        node = Node(node=self.node, address="127.0.0.1", id=f"{self.number:032x}", meta={"zone": "a"})
+    def node_registration(self) -> commands.CatalogRegister:
+        """What a real agent writes first: itself, with its liveness."""
         alive = Check(node=self.node, check_id="serfHealth", name="Serf Health Status", status=PASSING)
-        yield commands.CatalogRegister(node=node, checks=(alive,))
+        return commands.CatalogRegister(node=self.row, checks=(alive,))
+
+    def service_registrations(self) -> Iterator[commands.CatalogRegister]:
+        """What a real agent writes next: each service, with its check."""
         for index in range(self.instances):
             name = f"s-{(self.number * self.instances + index) % self.services}"
             instance = f"{name}-{self.number}-{index}"
@@ -128,7 +132,7 @@ class Agent:
                 node=self.node, check_id=f"service:{instance}", name=f"Service '{name}' check", status=PASSING,
                 service_id=instance, service_name=name, output="HTTP GET http://127.0.0.1/health: 200 OK",
             )  # fmt: skip
-            yield commands.CatalogRegister(node=node, service=service, checks=(check,), skip_node_update=True)
+            yield commands.CatalogRegister(node=self.row, service=service, checks=(check,), skip_node_update=True)
 
     async def stop(self) -> None:
         for task in self.tasks:
@@ -151,15 +155,15 @@ async def for_all(agents: list[Agent], at_once: int, work: Callable[[Agent], Any
 async def start(agent: Agent) -> None:
     agent.link.start()
     await agent.link.connection(120.0)
-    await write(agent, islice(agent.registrations(), 1))  # the heartbeat interval grows with the registered nodes
+    await write(agent, [agent.node_registration()])  # the heartbeat interval grows with the registered nodes
     agent.follow()
 
 
 async def register(agent: Agent) -> None:
-    await write(agent, islice(agent.registrations(), 1, None))
+    await write(agent, agent.service_registrations())
 
 
-async def write(agent: Agent, registrations: Iterator[commands.CatalogRegister]) -> None:
+async def write(agent: Agent, registrations: Iterable[commands.CatalogRegister]) -> None:
     for command in registrations:
         while True:
             try:
@@ -234,6 +238,27 @@ def per_core(phase: dict[str, Any]) -> list[float]:
     return [round(cpu_s / phase["s"] * 100, 1) for cpu_s in phase["cpu_s_servers"]]
 
 
+def extrapolation(found: dict[str, Any]) -> dict[str, Any]:
+    """Return what an agent with its instances costs the busiest server, and a linear prediction from that.
+
+    The prediction includes the server's own idle CPU in each agent's cost, so it is too high for a small run.
+    """
+    empty_mib = max(found["rss_mib_empty"])
+    per_agent = {
+        "rss_mib": max(found["rest"]["rss_mib_servers"]) - empty_mib,
+        "cpu_percent_at_rest": max(found["cpu_percent_at_rest"]),
+        "cpu_s_to_register": max(found["register"]["cpu_s_servers"]),
+        "cpu_s_to_reconnect": max(found["heal"]["cpu_s_servers"]),
+    }
+    per_agent = {name: total / found["agents"] for name, total in per_agent.items()}
+    predicted = {name: round(cost * PREDICTED_AGENTS) for name, cost in per_agent.items()}
+    predicted["rss_mib"] += empty_mib
+    return {
+        "measured_per_agent": {name: round(cost, 5) for name, cost in per_agent.items()},
+        f"predicted_for_{PREDICTED_AGENTS}_agents": predicted,
+    }
+
+
 async def measure(stage: Mesh, options: argparse.Namespace) -> dict[str, Any]:
     config = stage.supervisor.config
     servers = [
@@ -248,15 +273,11 @@ async def measure(stage: Mesh, options: argparse.Namespace) -> dict[str, Any]:
     try:
         with watch.phase("connect"):
             await for_all(agents, STARTS_AT_ONCE, start)
-        found["rss_mib_connected"] = rss_mib(servers)
         dead.start()
         with watch.phase("register"):
             await for_all(agents, WRITES_AT_ONCE, register)
         found["writes_per_s"] = round(instances / found["register"]["s"])
         await change(agents, 1)
-        found["rss_mib_full"] = rss_mib(servers)
-        grown = [b - a for a, b in zip(found["rss_mib_empty"], found["rss_mib_full"], strict=True)]
-        found["bytes_per_instance"] = round(max(grown) * MIB / instances)
         await asyncio.sleep(options.settle)
         with watch.phase("rest"):
             await asyncio.sleep(options.steady)
@@ -272,7 +293,6 @@ async def measure(stage: Mesh, options: argparse.Namespace) -> dict[str, Any]:
             for agent in agents:
                 agent.link.replace(await agent.link.connection(10.0), "everyone at once")
             await change(agents, 1000, timeout_s=options.heal_timeout)
-        found["rss_mib_healed"] = rss_mib(servers)
         await asyncio.sleep(options.settle)
         found["dead_after_heal"] = len(dead.ever)
         found["leader_death_s"] = await kill_leader(stage, agents, options.heal_timeout)
@@ -335,7 +355,7 @@ def main() -> None:
     pki.os.fsync = lambda fd: None
     with tempfile.TemporaryDirectory() as directory, mesh(Path(directory)) as stage:
         found = uvloop.run(measure(stage, options))
-    print(json.dumps(found, indent=1))
+    print(json.dumps(found | extrapolation(found), indent=1))
 
 
 if __name__ == "__main__":
