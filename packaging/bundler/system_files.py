@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import shutil
+import sys
 from pathlib import Path
 
 from bundler import HOME, PACKAGING, ROOT, copy, run
@@ -36,6 +37,7 @@ def build(tree: Path, usr: Path, work: Path) -> None:
         _compress(page, usr / f"share/man/man1/{page.name}.gz")
     _compress(ROOT / "CHANGELOG.md", usr / "share/doc/lictor/changelog.gz")
     copy_manual(usr / "share/doc/lictor")
+    _build_site(work / "site", usr / "share/doc/lictor/html")
     (usr / "bin").mkdir()
     (usr / "bin/lictor").symlink_to(HOME / "bin/lictor")
 
@@ -45,6 +47,11 @@ def copy_manual(directory: Path) -> None:
     shutil.copytree(ROOT / "docs", directory / "docs", ignore=shutil.ignore_patterns("site"))
     for name in ("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "TESTING.md", "SECURITY.md", "cluster.toml"):
         copy(ROOT / name, directory / name)
+
+
+def _build_site(work: Path, target: Path) -> None:
+    run(sys.executable, ROOT / "docs/site/build.py", work)
+    shutil.move(work / "html", target)
 
 
 def _compress(source: Path, target: Path) -> None:

@@ -87,6 +87,9 @@ def test_the_components_are_listed_with_their_licenses(root: Path) -> None:
 
 def test_the_manual_is_included(root: Path) -> None:
     assert (root / BUNDLE / "usr/share/doc/lictor/docs/tasks/acl.md").is_file()
+    site = root / BUNDLE / "usr/share/doc/lictor/html"
+    assert "<article" in (site / "tasks/acl/index.html").read_text()
+    assert '"tasks/acl/' in (site / "search.json").read_text()
 
 
 def test_every_built_file_has_a_checksum(packages: Path) -> None:
