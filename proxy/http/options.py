@@ -47,6 +47,8 @@ class HttpOptions:
 
     The client is then considered gone, even if the app ignores the half-close.
     """
+    half_close_upload_timeout_s: float = 60.0
+    """The same after a request with a body. The app may still be reading it from buffers that no proxy can see."""
     streams_max: int = 128
     """HTTP/2: maximum concurrent streams per connection."""
     resets_max: int = 200

@@ -31,6 +31,7 @@ SLOW = Pace(50_000, 25_000)
 LARGE = Body(1_000_000)
 GET = b"GET /0 HTTP/1.1\r\nhost: shop.example\r\n"
 GET_AND_CLOSE = GET + b"connection: close\r\n\r\n"
+POST = b"POST /0 HTTP/1.1\r\nhost: shop.example\r\ncontent-length: 1\r\n\r\nx"
 
 
 def one_call(call: Call, **fields: object) -> Case:
@@ -63,6 +64,11 @@ KNOWN = {
         Call(Body(20_000), Body(HUGE), responds="during", half_closes=True),
         client_writes=Pace(20_000, 10_000),
         client_reads=Pace(pause_at=1, pause_s=25),
+    ),
+    "a server that reads an upload long after its client has half-closed": one_call(
+        Call(Body(300_000), Body(1, "eof"), responds="during", server_closes=True, half_closes=True),
+        small_buffers=False,
+        server_reads=Pace(20_000, 20_000),
     ),
     "an upload that outlasts its client during a drain": one_call(
         UPLOAD_AFTER_REPLY, **STREAM, server_reads=Pace(500_000, 500_000), event=Event("drain", True, 0)
@@ -106,6 +112,7 @@ TIMEOUTS = {
         STALL_S,
     ),
     "one that half-closes": (WAITING_SERVER, GET + b"\r\n", HttpOptions().half_close_timeout_s),
+    "one that half-closes after an upload": (WAITING_SERVER, POST, HttpOptions().half_close_upload_timeout_s),
     "an incomplete head": (one_call(Call(), route="ingress"), GET, HEAD_TIMEOUT_S + LINGER_S),
     "an idle connection": (one_call(Call(), route="ingress"), GET + b"\r\n", IDLE_TIMEOUT_S + LINGER_S),
     "an idle response": (replace(WAITING_SERVER, route="ingress"), GET + b"\r\n", STREAM_IDLE_TIMEOUT_S),
@@ -124,7 +131,7 @@ async def test_a_peer_that_makes_no_progress_is_closed_at_its_timeout(name: str)
     async with serving(case) as server, proxies(case, server.port, None) as path, connected(case, path.port) as wire:
         await wire.write(request)
         async with meanwhile(keep_sending(wire) if name == "one that keeps sending" else asyncio.sleep(0)):
-            if name == "one that half-closes":
+            if name.startswith("one that half-closes"):
                 await wire.read()
                 await wire.write_eof()
             settling_s = min(SETTLING_S, timeout_s - 1)

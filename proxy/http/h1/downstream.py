@@ -414,8 +414,14 @@ class Http1Connection(RequestReader):
         if server.end_requests() and server.head is not None:
             # A client that has disconnected, rather than half-closed, is noticed only when the app sends more data.
             self._stalled = True
-            self.deadline = min(self.deadline, self._deadline_after(self._options.half_close_timeout_s))
+            self.deadline = min(self.deadline, self._deadline_after(self._half_close_timeout_s()))
             self._manager.schedule_sweep(self.deadline)
+
+    def _half_close_timeout_s(self) -> float:
+        head = self._active.head if self._active is not None else None
+        if head is not None and head.has_body:
+            return self._options.half_close_upload_timeout_s
+        return self._options.half_close_timeout_s
 
     # ResponseHandler: called by the upstream connection
 
