@@ -7,6 +7,7 @@ import http.client
 import json
 import socket
 import socketserver
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -21,6 +22,7 @@ from tests.support.promises import PATIENCE_S
 pytestmark = pytest.mark.slow
 
 COOKIES = "".join(f"Set-Cookie: c{number}=1\r\n" for number in range(300))
+DOWNLOAD_BYTES = 8_000_000
 
 
 class _App(socketserver.StreamRequestHandler):
@@ -41,6 +43,10 @@ class _App(socketserver.StreamRequestHandler):
                 self.wfile.write(b"HTTP/1.1 101 Yes\r\nConnection: Upgrade\r\nUpgrade: " + protocol + b"\r\n\r\n")
                 self.wfile.write(self.rfile.readline())
                 return
+            if line.startswith(b"GET /download "):
+                self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % DOWNLOAD_BYTES)
+                self.wfile.write(bytes(DOWNLOAD_BYTES))
+                continue
             if b"authorization" in fields:
                 steps.append(fields[b"authorization"].decode())
             more = f"X-User: {','.join(steps)}\r\n{COOKIES}Content-Length: {len(line)}\r\n\r\n"
@@ -105,6 +111,18 @@ def test_a_tls_upgrade_request_is_served_without_upgrading(address: tuple[str, i
     """As Apache's HttpClient sends them by default."""
     answer = ask(address, "GET /a HTTP/1.1", "Upgrade: TLS/1.2", "Connection: Upgrade, close")
     assert answer.startswith(b"HTTP/1.1 200 ")
+
+
+def test_a_client_that_pauses_gets_the_end_of_its_last_response(address: tuple[str, int]) -> None:
+    """Envoy's delayed close must not run out while the end of the response is still in its buffer."""
+    received = 0
+    with contextlib.closing(http.client.HTTPConnection(*address, timeout=PATIENCE_S)) as connection:
+        connection.request("GET", "/download", headers={"Connection": "close"})
+        response = connection.getresponse()
+        while piece := response.read(DOWNLOAD_BYTES // 20):
+            received += len(piece)
+            time.sleep(0.25)  # the pause is the test's input
+    assert received == DOWNLOAD_BYTES
 
 
 def user_of(connection: http.client.HTTPConnection, login: str = "") -> str | None:

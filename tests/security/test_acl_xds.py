@@ -20,6 +20,18 @@ from tests.support.promises import PATIENCE_S
 
 grpc = pytest.importorskip("grpc")
 
+CLUSTERS = "type.googleapis.com/envoy.config.cluster.v3.Cluster"
+
+
+def delta_of(channel: Any) -> Any:
+    from node.api.envoy import messages
+
+    return channel.stream_stream(
+        "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources",
+        request_serializer=messages.DeltaRequest.SerializeToString,
+        response_deserializer=messages.DeltaResponse.FromString,
+    )
+
 
 async def test_an_envoy_stream_requires_a_valid_token(tmp_path: Path) -> None:
     from node.api.envoy import messages
@@ -37,15 +49,11 @@ async def test_an_envoy_stream_requires_a_valid_token(tmp_path: Path) -> None:
         server = XdsServer(node.agent, AccessControl(TokenResolver(node.backend), AgentTokens()))
         port = await server.start("127.0.0.1", 0)
         channel = grpc.aio.insecure_channel(f"127.0.0.1:{port}")
-        delta = channel.stream_stream(
-            "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources",
-            request_serializer=messages.DeltaRequest.SerializeToString,
-            response_deserializer=messages.DeltaResponse.FromString,
-        )
+        delta = delta_of(channel)
 
         async def follow(token: str) -> Any:
             call = delta(metadata=[("x-consul-token", token)] if token else [])
-            first = messages.DeltaRequest(type_url="type.googleapis.com/envoy.config.cluster.v3.Cluster")
+            first = messages.DeltaRequest(type_url=CLUSTERS)
             first.node.id = "web-sidecar-proxy"
             first.node.metadata.update({"lictor.definition": json.dumps(definition)})
             await call.write(first)
@@ -91,3 +99,26 @@ async def test_a_sidecar_keeps_its_token_when_its_app_is_registered_again(tmp_pa
         assert (await ask(node, "PUT", "/v1/agent/service/register", app_token, json=tagged))[0] == 200
         registered = node.agent.local.services["web-sidecar-proxy"]
         assert (registered.row.tags, registered.token) == (("v2",), ROOT)
+
+
+async def test_an_envoy_that_connects_as_a_gateway_is_told_what_to_run(tmp_path: Path) -> None:
+    from node.api.envoy import messages
+    from node.api.envoy.server import XdsServer
+
+    async with guarded(tmp_path) as node:
+        gateway = {"Name": "edge", "Kind": "ingress-gateway", "Port": 8443}
+        assert (await ask(node, "PUT", "/v1/agent/service/register", ROOT, json=gateway))[0] == 200
+        server = XdsServer(node.agent, AccessControl(TokenResolver(node.backend), AgentTokens()))
+        channel = grpc.aio.insecure_channel(f"127.0.0.1:{await server.start('127.0.0.1', 0)}")
+        try:
+            call = delta_of(channel)(metadata=[("x-consul-token", ROOT)])
+            first = messages.DeltaRequest(type_url=CLUSTERS)
+            first.node.id = "edge"
+            await call.write(first)
+            with pytest.raises(grpc.aio.AioRpcError) as caught:
+                await asyncio.wait_for(call.read(), PATIENCE_S)
+            assert caught.value.code() == grpc.StatusCode.INVALID_ARGUMENT
+            assert "lictor connect envoy -proxy-id edge" in caught.value.details()
+        finally:
+            await channel.close()
+            await server.stop()
