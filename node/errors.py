@@ -84,6 +84,15 @@ class OutdatedToken(NodeError):
     text = "the ACL token changed during the request: try again"
 
 
+class NotApproved(NodeError):
+    """The leader did nothing with a write that was left to it to authorize. See `Backend.apply_if_permitted`."""
+
+    code = "not-approved"
+    reason = "not-approved"
+    http_status = 403
+    text = "the leader has not approved this write"
+
+
 class TimedOut(NodeError):
     """The deadline passed without a response; for a write the outcome is unknown (see UnknownOutcome)."""
 
@@ -221,13 +230,13 @@ _BY_CODE: dict[str, type[NodeError]] = {
     kind.code: kind for kind in (NoLeader, UnknownOutcome, Busy, TimedOut, BadRequest, Stopped, Unreachable)
 }
 _BY_REASON: dict[str, type[NodeError]] = {
-    kind.reason: kind for kind in (Unsupported, UnknownMethod, Throttled, OutdatedToken)
+    kind.reason: kind for kind in (Unsupported, UnknownMethod, Throttled, OutdatedToken, NotApproved)
 }
 
 
 def may_be_revoked(error: NodeError) -> bool:
-    """Whether a request failed because its token has changed or is gone. An earlier attempt may have succeeded."""
-    return error.reason in (reasons.TOKEN_OUTDATED, reasons.TOKEN_NOT_FOUND)
+    """Whether a request failed because its permissions have changed. An earlier attempt may have succeeded."""
+    return error.reason in (reasons.TOKEN_OUTDATED, reasons.TOKEN_NOT_FOUND, NotApproved.reason)
 
 
 def to_wire(error: NodeError) -> tuple[str, str, str, int]:

@@ -201,6 +201,13 @@ class Backend(Reads, Protocol):
         command may have been proposed, NoLeader if it certainly was not, Busy, BadRequest (too large).
         """
 
+    async def apply_if_permitted(self, command: Command, rules: bytes, request_id: str | None) -> Applied | None:
+        """Like `apply`, for a write that this node has not authorized. The leader does that, with `caller_token`.
+
+        ``rules``: see `TokenResolver.rules_of`. None means that nothing was written, because the token lacks a
+        permission, or because the leader cannot tell. The caller must then authorize the write itself.
+        """
+
     def query_now(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
         """Return what ``query(name, params, mode="stale")`` would, if that needs no waiting; else None.
 

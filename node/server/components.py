@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from node.backend.acl.agent_calls import RpcAuthorizer
+from node.backend.acl.stored_rows import LocalRows
 from node.backend.acl.tokens import TokenResolver
 from node.backend.interface import Applied
 from node.backend.protocol import audit_log_rpcs, ca_rpcs, canary_rpcs, history_rpcs, key_rpcs, migration_rpcs
@@ -293,7 +294,7 @@ def make_access(
     requirement = TokenRequirement(lambda: core.nodes.store, apply)
     authorizer = RpcAuthorizer(
         tokens,
-        core.query_locally,
+        LocalRows(core.query_locally, lambda: core.nodes.store),
         tokens_required=requirement.is_required,
         key_list_policy=core.config.acl_key_list_policy,
     )

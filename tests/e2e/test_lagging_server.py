@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -131,6 +132,32 @@ async def test_an_agent_that_checks_nothing_gains_nothing_from_a_lagging_server(
             with using_token(SECRET), pytest.raises(Refused) as denial:
                 await request()
             assert denial.value.reason in (TOKEN_NOT_FOUND, TOKEN_UNVERIFIED)
+
+
+@pytest.mark.usefixtures("unnoticed")
+@pytest.mark.parametrize("through", ["follower", "agent"])
+async def test_the_leader_authorizes_in_place_of_the_api_with_the_token_alone(tmp_path: Path, through: str) -> None:
+    async with scene(tmp_path) as found:
+        backend: Any = found.agent if through == "agent" else found.follower.backend
+        await found.set_rules('node "other" { policy = "write" }')
+        await eventually(lambda: found.agent.link.level == LEVEL)
+        await found.freeze()
+        backend.query = AsyncMock(wraps=backend.query)
+        access = AccessControl(TokenResolver(backend), AgentTokens())
+        async with serving(tmp_path / "api", backend=backend, access=access) as api:
+
+            async def register(node: str) -> tuple[int, str]:
+                body = {"Node": node, "Address": "127.0.0.9"}
+                return (await ask(api, "PUT", "/v1/catalog/register", SECRET, json=body))[:2]
+
+            assert await register("other") == (200, "true")
+            assert ("catalog.node", {"node": "other"}) not in [call.args for call in backend.query.call_args_list]
+            status, text = await register("client-1")  # the agent's certificate would permit it
+            assert status == 403
+            assert text.endswith("lacks permission 'node:write' on \"client-1\"")
+            found.leader.backend.writes.authorize = None  # as if it had ACLs disabled
+            assert (await register("client-1"))[0] == 403
+            assert (await register("other"))[0] == 200
 
 
 async def test_a_subscription_moves_to_the_leader_and_back(tmp_path: Path) -> None:

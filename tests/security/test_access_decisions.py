@@ -14,6 +14,7 @@ from unittest.mock import patch
 
 from node.backend.acl.agent_calls import RpcAuthorizer
 from node.backend.acl.reading import FilteredBackend, Reader
+from node.backend.acl.stored_rows import StoredRows
 from node.backend.acl.tokens import Principal, principal_of
 from node.backend.interface import QueryResult
 from node.backend.protocol.declarations import spec_of
@@ -109,7 +110,7 @@ async def no_rows(name: str, params: dict[str, Any]) -> None:
 
 
 def server(token: str, behind: Behind | None = None) -> Any:
-    access = RpcAuthorizer(Tokens(), no_rows, tokens_required=lambda: token != OLDER_AGENT)
+    access = RpcAuthorizer(Tokens(), StoredRows(no_rows), tokens_required=lambda: token != OLDER_AGENT)
     return server_rpc(behind or Behind(), Behind(), None, None, None if token == NO_ACLS else access)
 
 

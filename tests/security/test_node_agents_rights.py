@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from node.backend.acl.agent_calls import RpcAuthorizer
+from node.backend.acl.stored_rows import StoredRows
 from node.backend.protocol.wire import ApplyRequest, OperatorRequest, QueryRequest, SubscribeRequest, encode
 from node.backend.rpc.methods import Call
 from node.errors import NodeError, Refused
@@ -104,7 +105,7 @@ async def test_an_agent_reports_on_external_nodes_only_as_itself_and_needs_no_to
         raise Reached(query)
 
     anything = cast(Any, Anything())
-    access = RpcAuthorizer(anything, no_state, tokens_required=lambda: True)
+    access = RpcAuthorizer(anything, StoredRows(no_state), tokens_required=lambda: True)
     rpc = server_rpc(SimpleNamespace(writes=SimpleNamespace()), cast(Any, Handlers()), anything, anything, access)
     body = OperatorRequest(rpc_name, {"by": "client-2"}, token="")
     await rpc.operator(Call(AGENT, encode(body), asyncio.get_running_loop().time() + 5))

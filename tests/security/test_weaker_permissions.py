@@ -21,9 +21,11 @@ from msgspec.structs import replace
 
 import node.server.node  # noqa: F401 - it imports the declarations of all RPCs
 from node.backend.acl.agent_calls import RpcAuthorizer
+from node.backend.acl.commands import required_permissions
 from node.backend.acl.queries import QUERIES
 from node.backend.acl.readable import Rule
 from node.backend.acl.reading import FilteredBackend, Reader
+from node.backend.acl.stored_rows import LocalRows, StoredRows
 from node.backend.acl.tokens import Principal, principal_of
 from node.backend.protocol import wire
 from node.backend.protocol.declarations import RPCS, Callers, Need, spec_of
@@ -254,7 +256,8 @@ class Server:
         for command in (c.UpsertIntention(INTENTION), c.SessionCreate(Session(ID, "n1", node_checks=()))):
             log.do(command)
         log.do(named_query("q"))
-        self.access = RpcAuthorizer(Tokens(), self.query, tokens_required=lambda: True)
+        self.rows = LocalRows(self.query, lambda: log.machine.store)
+        self.access = RpcAuthorizer(Tokens(), self.rows, tokens_required=lambda: True)
         self.methods = server_rpc(leader(), Behind(), Behind(), Behind(), self.access).methods
 
     async def query(self, name: str, params: dict[str, Any]) -> Any:
@@ -338,6 +341,18 @@ async def test_an_agent_needs_no_token_for_a_service_only_on_its_own_node(server
     await require_exactly("service:write own", partial(server.write, register(SYNC)))
 
 
+async def test_a_check_without_a_node_needs_the_permission_for_the_one_that_it_replaces(server: Server) -> None:
+    check = Check("", NODE_CHECK.check_id, service_id=WEB.id)
+    command = c.CatalogRegister(NODE, checks=(check,), skip_node_update=True)
+    await require_exactly("service:write web, node:write n1", partial(server.write, command))
+
+
+@pytest.mark.parametrize(("command", "needs"), WRITES, ids=lambda value: getattr(value, "tag", lambda: value)())
+async def test_queries_and_tables_give_the_same_permissions(server: Server, command: c.Command, needs: str) -> None:
+    by_query = await required_permissions(command, StoredRows(server.query))
+    assert by_query == await required_permissions(command, server.rows)
+
+
 async def test_catalog_sync_needs_both_its_node_and_its_service(server: Server) -> None:
     needs = f"service:write web | node:write {SYNC}, service:write web | service:write {SYNC}"
     await require_exactly(needs, lambda token: server.write(txn(c.TxnService("set", replace(WEB, node=SYNC))), token))
@@ -406,7 +421,7 @@ async def test_only_a_real_host_gets_the_certificates_of_its_services_without_a_
 )
 async def test_the_key_list_policy_needs_more_than_read(server: Server, request_with: Any, method: str) -> None:
     strict = Server()
-    access = RpcAuthorizer(Tokens(), strict.query, tokens_required=lambda: True, key_list_policy=True)
+    access = RpcAuthorizer(Tokens(), strict.rows, tokens_required=lambda: True, key_list_policy=True)
     strict.methods = server_rpc(leader(), Behind(), Behind(), Behind(), access).methods
     await require_exactly("key:list a/", lambda token: strict.call(method, request_with(token)))
     assert await is_served(lambda token: server.call(method, request_with(token)), only(Grant.of("key:read a/")))

@@ -124,6 +124,9 @@ class LocalBackend:
         self.watches.notify(applied.touched)
         return outcome(applied)
 
+    async def apply_if_permitted(self, command: Command, rules: bytes, request_id: str | None) -> None:
+        """See Backend.apply_if_permitted. There is no leader to ask."""
+
     async def query(
         self,
         name: str,

@@ -8,7 +8,7 @@ import logging
 import os
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, aclosing
+from contextlib import AbstractAsyncContextManager, aclosing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -70,6 +70,7 @@ from node.errors import (
     Busy,
     NodeError,
     NoLeader,
+    NotApproved,
     OutdatedToken,
     Refused,
     Stopped,
@@ -201,7 +202,7 @@ class RpcBackend:
                     and self.link.leaderless_s() > QUORUM_LOST_AFTER_S
                 ):
                     break  # until then, keep retrying: only this server may be partitioned
-            except (Refused, OutdatedToken) as error:
+            except (Refused, OutdatedToken, NotApproved) as error:
                 if outcome_unknown and may_be_revoked(error):
                     break
                 if error.reason == PERMISSION_DENIED and (note := self.denial_note()):
@@ -225,10 +226,22 @@ class RpcBackend:
         self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
     ) -> Applied:
         """See Backend.apply."""
-        await self._require_level(required_level(command))
+        return await self._apply(command, b"", request_id, timeout_s)
+
+    async def apply_if_permitted(self, command: Command, rules: bytes, request_id: str | None) -> Applied | None:
+        """See Backend.apply_if_permitted."""
+        if self.link.level >= wire.LEADER_AUTHORIZES_LEVEL:
+            with suppress(NotApproved):
+                return await self._apply(command, rules, request_id, APPLY_TIMEOUT_S)
+        return None
+
+    async def _apply(self, command: Command, rules: bytes, request_id: str | None, timeout_s: float) -> Applied:
+        if self.link.level < LEVEL:
+            await self._require_level(required_level(command))
         raw = wire.encode_command(command)
         request_id = request_id or GENERATED + os.urandom(16).hex()
-        body = encode(ApplyRequest(request_id, raw, False, self._token(), current_caller(), unconfirmed_versions()))
+        versions = unconfirmed_versions()
+        body = encode(ApplyRequest(request_id, raw, False, self._token(), current_caller(), versions, None, rules))
         response = await self._retry(
             lambda connection, remaining_s: connection.call(wire.APPLY, body, remaining_s), timeout_s, write=True
         )

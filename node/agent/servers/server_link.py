@@ -117,6 +117,8 @@ class ServerLink:
         """Called with True for each `CUT_OFF_AFTER_S` in which this agent knows no leader, and then with False."""
         self._cut_off_timer: asyncio.TimerHandle | None = None
         self.known_leader = False
+        self.level = 0
+        """The cluster's feature level; 0 until the current server has reported it."""
         self._leader_known_at = asyncio.get_running_loop().time()
         self._reported_contact_ms = 0
         self._responded = False
@@ -306,6 +308,7 @@ class ServerLink:
         finally:
             heartbeats.cancel()
             self._connection = None
+            self.level = 0
             self._set_known_leader(False)
             self._connected.clear()
 
@@ -432,6 +435,7 @@ class ServerLink:
             if reply.servers and reply.cluster_id != self._cluster_id:
                 self._set_cluster_id(reply.cluster_id)
             await self._learn_servers(reply)
+            self.level = reply.level
             self._set_known_leader(reply.known_leader)
             self._reported_contact_ms = reply.last_contact_ms
             self._last_response_at = asyncio.get_running_loop().time()

@@ -10,20 +10,22 @@ A call from another datacenter has an empty node name, and only the permissions 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any
 
 import msgspec
 
-from node.backend.acl.commands import RunQuery, list_permissions, reads_tree, required_permissions, stored_node
+from node.backend.acl.commands import list_permissions, reads_tree, required_permissions
 from node.backend.acl.permissions import ANY, Permission, denial_message
 from node.backend.acl.queries import query_spec
 from node.backend.acl.readable import KEYS, visible_txn_outcome
+from node.backend.acl.stored_rows import StoredRows
 from node.backend.acl.tokens import TokenResolver, lookup_key
 from node.backend.protocol.declarations import Need
-from node.errors import Refused
+from node.errors import NotApproved, Refused
 from raftstate.acl import DENY, LIST, READ, WRITE, Authorizer, compile_rules, node_rules, parse_rules
-from raftstate.model.rows.catalog import serves_gateway
+from raftstate.model.rows.catalog import Node, ServiceInstance, serves_gateway
 from raftstate.model.values.pods import SYNC_PREFIX
 from raftstate.state import commands as c
 
@@ -39,13 +41,30 @@ ResultFilter = Callable[[Any], Any]
 """Returns the part of a command's value that the caller may read."""
 
 
+class _WithoutChecks(StoredRows):
+    """The rows as if there were no checks, so that an agent needs no permission to replace its own."""
+
+    def __init__(self, stored: StoredRows) -> None:
+        super().__init__(stored.query)
+        self._stored = stored
+
+    async def node(self, node: str) -> Node | None:
+        return await self._stored.node(node)
+
+    async def instance(self, node: str, id: str) -> ServiceInstance | None:
+        return await self._stored.instance(node, id)
+
+    async def check(self, node: str, id: str) -> None:
+        return None
+
+
 class RpcAuthorizer:
-    """Authorizes the calls of client agents. `run_query` reads this server's state."""
+    """Authorizes the calls of client agents. `stored` reads this server's state."""
 
     def __init__(
         self,
         tokens: TokenResolver,
-        run_query: RunQuery,
+        stored: StoredRows,
         *,
         tokens_required: Callable[[], bool],
         key_list_policy: bool = False,
@@ -56,7 +75,8 @@ class RpcAuthorizer:
         """
         self._key_list_policy = key_list_policy
         self._tokens = tokens
-        self._run_query = run_query
+        self._stored = stored
+        self._stored_without_checks = _WithoutChecks(stored)
         self._required = tokens_required
 
     def is_checked(self, token: str | None) -> bool:
@@ -83,14 +103,15 @@ class RpcAuthorizer:
             # Otherwise a caller could use a token by its hash alone, without knowing its secret.
             raise Refused("a prepared query with a token must be written with acl.write", http_status=403)
         if not (node and _is_own_registration(command, node)):
-            permissions = await _required_permissions(command, self._run_query)
+            permissions = await _required_permissions(command, self._stored)
         else:
-            permissions = await _required_permissions(command, self._run_query_without_checks)
-            registered_names = _registered_names(await stored_node(self._run_query, node), command)
+            service = getattr(command, "service", None)
             permissions = [
                 permission
-                for permission in permissions
-                if not (permission.resource == "service" and permission.name in registered_names)
+                for permission in await _required_permissions(command, self._stored_without_checks)
+                if not (
+                    permission.resource == "service" and await self._is_registered(node, permission.name, service)
+                )
             ]
         if self._key_list_policy and isinstance(command, c.Txn):
             permissions = [*permissions, *(need for op in command.ops for need in list_permissions(op))]
@@ -99,9 +120,33 @@ class RpcAuthorizer:
             return partial(visible_txn_outcome, (await self._tokens.resolve(token or "")).authorizer)
         return None
 
-    async def _run_query_without_checks(self, query: str, params: dict[str, Any]) -> Any:
-        """Run a query as if the node had no checks, so that an agent needs no permission to replace its own."""
-        return [] if query == "health.node" else await self._run_query(query, params)
+    async def approve(self, token: str, rules: bytes, command: Any) -> ResultFilter | None:
+        """Authorize a command in place of the node that has received it: with the token alone. Raises NotApproved.
+
+        That node would use ``rules``; see `TokenResolver.rules_of`. If they differ here, so might the decision.
+        """
+        with suppress(Refused):
+            if self._tokens.rules_of(await self._tokens.resolve(token)) == rules:
+                return await self.write("", token, command)
+        raise NotApproved
+
+    async def _is_registered(self, node: str, name: str, service: ServiceInstance | None) -> bool:
+        """Whether a service name counts as registered on a node, for the registration of ``service``.
+
+        These are the node's services, the service that this proxy already fronts, and the proxy's own name if it
+        serves a gateway on that node.
+        """
+        if await self._stored.has_service(node, name):
+            return True
+        if service is None:
+            return False
+        previous = await self._stored.instance(node, service.id)
+        if previous is not None and previous.proxy is not None and previous.proxy.destination_service_name == name:
+            return True
+        if service.proxy is None or service.service != name:
+            return False
+        gateway = await self._stored.instance(node, service.proxy.destination_service_id)
+        return gateway is not None and serves_gateway(service, gateway.kind, gateway.service)
 
     async def read(self, node: str, token: str | None, name: str, params: Mapping[str, Any]) -> Authorizer | None:
         """Authorize a query; return the token's rules if they may hide some of its keys. Raises Refused (403)."""
@@ -138,8 +183,7 @@ class RpcAuthorizer:
         """Authorize an operator RPC that declares a permission. Raises Refused (403)."""
         if not self.is_checked(token):
             return
-        existing = await stored_node(self._run_query, node) if need.unless_registered else None
-        if not (existing and any(row["Service"] == need.name for row in existing["Services"].values())):
+        if not (need.unless_registered and await self._stored.has_service(node, need.name)):
             await self._require(node, token, [Permission(need.resource, need.access, need.name)])
         if need.also is not None:
             await self.operate(node, token, need.also)
@@ -172,7 +216,7 @@ def _node_authorizer(node: str) -> Authorizer:
     return compile_rules(parse_rules(node_rules(node)), DENY)
 
 
-async def _required_permissions(command: Any, run_query: RunQuery) -> list[Permission]:
+async def _required_permissions(command: Any, stored: StoredRows) -> list[Permission]:
     """Like `required_permissions`, except for commands whose HTTP endpoints require different permissions."""
     match command:
         case c.KVSet() if command.key.startswith(EVENTS):
@@ -193,7 +237,7 @@ async def _required_permissions(command: Any, run_query: RunQuery) -> list[Permi
         case c.DeregisterNode():  # `force-leave`
             return [Permission("node", WRITE, command.node, alternative=Permission("operator", WRITE))]
         case _:
-            return list(await required_permissions(command, run_query))
+            return list(await required_permissions(command, stored))
 
 
 def event_name(value: bytes) -> str:
@@ -216,23 +260,3 @@ def _is_own_registration(command: Any, node: str) -> bool:
             return command.check.node == node
         case _:
             return False
-
-
-def _registered_names(stored: Any, command: Any) -> set[str]:
-    """Return the service names that count as registered on a node.
-
-    These are the node's services, the service that the command's proxy already fronts, and the proxy's own name if it
-    serves a gateway on that node.
-    """
-    if not stored:
-        return set()
-    services = stored["Services"]
-    service = getattr(command, "service", None)
-    names = {row["Service"] for row in services.values()}
-    if service is None:
-        return names
-    names.add(((services.get(service.id) or {}).get("Proxy") or {}).get("DestinationServiceName", ""))
-    gateway = services.get(service.proxy.destination_service_id) if service.proxy is not None else None
-    if gateway is not None and serves_gateway(service, gateway["Kind"], gateway["Service"]):
-        names.add(service.service)
-    return names

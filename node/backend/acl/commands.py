@@ -11,7 +11,8 @@ from typing import Any, TypeGuard
 
 from node.backend.acl.catalog_sync import is_plain, or_catalog_sync
 from node.backend.acl.permissions import BELOW, Permission, intention_permission, node_write, service_write
-from raftstate.acl import LIST, READ, WRITE, Authorizer
+from node.backend.acl.stored_rows import StoredRows
+from raftstate.acl import LIST, READ, WRITE
 from raftstate.entries import KINDS, BadEntry, check_entry
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.intention import AUDIT, MODE_KEY
@@ -19,12 +20,10 @@ from raftstate.model.values.pods import SYNC_PREFIX
 from raftstate.state import commands as c
 from raftstate.state.catalog_tables import destination_of
 
-RunQuery = Callable[[str, dict[str, Any]], Awaitable[Any]]
-"""(query, params) -> the result as built-in types."""
 _KEY_WRITES = (c.KVSet, c.KVDelete, c.KVCas, c.KVLock, c.KVUnlock)
 
 
-async def required_permissions(command: Any, run_query: RunQuery) -> tuple[Permission, ...]:
+async def required_permissions(command: Any, stored: StoredRows) -> tuple[Permission, ...]:
     """Return the permissions that a command needs. An unknown command needs all permissions."""
     if (static := STATIC_PERMISSIONS.get(type(command))) is not None:
         return static(command)
@@ -38,19 +37,7 @@ async def required_permissions(command: Any, run_query: RunQuery) -> tuple[Permi
             if permission
             else (Permission("acl", WRITE), Permission("operator", WRITE))
         )
-    return tuple(await lookup(command, run_query))
-
-
-def always_permits(token: Authorizer, command: Any) -> bool:
-    """For frequent commands: whether the token permits one regardless of the stored state, which saves a read."""
-    if isinstance(command, _KEY_WRITES):
-        return token.allows("key", command.key, WRITE)
-    if isinstance(command, c.SessionRenew):
-        return token.allows_all("session", WRITE)
-    # A registration can only replace a node, or something that belongs to a node or a service.
-    return isinstance(command, c.CatalogRegister) and all(
-        token.allows_all(item, WRITE) for item in ("service", "node")
-    )
+    return tuple(await lookup(command, stored))
 
 
 def config_permission(kind: str, name: str, access: int) -> Permission | None:
@@ -69,26 +56,27 @@ def config_permission(kind: str, name: str, access: int) -> Permission | None:
             return Permission(resource, access)
 
 
-async def _catalog_register(command: c.CatalogRegister, run_query: RunQuery) -> list[Permission]:
-    existing = await stored_node(run_query, command.node.node)
+async def _catalog_register(command: c.CatalogRegister, stored: StoredRows) -> list[Permission]:
+    node = command.node.node
+    existing = await stored.node(node)
     permissions = []
-    if not (existing and (command.skip_node_update or _same_node(existing["Node"], command.node))):
-        permissions.append(node_write(command.node.node))
+    if not (existing and (command.skip_node_update or _same_node(existing, command.node))):
+        permissions.append(node_write(node))
     if command.external and command.node.id:
-        current_name = await run_query("catalog.node_name", {"id": command.node.id})
-        if current_name and current_name != command.node.node:  # the registration renames that node
+        current_name = await stored.query("catalog.node_name", {"id": command.node.id})
+        if current_name and current_name != node:  # the registration renames that node
             permissions.append(node_write(current_name).reported_as(node_write(command.node.id)))
     if command.service is not None:
-        permissions += _service_permissions(command.service, existing)
-    return permissions + await _checks_permissions(command.checks, existing, run_query, command.service)
+        permissions += await _service_permissions(node, command.service, stored)
+    return permissions + await _checks_permissions(node, command.checks, stored, command.service)
 
 
-def _same_node(stored: dict[str, Any], node: Node) -> bool:
-    return (stored["Address"], stored["TaggedAddresses"], stored["Meta"]) == (
+def _same_node(existing: Node, node: Node) -> bool:
+    return (existing.address, dict(existing.tagged_addresses), dict(existing.meta)) == (
         node.address,
         dict(node.tagged_addresses),
         dict(node.meta),
-    ) and node.id in ("", stored["ID"])
+    ) and node.id in ("", existing.id)
 
 
 def registration_permissions(service: ServiceInstance, registered_name: str = "") -> list[Permission]:
@@ -104,17 +92,17 @@ def registration_permissions(service: ServiceInstance, registered_name: str = ""
     return permissions
 
 
-def _service_permissions(service: ServiceInstance, stored: Any) -> list[Permission]:
-    return registration_permissions(service, next(iter(_stored_name(stored, service.id)), ""))
+async def _service_permissions(node: str, service: ServiceInstance, stored: StoredRows) -> list[Permission]:
+    return registration_permissions(service, *await _stored_name(node, service.id, stored))
 
 
-def _stored_name(stored: Any, service_id: str) -> tuple[str, ...]:
-    row = stored["Services"].get(service_id) if stored else None
-    return (row["Service"],) if row is not None else ()
+async def _stored_name(node: str, service_id: str, stored: StoredRows) -> tuple[str, ...]:
+    row = await stored.instance(node, service_id)
+    return (row.service,) if row is not None else ()
 
 
 async def _checks_permissions(
-    checks: Iterable[Check], stored: Any, run_query: RunQuery, instance: ServiceInstance | None = None
+    node: str, checks: Iterable[Check], stored: StoredRows, instance: ServiceInstance | None = None
 ) -> list[Permission]:
     """Return the permissions for registering checks on one node.
 
@@ -123,93 +111,81 @@ async def _checks_permissions(
     """
     permissions: dict[Permission, None] = {}
     for check in checks:
-        names = _stored_name(stored, check.service_id) if check.service_id else ()
+        names = await _stored_name(node, check.service_id, stored) if check.service_id else ()
         if instance is not None and instance.id == check.service_id:
             names = (instance.service,)
-        replaced_check = (await _stored_check(check.node, check.check_id, run_query) if stored else None) or {
-            "ServiceName": None
-        }
+        check_node = check.node or node
+        replaced_check = await stored.check(check_node, check.check_id) if await stored.node(node) else None
+        replaced_name = replaced_check.service_name if replaced_check else None
         by_id = service_write(check.service_id)
-        replaced_name = replaced_check["ServiceName"]
         permissions |= {service_write(name).reported_as(by_id): None for name in names}
         if replaced_name and replaced_name not in names:
             permissions[service_write(replaced_name).reported_as(service_write(check.check_id))] = None
         if not (names or replaced_name) or not check.service_id or replaced_name == "":
-            permissions[node_write(check.node)] = None
+            permissions[node_write(check_node)] = None
     return list(permissions)
 
 
-async def _stored_check(node: str, check_id: str, run_query: RunQuery) -> Any:
-    rows = await run_query("health.node", {"node": node})
-    return next((row for row in rows if row["CheckID"] == check_id), None)
+async def _register_service(command: c.RegisterService, stored: StoredRows) -> list[Permission]:
+    return await _service_permissions(command.service.node, command.service, stored)
 
 
-async def stored_node(run_query: RunQuery, node: str) -> Any:
-    """Return a node with its services. The name must match exactly: reads ignore case, but writes do not."""
-    result = await run_query("catalog.node", {"node": node})
-    return result if result and result["Node"]["Node"] == node else None
+async def _register_check(command: c.RegisterCheck, stored: StoredRows) -> list[Permission]:
+    return await _checks_permissions(command.check.node, (command.check,), stored)
 
 
-async def _register_service(command: c.RegisterService, run_query: RunQuery) -> list[Permission]:
-    return _service_permissions(command.service, await stored_node(run_query, command.service.node))
-
-
-async def _register_check(command: c.RegisterCheck, run_query: RunQuery) -> list[Permission]:
-    return await _checks_permissions((command.check,), await stored_node(run_query, command.check.node), run_query)
-
-
-async def _deregister_service(command: c.DeregisterService, run_query: RunQuery) -> list[Permission]:
-    names = _stored_name(await stored_node(run_query, command.node), command.service_id)
+async def _deregister_service(command: c.DeregisterService, stored: StoredRows) -> list[Permission]:
+    names = await _stored_name(command.node, command.service_id, stored)
     # The permission for the node suffices: its agent removes services that are no longer registered with it.
     node = node_write(command.node)
     return [Permission("service", WRITE, name, alternative=node, hidden_as=node) for name in names] or [node]
 
 
-async def _deregister_check(command: c.DeregisterCheck, run_query: RunQuery) -> list[Permission]:
+async def _deregister_check(command: c.DeregisterCheck, stored: StoredRows) -> list[Permission]:
     node = node_write(command.node)
-    permissions = await check_permissions(command.node, command.check_id, run_query)
+    permissions = await check_permissions(command.node, command.check_id, stored)
     return [
         Permission(permission.resource, permission.access, permission.name, alternative=node, hidden_as=node)
         for permission in permissions
     ]
 
 
-async def check_permissions(node: str, check_id: str, run_query: RunQuery) -> list[Permission]:
+async def check_permissions(node: str, check_id: str, stored: StoredRows) -> list[Permission]:
     """Return the permissions for changing a registered check."""
-    row = await _stored_check(node, check_id, run_query)
-    return [service_write(row["ServiceName"]) if row is not None and row["ServiceName"] else node_write(node)]
+    row = await stored.check(node, check_id)
+    return [service_write(row.service_name) if row is not None and row.service_name else node_write(node)]
 
 
-async def _upsert_intention(command: c.UpsertIntention, run_query: RunQuery) -> list[Permission]:
+async def _upsert_intention(command: c.UpsertIntention, stored: StoredRows) -> list[Permission]:
     row = command.intention
     if not command.resolve:  # the name is a service name, even if it is also an instance ID
         return [intention_permission(row.destination_service or row.destination_name.partition(":")[0], WRITE)]
-    permissions = {await _destination(run_query, row.destination_name, row.destination_service)}
-    existing = await run_query("intentions.get", {"id": row.id}) if row.id else None
+    permissions = {await _destination(stored, row.destination_name, row.destination_service)}
+    existing = await stored.query("intentions.get", {"id": row.id}) if row.id else None
     if existing:  # an intention that moves needs the permissions for both destinations
-        permissions.add(await _destination(run_query, existing["DestinationName"], existing["DestinationService"]))
+        permissions.add(await _destination(stored, existing["DestinationName"], existing["DestinationService"]))
     return list(permissions)
 
 
-async def _delete_intention(command: c.DeleteIntention, run_query: RunQuery) -> list[Permission]:
+async def _delete_intention(command: c.DeleteIntention, stored: StoredRows) -> list[Permission]:
     if command.id:
-        existing = await run_query("intentions.get", {"id": command.id})
+        existing = await stored.query("intentions.get", {"id": command.id})
         if not existing:
             return [intention_permission("*", READ)]
-        permission = await _destination(run_query, existing["DestinationName"], existing["DestinationService"])
+        permission = await _destination(stored, existing["DestinationName"], existing["DestinationService"])
         return [permission.reported_as(intention_permission(command.id, WRITE))]
-    return [await _destination(run_query, command.destination, "")]
+    return [await _destination(stored, command.destination, "")]
 
 
-async def _destination(run_query: RunQuery, name: str, service: str) -> Permission:
+async def _destination(stored: StoredRows, name: str, service: str) -> Permission:
     """An intention needs the permission for its destination service, even if it names an instance."""
     if not service and name != "*":
-        target = await run_query("intentions.resolve", {"reference": name})
+        target = await stored.query("intentions.resolve", {"reference": name})
         service = target.get("Service") or ""
     return intention_permission(service or name, WRITE)
 
 
-async def _set_config(command: c.SetConfigEntry | c.DeleteConfigEntry, run_query: RunQuery) -> list[Permission]:
+async def _set_config(command: c.SetConfigEntry | c.DeleteConfigEntry, stored: StoredRows) -> list[Permission]:
     permission = config_permission(command.kind, command.name, WRITE)
     permissions = [permission] if permission is not None else []
     if not isinstance(command, c.SetConfigEntry):
@@ -237,13 +213,13 @@ def _enables_audit_mode(entry: Mapping[str, Any]) -> bool:
     return any(isinstance(value, Mapping) and value.get(MODE_KEY) == AUDIT for value in entry.values())
 
 
-async def _session(command: c.SessionDestroy | c.SessionRenew, run_query: RunQuery) -> list[Permission]:
-    rows = await run_query("session.info", {"id": command.id})
+async def _session(command: c.SessionDestroy | c.SessionRenew, stored: StoredRows) -> list[Permission]:
+    rows = await stored.query("session.info", {"id": command.id})
     by_id = Permission("session", WRITE, command.id)
     return [Permission("session", WRITE, row["Node"], hidden_as=by_id) for row in rows or ()]
 
 
-async def _query(command: c.UpsertPreparedQuery | c.DeletePreparedQuery, run_query: RunQuery) -> list[Permission]:
+async def _query(command: c.UpsertPreparedQuery | c.DeletePreparedQuery, stored: StoredRows) -> list[Permission]:
     """A prepared query needs the permission for its new and its previous name, or none if it is unnamed."""
     names = []
     id = ""
@@ -253,15 +229,15 @@ async def _query(command: c.UpsertPreparedQuery | c.DeletePreparedQuery, run_que
             id = query.id
         case c.DeletePreparedQuery():
             id = command.id
-    existing = await run_query("prepared_query.get", {"id": id})
+    existing = await stored.query("prepared_query.get", {"id": id})
     if existing:
         names.append(existing["Name"] if existing["Name"] or existing["Template"]["Type"] else None)
     by_id = Permission("query", WRITE, id)
     return [Permission("query", WRITE, name, hidden_as=by_id) for name in dict.fromkeys(names) if name is not None]
 
 
-async def _txn(command: c.Txn, run_query: RunQuery) -> list[Permission]:
-    return [permission for op in command.ops for permission in await txn_permissions(op, run_query)]
+async def _txn(command: c.Txn, stored: StoredRows) -> list[Permission]:
+    return [permission for op in command.ops for permission in await txn_permissions(op, stored)]
 
 
 _DELETES = frozenset({"delete", "delete-cas"})
@@ -278,7 +254,7 @@ def list_permissions(op: c.TxnOp) -> list[Permission]:
     return [Permission("key", LIST, op.key)] if reads_tree(op) else []
 
 
-async def txn_permissions(op: c.TxnOp, run_query: RunQuery) -> list[Permission]:
+async def txn_permissions(op: c.TxnOp, stored: StoredRows) -> list[Permission]:
     """Return the permissions for one operation of a transaction."""
     match op:
         case c.TxnKV():
@@ -290,45 +266,42 @@ async def txn_permissions(op: c.TxnOp, run_query: RunQuery) -> list[Permission]:
             if op.node.node:
                 return [Permission("node", access, op.node.node)]
             by_id = Permission("node", access, op.node.id)
-            name = await run_query("catalog.node_name", {"id": op.node.id})
+            name = await stored.query("catalog.node_name", {"id": op.node.id})
             return [Permission("node", access, name, hidden_as=by_id) if name else by_id]
         case c.TxnService():
-            existing = await stored_node(run_query, op.service.node)
+            names = await _stored_name(op.service.node, op.service.id, stored)
             if op.verb == "get":
-                names = _stored_name(existing, op.service.id)
                 node = Permission("node", READ, op.service.node)
                 return [Permission("service", READ, name, hidden_as=node) for name in names] or [node]
             service = op.service
             if op.verb in _DELETES:
-                return await _deregister_service(c.DeregisterService(service.node, service.id), run_query)
+                return await _deregister_service(c.DeregisterService(service.node, service.id), stored)
             if service.service:
-                permissions = _service_permissions(service, existing)
+                permissions = registration_permissions(service, *names)
                 return or_catalog_sync(permissions, service.node) if is_plain(service) else permissions
-            names = _stored_name(existing, service.id)
             node = node_write(service.node)
             return [service_write(name).reported_as(node) for name in names] or [node]
         case c.TxnCheck():
             if op.verb == "get":
-                permissions = await check_permissions(op.check.node, op.check.check_id, run_query)
+                permissions = await check_permissions(op.check.node, op.check.check_id, stored)
                 node = Permission("node", READ, op.check.node)
                 return [
                     Permission(permission.resource, READ, permission.name, hidden_as=node)
                     for permission in permissions
                 ]
             if op.verb in _DELETES:
-                return await _deregister_check(c.DeregisterCheck(op.check.node, op.check.check_id), run_query)
-            existing = await stored_node(run_query, op.check.node)
-            permissions = await _checks_permissions((op.check,), existing, run_query)
+                return await _deregister_check(c.DeregisterCheck(op.check.node, op.check.check_id), stored)
+            permissions = await _checks_permissions(op.check.node, (op.check,), stored)
             return or_catalog_sync(permissions, op.check.node)
 
 
-async def _batch(command: c.Batch, run_query: RunQuery) -> list[Permission]:
+async def _batch(command: c.Batch, stored: StoredRows) -> list[Permission]:
     permissions: dict[Permission, None] = {}
     for change in command.changes:
         if isinstance(change.command, c.UpsertPolicy | c.DeletePolicy | c.UpsertRole | c.DeleteRole):
             permissions[Permission("acl", WRITE)] = None
         else:
-            permissions |= dict.fromkeys(await required_permissions(change.command, run_query))
+            permissions |= dict.fromkeys(await required_permissions(change.command, stored))
     return list(permissions)
 
 
@@ -353,7 +326,7 @@ STATIC_PERMISSIONS: dict[type, Callable[[Any], tuple[Permission, ...]]] = {
     **dict.fromkeys(_KEY_WRITES, lambda command: (Permission("key", WRITE, command.key),)),
 }
 """The commands whose permissions depend only on the command."""
-STATE_DEPENDENT_PERMISSIONS: dict[type, Callable[[Any, RunQuery], Awaitable[list[Permission]]]] = {
+STATE_DEPENDENT_PERMISSIONS: dict[type, Callable[[Any, StoredRows], Awaitable[list[Permission]]]] = {
     c.RegisterService: _register_service,
     c.RegisterCheck: _register_check,
     c.CatalogRegister: _catalog_register,

@@ -251,6 +251,10 @@ class TokenResolver:
             lookups.versions.setdefault(secret_hash, principal.version)
         return principal
 
+    def rules_of(self, principal: Principal) -> bytes:
+        """Return a value that is equal on two nodes only if they give a token the same permissions."""
+        return b"%b/%d" % (principal.version, self.default)
+
     def resolve_nowait(self, secret_hash: str) -> Principal | None:
         """Return the principal if it is available without waiting.
 

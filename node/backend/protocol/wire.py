@@ -36,6 +36,9 @@ LINK_HELLO = "link.hello"
 LINK_JOIN = "link.join"
 PEERING_EXCHANGE = "peering.exchange"
 
+LEADER_AUTHORIZES_LEVEL = 7
+"""Below this feature level, the leader may run 0.8.0 or older. It then trusts the server that forwards a write, and
+ignores `ApplyRequest.rules`."""
 
 TokenVersions = Annotated[tuple[tuple[str, bytes], ...], msgspec.Meta(max_length=64)]
 """The hash and the version of each token that has authorized a request; see `node.backend.acl.token_versions`."""
@@ -62,6 +65,8 @@ class ApplyRequest(_Body, frozen=True):
     agent: str | None = None
     """The client agent for which the leader must authorize the write; "" for another datacenter. The first server
     sets it. None if the write is a server's own."""
+    rules: bytes = b""
+    """Set if the sender has not authorized the write; see `Backend.apply_if_permitted`."""
 
 
 class ApplyReply(_Body, frozen=True):
@@ -291,6 +296,8 @@ class HeartbeatReply(_Body, frozen=True):
     """Whether ``lictor secure`` has been run."""
     settings: str = ""
     """Version of the cluster's settings; empty if it has none."""
+    level: int = 0
+    """The cluster's feature level; 0 from servers up to 0.8.0."""
 
 
 T = TypeVar("T")

@@ -224,6 +224,9 @@ class RemoteBackend:
         request = ApplyRequest(request_id or uuid.uuid4().hex, raw, token=caller_token.get())
         return as_applied(decode(await self._call(wire.APPLY, request, timeout_s, write=True), ApplyReply))
 
+    async def apply_if_permitted(self, command: Command, rules: bytes, request_id: str | None) -> None:
+        """See Backend.apply_if_permitted. Another datacenter authorizes every write with the token alone."""
+
     async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
         """See Backend.operator."""
         request = OperatorRequest(rpc_name, with_request_id(rpc_name, params or {}), token=caller_token.get())

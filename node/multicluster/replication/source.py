@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from node.backend.acl.commands import required_permissions
 from node.backend.acl.permissions import Permission, denial_message, first_missing
+from node.backend.acl.stored_rows import StoredRows
 from node.backend.acl.tokens import TokenResolver, hash_secret
 from node.backend.protocol.callers import ActingFor, from_datacenter
 from node.backend.protocol.wire import decode, encode
@@ -153,7 +154,8 @@ class Source:
                 http_status=error.http_status,
             ) from None
         is_acl_write = isinstance(command, global_writes.AclWrite)
-        required = [Permission("acl", WRITE)] if is_acl_write else await required_permissions(command, self._query)
+        stored = StoredRows(self._query)
+        required = [Permission("acl", WRITE)] if is_acl_write else await required_permissions(command, stored)
         if missing := first_missing(principal, required):
             denial = denial_message(principal, missing)
             raise Refused(f"{denial} (checked in the primary datacenter {name})", http_status=403)

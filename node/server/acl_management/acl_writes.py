@@ -16,8 +16,9 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from node.backend.acl.commands import RunQuery, required_permissions
+from node.backend.acl.commands import required_permissions
 from node.backend.acl.permissions import denial_message, first_missing
+from node.backend.acl.stored_rows import RunQuery, StoredRows
 from node.backend.acl.tokens import TokenResolver, hash_secret, using_token
 from node.backend.interface import Applied, Backend
 from node.backend.protocol.declarations import call_operator
@@ -104,7 +105,7 @@ class AclWrites:
         self._apply = apply
         self._tokens = tokens
         self._secrets = secrets
-        self._run_query = run_query
+        self._stored = StoredRows(run_query)
         self._reset_file = data_dir / RESET_FILE
         self._validate = validate
 
@@ -117,7 +118,7 @@ class AclWrites:
             command = c.BootstrapACL(command.token, reset_index)
         elif isinstance(command, c.UpsertPreparedQuery):
             principal = await self._tokens.resolve(token)
-            if missing := first_missing(principal, await required_permissions(command, self._run_query)):
+            if missing := first_missing(principal, await required_permissions(command, self._stored)):
                 raise Refused(denial_message(principal, missing), http_status=403)
         elif not await self._may_write(token):
             raise Refused("Permission denied: the token lacks permission 'acl:write'", http_status=403)
@@ -135,9 +136,9 @@ class AclWrites:
 
     async def _delete_tokens_in_primary(self, method_name: str) -> None:
         """In a former primary, delete an auth method's global tokens, which the new primary stores now."""
-        state = await self._run_query("replication.state", {})
+        state = await self._stored.query("replication.state", {})
         if state is not None and state["IsSecondary"]:
-            method = await self._run_query("acl.auth_method", {"name": method_name})
+            method = await self._stored.query("acl.auth_method", {"name": method_name})
             if method is not None and method["TokenLocality"] == GLOBAL:
                 (await self._apply(c.DeleteGlobalLoginTokens(method_name))).unwrap()
 

@@ -10,8 +10,9 @@ from typing import Any
 
 import msgspec
 
-from node.backend.acl.commands import RunQuery, required_permissions
+from node.backend.acl.commands import required_permissions
 from node.backend.acl.permissions import denial_message, first_missing
+from node.backend.acl.stored_rows import RunQuery, StoredRows
 from node.backend.acl.tokens import TokenResolver, using_token
 from node.backend.interface import Applied, Backend
 from node.backend.protocol.declarations import call_operator
@@ -60,7 +61,7 @@ class BatchWrites:
     ) -> None:
         self._apply = apply
         self._tokens = tokens
-        self._run_query = run_query
+        self._stored = StoredRows(run_query)
 
     async def run(self, request: WriteBatch) -> Outcome:
         """Authorize and apply the batch. Raises Refused (403), BadRequest."""
@@ -69,7 +70,7 @@ class BatchWrites:
             raise Refused("writing this internal key is for servers only", http_status=403)
         if self._tokens is not None:
             principal = await self._tokens.resolve(request.token)
-            if missing := first_missing(principal, await required_permissions(command, self._run_query)):
+            if missing := first_missing(principal, await required_permissions(command, self._stored)):
                 raise Refused(denial_message(principal, missing), http_status=403)
         elif any(isinstance(change.command, _ACL_CHANGES) for change in command.changes):
             raise Refused("policies and roles require ACLs, which are disabled in this cluster", http_status=401)

@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import Any
 
 import msgspec
 
 from node.backend.acl.agent_calls import RpcAuthorizer
-from node.backend.protocol.wire import ApplyReply, ApplyRequest, command_name, decode, encode
+from node.backend.protocol.wire import ApplyReply, ApplyRequest, decode, encode
 from node.errors import BadRequest, Refused
 from node.observability.audit_log.events import Events
 from raftstate.state.envelope import any_command
-
-LEADER_AUTHORIZES_LEVEL = 7
-"""Below this feature level, the leader may run 0.8.0 or older, which trusts the server that forwards a write."""
 
 Write = Callable[[], Awaitable[bytes]]
 """Applies a write, and returns an encoded `ApplyReply`."""
@@ -32,13 +28,19 @@ def decode_command(data: msgspec.Raw) -> Any:
 
 
 async def write_if_authorized(access: RpcAuthorizer, events: Events, request: ApplyRequest, write: Write) -> bytes:
-    """Run ``write`` if the request's agent and token may; return what they may read of it. Raises Refused (403)."""
+    """Run ``write`` if the request's agent and token may; return what they may read of it.
+
+    Raises Refused (403), or NotApproved. The sender follows that up with its own check, and reports a denial.
+    """
     assert request.agent is not None
+    command = decode_command(request.command)
     try:
-        result_filter = await access.write(request.agent, request.token, decode_command(request.command))
+        if request.rules:
+            result_filter = await access.approve(request.token or "", request.rules, command)
+        else:
+            result_filter = await access.write(request.agent, request.token, command)
     except Refused as error:
-        name = command_name(request.command)
-        events.record_refusal(request.caller, name, error, partial(decode_command, request.command))
+        events.record_refusal(request.caller, command.tag(), error, lambda: command)
         raise
     encoded = await write()
     if result_filter is None or (reply := decode(encoded, ApplyReply)).refusal is not None:

@@ -122,6 +122,10 @@ class ServerBackend:
         """See Backend.apply."""
         return self.writes.apply(command, request_id=request_id, timeout_s=timeout_s)
 
+    async def apply_if_permitted(self, command: Command, rules: bytes, request_id: str | None) -> Applied | None:
+        """See Backend.apply_if_permitted."""
+        return await self.writes.apply_if_permitted(command, rules, request_id)
+
     # -- reads -----------------------------------------------------------------------------------------------------
 
     async def query(

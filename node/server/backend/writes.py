@@ -6,6 +6,7 @@ import asyncio
 import itertools
 import secrets
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -15,12 +16,13 @@ from node.backend.acl.token_versions import record_write, unconfirmed_versions
 from node.backend.acl.tokens import caller_token
 from node.backend.interface import APPLY_TIMEOUT_S, Applied
 from node.backend.protocol import wire
-from node.backend.protocol.wire import ApplyReply, ApplyRequest, decode, encode
+from node.backend.protocol.wire import LEADER_AUTHORIZES_LEVEL, ApplyReply, ApplyRequest, decode, encode
 from node.backend.state_reads.replies import as_applied
 from node.backend.state_reads.seen_indexes import SeenIndexes
+from node.errors import NotApproved
 from node.observability.audit_log.actors import Actors
 from node.server.backend.admission import Admission, needs_admission
-from node.server.backend.agent_writes import LEADER_AUTHORIZES_LEVEL, Write
+from node.server.backend.agent_writes import Write
 from node.server.backend.leader_route import LeaderRoute
 from node.server.backend.logged_trees import LoggedTrees, may_read_trees
 from raftstate.clock import utc_now
@@ -125,16 +127,29 @@ class ServerWrites:
         self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
     ) -> Applied:
         """See Backend.apply."""
+        return await self._apply_own(command.tag(), self._own_request(command, request_id), timeout_s)
+
+    async def apply_if_permitted(self, command: Command, rules: bytes, request_id: str | None) -> Applied | None:
+        """See Backend.apply_if_permitted."""
+        if not self._level.has_reached(LEADER_AUTHORIZES_LEVEL):
+            return None
+        request = self._own_request(command, request_id)
+        request = msgspec.structs.replace(request, token=caller_token.get(), agent="", rules=rules)
+        with suppress(NotApproved):
+            return await self._apply_own(command.tag(), request, APPLY_TIMEOUT_S)
+        return None
+
+    def _own_request(self, command: Command, request_id: str | None) -> ApplyRequest:
         if request_id and self._level.current < DIGEST_LEVEL:
             request_id, _ = split_digest(request_id)
-        name = command.tag()
-        caller = self._actors.of_task(name)
-        request = ApplyRequest(
+        return ApplyRequest(
             request_id or self._new_request_id(),
             wire.encode_command(command),
-            caller=caller,
+            caller=self._actors.of_task(command.tag()),
             token_versions=unconfirmed_versions(),
         )
+
+    async def _apply_own(self, name: str, request: ApplyRequest, timeout_s: float) -> Applied:
         applied = as_applied(decode(await self.apply_raw(request, timeout_s), ApplyReply))
         record_write()
         self.seen.record_write(name, applied.index)
@@ -173,6 +188,8 @@ class ServerWrites:
     async def _apply_for_agent(self, name: str, request: ApplyRequest, remaining_s: float) -> bytes:
         write = partial(self._apply_as_leader, name, request, remaining_s)
         if self.authorize is None:
+            if request.rules:
+                raise NotApproved
             return await write()
         await self._replica.reads.leader_caught_up(remaining_s)
         return await self.authorize(request, write)

@@ -119,6 +119,9 @@ class ScratchBackend:
             return Applied(0, None, Rejection(error.refusal.code, error.refusal.message, error.refusal.http_status))
         return self._commit(encoded, request_id or "")
 
+    async def apply_if_permitted(self, command: c.Command, rules: bytes, request_id: str | None) -> None:
+        """See Backend.apply_if_permitted. There is no leader to ask."""
+
     def _require_level(self, needed: RequiredLevel) -> None:
         if needed.level > self._cluster.level:
             raise Refused(f"{needed.feature} cannot be stored yet: run lictor upgrade -finalize", http_status=409)

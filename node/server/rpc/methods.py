@@ -60,6 +60,7 @@ from raftstate.replica.types import RaftStatus
 from raftstate.state import older_agents
 from raftstate.state.cluster_keys import key_state
 from raftstate.state.cluster_settings import stored_settings
+from raftstate.state.levels import level_of
 
 BATCH_INTERVAL_S = 0.1
 """How long heartbeats are batched before they are forwarded to the leader."""
@@ -343,6 +344,7 @@ class ServerRpc:
                 default_intention_policy=self._defaults().intention_policy,
                 settings=stored_settings(self._backend.replica.machine.store).version,
                 secured=bool(key_state(self._backend.replica.machine.store).secure_step),
+                level=level_of(self._backend.replica.machine.store),
             )
             self._packed_reply = encode(self._reply)
         if external := self._checks_version(call.peer.node):

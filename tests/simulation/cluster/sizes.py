@@ -36,7 +36,6 @@ BOUNDED = {
     "Authorizer._names": "one entry for each kind of ACL resource",
     "Changes.rows": "TOMBSTONES_MAX",
     "Changes.tombstones": "TOMBSTONES_MAX",
-    "Context.session_permissions": "SESSIONS_MAX",
     "Deadlines._due": "twice the TTL of a destroyed session",
     "Deadlines._heap": "a multiple of the current deadlines",
     "Departures._deregistered": "DEREGISTERED_MAX",

@@ -18,7 +18,7 @@ from node.api.http.responses.catalog import NodeRow, ServiceRow
 from node.api.http.responses.respond import json_response
 from node.api.http.responses.shapes import check_row, node_shape, service_shape
 from node.api.http.writes.write_permissions import denied_operations, visible_outcome
-from node.api.http.writes.writing import body_as, write
+from node.api.http.writes.writing import body_as, write, write_if_permitted
 from node.backend.fairness.pages import Page
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.catalog import Check as CatalogCheck
@@ -166,15 +166,18 @@ async def txn(ctx: Context, request: web.Request) -> web.StreamResponse:
             413, f"Transaction contains too many operations ({len(body)} > {commands.TXN_OPERATIONS_MAX})"
         )
     ops = tuple(_command(number, operation, ctx) for number, operation in enumerate(body))
-    outcome: dict[str, Any] = {"Results": None, "Errors": await denied_operations(ctx, request, ops)}
-    if not outcome["Errors"]:
-        paged = await read_trees(ctx, ops)
-        if paged is None:
-            outcome = visible_outcome(request, await write(ctx, request, commands.Txn(ops)))
-        elif paged.errors:
-            outcome["Errors"] = paged.errors
-        else:
-            return _trees_response(paged.pages)
+    command = commands.Txn(ops)
+    outcome: dict[str, Any]
+    if (applied := await write_if_permitted(ctx, request, command)) is not None:
+        outcome = visible_outcome(request, applied.unwrap())
+    elif denials := await denied_operations(ctx, request, ops):
+        outcome = {"Results": None, "Errors": denials}
+    elif (paged := await read_trees(ctx, ops)) is None:
+        outcome = visible_outcome(request, await write(ctx, request, command))
+    elif paged.errors:
+        outcome = {"Results": None, "Errors": paged.errors}
+    else:
+        return _trees_response(paged.pages)
     if outcome["Results"] is not None:
         outcome["Results"] = [_result(result) for result in outcome["Results"]]
     for error in outcome["Errors"] or ():

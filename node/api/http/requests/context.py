@@ -137,8 +137,6 @@ class Context:
     rendered: RenderCache = field(default_factory=RenderCache)
     large_views: LargeResults = field(default_factory=LargeResults)
     large_writes: LargeWrites = field(default_factory=LargeWrites)
-    session_permissions: dict[str, tuple[Permission, ...]] = field(default_factory=dict)
-    """By ID: what it takes to renew a session."""
     request_log: RequestLog = field(default_factory=RequestLog)
     access: AccessControl | None = None
     """Set if access control is on."""

@@ -9,20 +9,22 @@ from aiohttp import web
 from node.api.http.requests.context import DENIAL, Context
 from node.api.http.requests.permit import COMMAND_AUTHORIZED, PRINCIPAL, require_permissions
 from node.backend.acl.commands import (
-    RunQuery,
-    always_permits,
     list_permissions,
+    reads_tree,
     required_permissions,
     txn_permissions,
 )
 from node.backend.acl.permissions import Permission, denial_message, first_missing, is_hidden
 from node.backend.acl.readable import visible_txn_outcome
+from node.backend.acl.stored_rows import StoredRows
 from node.backend.acl.tokens import Principal
 from node.backend.state_reads.views import canonical
 from node.errors import Refused
 from raftstate.state import commands as c
 
-SESSIONS_MAX = 4096
+_DEPENDING_ON_ROWS = (c.CatalogRegister, c.DeregisterService, c.DeregisterCheck, c.SessionRenew, c.SessionDestroy)
+"""Intentions and prepared queries depend on rows too. But their handlers validate them against the stored state, and
+must not do so for a token that may not write them."""
 
 
 async def authorize_command(ctx: Context, request: web.Request, command: Any) -> None:
@@ -35,25 +37,26 @@ async def authorize_command(ctx: Context, request: web.Request, command: Any) ->
         raise Refused("Permission denied: an open endpoint tried to write; please report this bug", http_status=403)
     if principal.authorizer.allows_everything or request.get(COMMAND_AUTHORIZED):
         return
-    if always_permits(principal.authorizer, command):
-        return
     if ctx.is_remote:
         return  # that datacenter checks the command against rows that this agent may not read
-    if isinstance(command, c.SessionRenew):
-        permissions = ctx.session_permissions.get(command.id) or await _renewal_permissions(ctx, command)
-    else:
-        permissions = await required_permissions(command, _cached_queries(ctx))
-    require_permissions(request, *permissions)
+    require_permissions(request, *await required_permissions(command, _stored_rows(ctx)))
 
 
-async def _renewal_permissions(ctx: Context, command: c.SessionRenew) -> tuple[Permission, ...]:
-    """Ask the leader for a session's node, which never changes."""
-    permissions = await required_permissions(command, _cached_queries(ctx))
-    if permissions:
-        if len(ctx.session_permissions) >= SESSIONS_MAX:
-            ctx.session_permissions.clear()
-        ctx.session_permissions[command.id] = permissions
-    return permissions
+def rules_for_leader(ctx: Context, request: web.Request, command: Any) -> bytes:
+    """Return the token's rules if the leader should authorize a command, which saves a read; otherwise nothing."""
+    if not _depends_on_rows(command) or ctx.access is None or ctx.is_remote or request.get(COMMAND_AUTHORIZED):
+        return b""
+    principal = request.get(PRINCIPAL)
+    if principal is None or principal.authorizer.allows_everything:
+        return b""
+    return ctx.access.tokens.rules_of(principal)
+
+
+def _depends_on_rows(command: Any) -> bool:
+    if type(command) is not c.Txn:
+        return type(command) in _DEPENDING_ON_ROWS
+    # Whether a tree may be listed depends on this node's own setting.
+    return not all(type(op) is c.TxnKV for op in command.ops) and not any(map(reads_tree, command.ops))
 
 
 async def denied_operations(ctx: Context, request: web.Request, ops: tuple[c.TxnOp, ...]) -> list[dict[str, Any]]:
@@ -61,10 +64,10 @@ async def denied_operations(ctx: Context, request: web.Request, ops: tuple[c.Txn
     principal = request.get(PRINCIPAL)
     if principal is None or principal.authorizer.allows_everything:
         return []
-    run_query = _cached_queries(ctx)
+    stored = _stored_rows(ctx)
     errors = []
     for number, op in enumerate(ops):
-        permissions = list(await txn_permissions(op, run_query))
+        permissions = list(await txn_permissions(op, stored))
         if ctx.options.key_list_policy:
             permissions += list_permissions(op)
         if missing := first_missing(principal, permissions):
@@ -94,8 +97,8 @@ def _denial(principal: Principal, op: c.TxnOp, missing: Permission) -> str:
     )
 
 
-def _cached_queries(ctx: Context) -> RunQuery:
-    """Return a function that runs queries, and caches their results for this request."""
+def _stored_rows(ctx: Context) -> StoredRows:
+    """Return the leader's rows. Each query runs only once."""
     results: dict[str, Any] = {}
 
     async def run_query(query: str, params: dict[str, Any]) -> Any:
@@ -104,4 +107,4 @@ def _cached_queries(ctx: Context) -> RunQuery:
             results[key] = (await ctx.unfiltered.query(query, params)).value
         return results[key]
 
-    return run_query
+    return StoredRows(run_query)

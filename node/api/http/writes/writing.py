@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import re
 import zlib
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, TypeVar
 
 from aiohttp import web
@@ -16,9 +18,10 @@ from node.api.http.requests.permit import PRINCIPAL
 from node.api.http.writes.certificate_keys import with_sealed_keys
 from node.api.http.writes.entry_limits import require_within_limits
 from node.api.http.writes.protocols import validate_protocols
-from node.api.http.writes.write_permissions import authorize_command
+from node.api.http.writes.write_permissions import authorize_command, rules_for_leader
 from node.backend.fairness.large_writes import SMALL_BYTES_MAX
 from node.backend.fairness.scheduler import scheduler
+from node.backend.interface import Applied
 from node.config.input.consul_json import BadJson, loads
 from raftstate.acl import WRITE
 from raftstate.model.values.input_warnings import warn
@@ -74,19 +77,37 @@ async def write(ctx: Context, request: web.Request, command: Any, *, step: str =
     A request id covers one command, so each further command of a request needs its own ``step``.
     """
     if ctx.access is not None:
+        if (applied := await write_if_permitted(ctx, request, command, step=step)) is not None:
+            return applied.unwrap()
         await authorize_command(ctx, request, command)
     if type(command) in _CONFIGURATION:
         await require_within_limits(ctx, command)
         await validate_protocols(ctx, command)
         command = await with_sealed_keys(ctx.backend, command)
+    apply = partial(ctx.unfiltered.apply, command, request_id=_id_of_step(request, step))
+    return (await _in_turn(ctx, request, apply)).unwrap()
+
+
+async def write_if_permitted(ctx: Context, request: web.Request, command: Any, *, step: str = "") -> Applied | None:
+    """Have the leader authorize and apply a command. If this returns None, the caller must do both."""
+    if not (rules := rules_for_leader(ctx, request, command)):
+        return None
+    apply = partial(ctx.unfiltered.apply_if_permitted, command, rules, _id_of_step(request, step))
+    return await _in_turn(ctx, request, apply)
+
+
+def _id_of_step(request: web.Request, step: str) -> str | None:
     id = request_id(request)
-    if id and step:
-        id = f"{id}/{step}"
+    return f"{id}/{step}" if id and step else id
+
+
+async def _in_turn(ctx: Context, request: web.Request, apply: Callable[[], Awaitable[T]]) -> T:
+    """Run a write; a large one when it is its caller's turn."""
     size = request.pop(_UNWRITTEN_BYTES, 0)
     if size > SMALL_BYTES_MAX and (work := scheduler().current) is not None:
         async with ctx.home.large_writes.turn(work.party, size):
-            return (await ctx.unfiltered.apply(command, request_id=id)).unwrap()
-    return (await ctx.unfiltered.apply(command, request_id=id)).unwrap()
+            return await apply()
+    return await apply()
 
 
 async def read_body(request: web.Request, limit: int) -> bytes:

@@ -23,11 +23,12 @@ from node.backend.protocol.peering_rpcs import Establish
 from node.backend.protocol.replication_rpcs import Promote
 from node.backend.protocol.wire import OperatorRequest
 from node.backend.rpc.simulated_partitions import FaultFilter
-from node.errors import Busy, NodeError, NoLeader, OutdatedToken, Refused, UnknownOutcome, Unreachable
+from node.errors import Busy, NodeError, NoLeader, NotApproved, OutdatedToken, Refused, UnknownOutcome, Unreachable
 from node.security.login import fetch
+from raftstate.model.levels import LEVEL
 from raftstate.model.rows.auth_method import AuthMethod
 from raftstate.model.wire import to_msgpack
-from raftstate.state.commands import KVSet, UpsertAuthMethod
+from raftstate.state.commands import KVSet, SessionDestroy, UpsertAuthMethod
 from tests.support.promises import PATIENCE_S
 
 
@@ -35,6 +36,7 @@ class Link:
     """A link to servers that answer by a script, the last line for ever."""
 
     server = "server-1"
+    level = LEVEL
     sends_tokens = staticmethod(lambda: True)
 
     def __init__(self, *script: NodeError) -> None:
@@ -142,3 +144,15 @@ async def test_a_revocation_between_two_attempts_leaves_the_outcome_unknown() ->
         await backend(Unreachable(), OutdatedToken()).apply(KVSet("k"))
     with pytest.raises(OutdatedToken):
         await backend(NoLeader(), OutdatedToken()).apply(KVSet("k"))
+
+
+async def test_a_write_is_handed_back_only_if_no_attempt_can_have_applied_it() -> None:
+    assert await backend(NoLeader(), NotApproved()).apply_if_permitted(SessionDestroy("id"), b"rules", None) is None
+    with pytest.raises(UnknownOutcome):
+        await backend(Unreachable(), NotApproved()).apply_if_permitted(SessionDestroy("id"), b"rules", None)
+
+
+async def test_an_unchecked_write_is_never_sent_while_a_server_may_be_older() -> None:
+    link = Link(Refused("it was sent"))
+    link.level = 6
+    assert await backend_on(link).apply_if_permitted(SessionDestroy("id"), b"rules", None) is None

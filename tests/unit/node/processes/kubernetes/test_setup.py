@@ -14,6 +14,7 @@ from cli.commands.kubernetes.identities import Rename, lost_denials
 from cli.commands.kubernetes.kubectl import Kubectl
 from cli.main import main
 from node.backend.acl.agent_calls import RpcAuthorizer
+from node.backend.acl.stored_rows import StoredRows
 from node.backend.acl.tokens import TokenResolver
 from node.errors import Refused
 from raftstate.model.rows.intention import Intention
@@ -125,7 +126,9 @@ async def test_sync_writes_only_plain_rows_of_its_cluster(tmp_path: Path, monkey
             return (await node.backend.query(name, params)).value
 
         # Nor does an agent get the certificates of the synced instances, by having or taking their node.
-        server = RpcAuthorizer(TokenResolver(node.backend, default_allow=False), query, tokens_required=lambda: True)
+        server = RpcAuthorizer(
+            TokenResolver(node.backend, default_allow=False), StoredRows(query), tokens_required=lambda: True
+        )
         with pytest.raises(Refused, match="service:write"):
             await server.sign("k8s-sync-prod", sync, "db", "db")
         with pytest.raises(Refused, match="acl:write"):

@@ -9,6 +9,7 @@ import pytest
 
 from node.api.http.requests.context import HttpOptions
 from node.backend.acl.agent_calls import RpcAuthorizer
+from node.backend.acl.stored_rows import StoredRows
 from node.backend.acl.tokens import TokenResolver
 from node.errors import Refused
 from raftstate.state import commands as c
@@ -40,7 +41,7 @@ async def test_servers_require_it_from_agents_that_do_not_have_the_setting(tmp_p
 
         token = await token_with(node.backend, RULES)
         server = RpcAuthorizer(
-            TokenResolver(node.backend), run_query, tokens_required=lambda: True, key_list_policy=True
+            TokenResolver(node.backend), StoredRows(run_query), tokens_required=lambda: True, key_list_policy=True
         )
         await server.read("n2", token, "kv.keys", {"prefix": "app/"})
         with pytest.raises(Refused, match="'key:list'"):

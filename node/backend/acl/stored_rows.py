@@ -1,0 +1,74 @@
+"""The stored rows on which a write's permissions depend."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from raftstate.model.rows.catalog import Check, Node, ServiceInstance
+
+if TYPE_CHECKING:
+    from raftstate.state.store import Store
+
+RunQuery = Callable[[str, dict[str, Any]], Awaitable[Any]]
+"""(query, params) -> the result as built-in types."""
+
+
+class StoredRows:
+    """Finds rows with queries, which return a node's instances or checks as a whole.
+
+    A node's name must match exactly, except in `check`: reads ignore case, but writes do not.
+    """
+
+    def __init__(self, run_query: RunQuery) -> None:
+        self.query = run_query
+
+    async def node(self, node: str) -> Node | None:
+        """Return a node."""
+        found = await self._with_instances(node)
+        return msgspec.convert(found["Node"], Node) if found else None
+
+    async def instance(self, node: str, id: str) -> ServiceInstance | None:
+        """Return one of a node's instances."""
+        found = await self._with_instances(node)
+        return msgspec.convert(found["Services"].get(id), ServiceInstance | None) if found else None
+
+    async def has_service(self, node: str, service: str) -> bool:
+        """Whether a node has an instance of a service."""
+        found = await self._with_instances(node)
+        return bool(found) and any(row["Service"] == service for row in found["Services"].values())
+
+    async def check(self, node: str, id: str) -> Check | None:
+        """Return one of a node's checks."""
+        rows = await self.query("health.node", {"node": node})
+        return next((msgspec.convert(row, Check) for row in rows if row["CheckID"] == id), None)
+
+    async def _with_instances(self, node: str) -> Any:
+        found = await self.query("catalog.node", {"node": node})
+        return found if found and found["Node"]["Node"] == node else None
+
+
+class LocalRows(StoredRows):
+    """Finds rows in a server's own tables, at a cost that does not grow with their node."""
+
+    def __init__(self, run_query: RunQuery, store: Callable[[], Store]) -> None:
+        super().__init__(run_query)
+        self._store = store
+
+    async def node(self, node: str) -> Node | None:
+        return self._store().nodes.rows.get(node)
+
+    async def instance(self, node: str, id: str) -> ServiceInstance | None:
+        return self._store().services.rows.get((node, id))
+
+    async def has_service(self, node: str, service: str) -> bool:
+        services = self._store().services
+        on_node = services.by_node.get(node, {})
+        return not on_node.keys().isdisjoint(services.by_name.get(service, {}).keys())  # it reads the smaller one
+
+    async def check(self, node: str, id: str) -> Check | None:
+        store = self._store()
+        spelling = node if node in store.nodes.rows else store.nodes.spellings.of(node)[0]
+        return store.checks.rows.get((spelling, id))
