@@ -170,11 +170,11 @@ def put_service(step: Step, service: ServiceInstance) -> None:
     row = step.stamp(service, old)
     if row is None:
         return
+    names = (row.service,) if old is None else (row.service, old.service)
     if old is None:
         listing_unchanged = _is_listed(step, row)
         store.services.put(key, row)
     else:
-        names = (row.service, old.service)
         before = _listed_tags(step, names)
         store.services.put(key, row)
         listing_unchanged = _listed_tags(step, names) == before
@@ -182,13 +182,19 @@ def put_service(step: Step, service: ServiceInstance) -> None:
     touch_service(step, row)
     step.touch("node", row.node)
     if not listing_unchanged:
-        step.touch("services")
+        _touch_listing(step, names)
     is_relabelled = old is None or (old.service, old.tags) != (row.service, row.tags)
     if is_relabelled or level >= SIGNALS_LEVEL:
         step.touch(INSTANCE_LIST)
     if is_relabelled and key in store.checks.by_instance:
         for check in [*store.checks.by_instance[key].values()]:
             put_check(step, check)
+
+
+def _touch_listing(step: Step, names: Iterable[str]) -> None:
+    step.touch("services")
+    for name in names:
+        step.store.recent.names.record(("services", name))
 
 
 def _listed_tags(step: Step, names: Iterable[str]) -> list[frozenset[str] | None]:
@@ -294,7 +300,7 @@ def remove_service(step: Step, service: ServiceInstance) -> None:
     step.touch("node", service.node)
     step.touch(INSTANCE_LIST)
     if _listed_tags(step, (service.service,)) != before:
-        step.touch("services")
+        _touch_listing(step, (service.service,))
 
 
 def remove_node(step: Step, name: str) -> None:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from itertools import starmap
 from operator import itemgetter
 from typing import Any
@@ -191,22 +192,44 @@ def link_instances(store: Store, service: str) -> ReadResult:
     return ReadResult(result.index, rows, result.watch)
 
 
-class ChangedInstances(msgspec.Struct, frozen=True):
-    """The changes to one service's health query since a `Mark`, a position in the history of recent changes."""
+class ChangedRows(msgspec.Struct, frozen=True):
+    """The changes to a query's result since a `Mark`, a position in the history of recent changes."""
 
     index: int
     watch: tuple[WatchKey, ...]
-    rows: Mapping[InstanceKey, InstanceHealth | None]
-    """Instances that may have changed. None means that the instance is not in the result; it may never have been."""
+    rows: Mapping[Any, Any]
+    """The rows that may have changed, by the parts of their key. None means that a row is not in the result; it may
+    never have been."""
 
 
-def changed_instances(store: Store, name: str, params: Mapping[str, Any], mark: Mark) -> ChangedInstances | None:
+def changed_rows(store: Store, name: str, params: Mapping[str, Any], mark: Mark) -> ChangedRows | None:
     """Return the changes to a watched query since a mark, at a cost proportional to the changes.
 
     None means that the whole query must be run: it is not supported here, or too much has changed.
     """
-    if params.keys() != {"service"}:
+    if mark.history is not store.recent:
         return None
+    if name == "catalog.nodes" and not params:
+        return _changed_names(store, "nodes", mark, store.nodes.rows.get)
+    if name == "catalog.service_names" and not params:
+        return _changed_names(store, "services", mark, partial(_listed_tags, store))
+    return _changed_instances(store, name, params, mark) if params.keys() == {"service"} else None
+
+
+def _changed_names(store: Store, listing: str, mark: Mark, row_of: Callable[[str], Any]) -> ChangedRows | None:
+    changed = store.recent.names.since(mark.names)
+    if changed is None:
+        return None
+    watch = ((listing,),)
+    rows = {(name,): row_of(name) for kind, name in sorted(changed) if kind == listing}
+    return ChangedRows(store.index_of(watch), watch, rows)
+
+
+def _listed_tags(store: Store, service: str) -> list[str] | None:
+    return sorted(store.services.tags.get(service, ())) if service in store.services.by_name else None
+
+
+def _changed_instances(store: Store, name: str, params: Mapping[str, Any], mark: Mark) -> ChangedRows | None:
     services, service = store.services, params["service"]
     extra_watch: list[WatchKey] = []
     if name == "health.service":
@@ -224,7 +247,7 @@ def changed_instances(store: Store, name: str, params: Mapping[str, Any], mark: 
         if store.changed_at(mesh_name):
             return None
         extra_watch = [*extra_watch, mesh_name]
-    changed_keys = store.recent.since(mark)
+    changed_keys = store.recent.instances.since(mark.instances)
     if changed_keys is None:
         return None
     for node, id in tuple(changed_keys):
@@ -236,7 +259,7 @@ def changed_instances(store: Store, name: str, params: Mapping[str, Any], mark: 
         keys = changed_keys & group.keys()
         rows.update(zip(keys, _with_health(store, [group[key] for key in keys]), strict=True))
     watch = (*_keys(key_prefixes, names), *extra_watch)
-    return ChangedInstances(store.index_of(watch), watch, rows)
+    return ChangedRows(store.index_of(watch), watch, rows)
 
 
 def _health(store: Store, rows: list[ServiceInstance], passing: bool, *watch: WatchKey) -> ReadResult:

@@ -9,7 +9,7 @@ from raftstate.model.levels import without_unused_fields
 from raftstate.model.proxy.transparent import REGISTERED_ADDRESS
 from raftstate.model.rows.catalog import ALL_GATEWAYS, KIND_CONNECT_PROXY, KIND_TYPICAL, Check, Node, ServiceInstance
 from raftstate.state.ordered_rows import OrderedRows
-from raftstate.state.recent import InstanceKey, RecentInstances
+from raftstate.state.recent import InstanceKey, RecentChanges
 from raftstate.state.table import Group, Table, UndoLog
 
 CheckKey = tuple[str, str]
@@ -68,14 +68,15 @@ class Nodes(Table[str, Node]):
 
     name, row_type, keyed_by = "nodes", Node, "node"
 
-    def __init__(self, undo_log: UndoLog, recent: RecentInstances | None = None) -> None:
+    def __init__(self, undo_log: UndoLog, recent: RecentChanges | None = None) -> None:
         super().__init__(undo_log)
-        self._recent = recent or RecentInstances()
+        self._recent = recent or RecentChanges()
         self.name_by_id: dict[str, str] = {}
         self.spellings = Spellings()
 
     def reindex(self, key: str, old: Node | None, new: Node | None) -> None:
-        self._recent.record((key, ""))
+        self._recent.instances.record((key, ""))
+        self._recent.names.record(("nodes", key))
         if old is not None and old.id:
             self.name_by_id.pop(old.id, None)
         if new is not None and new.id:
@@ -91,9 +92,9 @@ class Services(Table[InstanceKey, ServiceInstance]):
 
     name, row_type, keyed_by = "services", ServiceInstance, "node id"
 
-    def __init__(self, undo_log: UndoLog, recent: RecentInstances | None = None) -> None:
+    def __init__(self, undo_log: UndoLog, recent: RecentChanges | None = None) -> None:
         super().__init__(undo_log)
-        self._recent = recent or RecentInstances()
+        self._recent = recent or RecentChanges()
         self.by_node: dict[str, dict[InstanceKey, ServiceInstance]] = {}
         self.by_name = ByName()
         self.by_destination = ByName()
@@ -143,7 +144,7 @@ class Services(Table[InstanceKey, ServiceInstance]):
         )
 
     def reindex(self, key: InstanceKey, old: ServiceInstance | None, new: ServiceInstance | None) -> None:
-        self._recent.record(key)
+        self._recent.instances.record(key)
         super().reindex(key, old, new)
         if old is not None and old.tags:
             self._count_tags(old, -1)
@@ -165,9 +166,9 @@ class Checks(Table[CheckKey, Check]):
 
     name, row_type, keyed_by = "checks", Check, "node check_id"
 
-    def __init__(self, undo_log: UndoLog, recent: RecentInstances | None = None) -> None:
+    def __init__(self, undo_log: UndoLog, recent: RecentChanges | None = None) -> None:
         super().__init__(undo_log)
-        self._recent = recent or RecentInstances()
+        self._recent = recent or RecentChanges()
         self.by_node: dict[str, dict[CheckKey, Check]] = {}
         self.node_level: dict[str, dict[CheckKey, Check]] = {}
         self.by_instance: dict[InstanceKey, dict[CheckKey, Check]] = {}
@@ -188,7 +189,7 @@ class Checks(Table[CheckKey, Check]):
     def reindex(self, key: CheckKey, old: Check | None, new: Check | None) -> None:
         for row in (old, new):
             if row is not None:
-                self._recent.record((row.node, row.service_id))
+                self._recent.instances.record((row.node, row.service_id))
         super().reindex(key, old, new)
         if new is None:
             self.order.remove(key)

@@ -1,4 +1,4 @@
-"""Tracks recently changed instances, so that a watcher of a large service need not reread all of them."""
+"""Tracks recently changed rows, so that a watcher of a large service or catalog need not reread all of them."""
 
 from __future__ import annotations
 
@@ -12,32 +12,41 @@ InstanceKey = tuple[str, str]
 HISTORY_MAX = 1024
 
 
-class RecentInstances:
-    """Recent changes to instances, their checks and their nodes. Not part of the replicated state."""
+class RecentKeys:
+    """The keys of the latest changes of one kind."""
 
     def __init__(self) -> None:
-        self._keys: deque[InstanceKey] = deque(maxlen=HISTORY_MAX)
-        self._count = 0
+        self._keys: deque[tuple[str, str]] = deque(maxlen=HISTORY_MAX)
+        self.count = 0
 
-    def record(self, key: InstanceKey) -> None:
-        """Record a change. An empty instance ID means every instance of the node."""
-        self._count += 1
+    def record(self, key: tuple[str, str]) -> None:
+        """Record a change."""
+        self.count += 1
         self._keys.append(key)
 
-    def mark(self) -> Mark:
-        """Return the current position, for `since`."""
-        return Mark(self, self._count)
+    def since(self, count: int) -> set[tuple[str, str]] | None:
+        """Return what has changed after the first ``count`` changes; None if that is no longer known."""
+        change_count = self.count - count
+        return None if change_count > len(self._keys) else set(islice(reversed(self._keys), change_count))
 
-    def since(self, mark: Mark) -> set[InstanceKey] | None:
-        """Return what has changed since a mark; None if that is no longer known."""
-        change_count = self._count - mark.position
-        if mark.history is not self or change_count > len(self._keys):
-            return None
-        return set(islice(reversed(self._keys), change_count))
+
+class RecentChanges:
+    """Recent changes to the catalog. Not part of the replicated state."""
+
+    def __init__(self) -> None:
+        self.instances = RecentKeys()
+        """Instances whose row, checks or node have changed. An empty ID means every instance of the node."""
+        self.names = RecentKeys()
+        """(list, name): the changed entries of the lists ``nodes`` and ``services``."""
+
+    def mark(self) -> Mark:
+        """Return the current position."""
+        return Mark(self, self.instances.count, self.names.count)
 
 
 class Mark(NamedTuple):
     """A position in one store's sequence of changes."""
 
-    history: RecentInstances
-    position: int
+    history: RecentChanges
+    instances: int
+    names: int

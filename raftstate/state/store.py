@@ -11,7 +11,7 @@ from raftstate.state.changes import Changes, Floors, WatchKey
 from raftstate.state.global_changes import GlobalChanges
 from raftstate.state.intention_tables import Intentions
 from raftstate.state.kv_tables import Entries, LockDelays, Sessions, Tombstones, TreeTombstones
-from raftstate.state.recent import RecentInstances
+from raftstate.state.recent import RecentChanges
 from raftstate.state.request_table import Requests
 from raftstate.state.result import ReadResult
 from raftstate.state.setting_tables import Autopilot, CAConfigs, CARoots, ConfigEntries, Revocations, SealedKeys
@@ -32,7 +32,7 @@ class Store:
         self.clock_us = 0
         """Log time: the latest proposal time, in microseconds since the epoch. It may step back."""
         self.undo_log: UndoLog = []
-        self.recent = RecentInstances()
+        self.recent = RecentChanges()
         self.global_changes = GlobalChanges()
         self.nodes = Nodes(self.undo_log, self.recent)
         self.services = Services(self.undo_log, self.recent)

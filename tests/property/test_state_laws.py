@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from node.backend.state_reads.views import Rows, apply_changes, difference, rows_of
 from raftstate.state import changes, kv_tables, requests
 from raftstate.state import commands as c
-from raftstate.state.catalog_queries import changed_instances
+from raftstate.state.catalog_queries import changed_rows
 from raftstate.state.catalog_tables import Spellings
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.families import run_query
@@ -162,13 +162,14 @@ def test_applying_a_delta_to_an_old_result_gives_the_new_one(log: list[c.Command
         state.apply(number + 1, command)
         if number % every:
             continue
-        for name, service in product(("health.service", "health.connect"), state_commands.SERVICES):
-            params = {"service": service}
+        of_services = product(("health.service", "health.connect"), state_commands.SERVICES)
+        for name, service in (*of_services, ("catalog.nodes", ""), ("catalog.service_names", "")):
+            params = {"service": service} if service else {}
             answer = run_query(state.store, name, params)
             whole = rows_of(name, answer.value)
             if (name, service) in held:
                 mark, rows = held[name, service]
-                changed = changed_instances(state.store, name, params, mark)
+                changed = changed_rows(state.store, name, params, mark)
                 assert changed is not None
                 before = dict(rows)
                 upserts, deletes = apply_changes(rows, changed.rows)

@@ -134,7 +134,9 @@ class ViewDirectory:
     async def service_name(self, name: str) -> str | None:
         """Return the registered spelling of a service name, matched case-insensitively."""
         view = await self._view("catalog.service_names")
-        spelling = view.memo("by lower case", lambda: {str(key).lower(): str(key) for key in view.rows}).get(name)
+        spelling: str | None = name
+        if name not in view.rows:  # the index is built again after each change of the list
+            spelling = view.memo("by lower case", lambda: {str(key).lower(): str(key) for key in view.rows}).get(name)
         if spelling is None and "_" in name and view.memo("has pods", lambda: _has_pods(view)):
             spelling = await self.mesh_name(name) or None  # the catalog does not list Kubernetes Services
         if spelling is not None and not (await self._authorizer()).allows("service", spelling, READ):

@@ -65,8 +65,8 @@ class QuerySpec(msgspec.Struct, frozen=True):
     """It is small, and other requests or revocations depend on it, so it does not wait in the fair queue."""
     per_upstream: bool = False
     """Proxies subscribe to it for each upstream. It cannot displace the subscriptions for authorization and DNS."""
-    throttled_from_rows: float = float("inf")
-    """From this size on, its view may lag by 1 s. Any registration may change it, and a refresh reads all rows."""
+    is_throttled: bool = False
+    """Its view may lag by 1 s. Only anti-entropy reads it, and each of a node's registrations refreshes all rows."""
     follows_link: bool = False
     """A subscription in another cluster also gets an event when the link goes down or returns."""
     optional: bool = False
@@ -93,7 +93,6 @@ _INSTANCE = _keyed_by("service.node", "service.id")
 _CHECK = _keyed_by("node", "check_id")
 _INTENTION = _keyed_by("destination_service", "destination_name", "source_scope", "source_name")
 _ACL, _MESH, _OPERATOR, _PEERING = map(needs, ("acl", "mesh", "operator", "peering"))
-_LARGE_CATALOG = 1000
 _CHECKS = QuerySpec(rules.INSTANCES, list[Check], _CHECK)
 _SESSIONS = by_field("session", "node")
 _CATALOG = Unfiltered.CATALOG
@@ -101,21 +100,15 @@ _CATALOG = Unfiltered.CATALOG
 QUERIES: dict[str, QuerySpec] = {
     "catalog.datacenters": QuerySpec(rules.PUBLIC),
     "catalog.nodes": QuerySpec(
-        by_field("node", "node"),
-        list[Node],
-        _keyed_by("node"),
-        after_filtering=("node_meta",),
-        throttled_from_rows=_LARGE_CATALOG,
+        by_field("node", "node"), list[Node], _keyed_by("node"), after_filtering=("node_meta",)
     ),
     "catalog.services": QuerySpec(rules.SERVICE_NAMES, after_filtering=("node_meta",)),
-    "catalog.service_names": QuerySpec(
-        rules.SERVICE_NAMES, fallback="catalog.services", throttled_from_rows=_LARGE_CATALOG
-    ),
+    "catalog.service_names": QuerySpec(rules.SERVICE_NAMES, fallback="catalog.services"),
     "catalog.service": QuerySpec(rules.INSTANCES, row_key=_SERVICE, per_upstream=True),
     "catalog.connect": QuerySpec(rules.PROXY_INSTANCES, row_key=_SERVICE),
     "catalog.node": QuerySpec(rules.NODE_WITH_SERVICES),
     "catalog.node_name": QuerySpec(_CATALOG),
-    "catalog.node_rows": QuerySpec(_CATALOG, row_key=_node_row_key, throttled_from_rows=0),
+    "catalog.node_rows": QuerySpec(_CATALOG, row_key=_node_row_key, is_throttled=True),
     "catalog.services_by_port": QuerySpec(_CATALOG, row_key=_keyed_by("node", "id"), per_upstream=True),
     "catalog.services_by_id": QuerySpec(rules.INSTANCES),
     "catalog.services_by_address": QuerySpec(_CATALOG),
@@ -134,7 +127,7 @@ QUERIES: dict[str, QuerySpec] = {
     "health.service": QuerySpec(rules.HEALTH, list[InstanceHealth], _INSTANCE),
     "health.services": QuerySpec(rules.HEALTH, list[InstanceHealth]),
     "health.connect": QuerySpec(rules.PROXY_HEALTH, list[InstanceHealth], _INSTANCE, per_upstream=True),
-    "health.node": QuerySpec(rules.INSTANCES, list[Check], _CHECK, throttled_from_rows=0),
+    "health.node": QuerySpec(rules.INSTANCES, list[Check], _CHECK, is_throttled=True),
     "health.checks": _CHECKS,
     "health.state": _CHECKS,
     "health.agents": _CHECKS,

@@ -14,7 +14,7 @@ from node.backend.state_reads.large_results import LargeResults, Version
 from node.backend.state_reads.view_hub import ViewHub
 from node.backend.state_reads.views import canonical
 from node.errors import BadRequest, Refused, Unsupported
-from raftstate.state.catalog_queries import ChangedInstances, changed_instances
+from raftstate.state.catalog_queries import ChangedRows, changed_rows
 from raftstate.state.families import BadQuery, queries, start_query
 from raftstate.state.migration_tables import OwnedByConsul
 from raftstate.state.result import ReadResult, Scan
@@ -97,9 +97,9 @@ class StoreReads:
         """Return a marker for the current state, for `changed`."""
         return self._machine.store.recent.mark()
 
-    def changed(self, name: str, params: Mapping[str, Any], mark: Mark) -> ChangedInstances | None:
+    def changed(self, name: str, params: Mapping[str, Any], mark: Mark) -> ChangedRows | None:
         """Return what has changed since a marker; None if the query must be rerun."""
-        return changed_instances(self._machine.store, name, params, mark)
+        return changed_rows(self._machine.store, name, params, mark)
 
     def run_any_query(self, name: str, params: Mapping[str, Any]) -> ReadResult:
         """Run any query. Raises Unsupported if its name or parameters are not those of this release."""

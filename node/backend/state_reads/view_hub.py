@@ -25,7 +25,7 @@ from node.backend.state_reads.views import Rows, apply_changes, canonical, diffe
 from node.errors import Unreachable
 
 if TYPE_CHECKING:
-    from raftstate.state.catalog_queries import ChangedInstances
+    from raftstate.state.catalog_queries import ChangedRows
     from raftstate.state.changes import WatchKey
     from raftstate.state.result import ReadResult
 
@@ -51,7 +51,7 @@ class Source(Protocol):
     def mark(self) -> Any:
         """Return a marker for the current state, for `changed`."""
 
-    def changed(self, name: str, params: Mapping[str, Any], mark: Any) -> ChangedInstances | None:
+    def changed(self, name: str, params: Mapping[str, Any], mark: Any) -> ChangedRows | None:
         """Return what has changed since a marker; None if the query must be rerun."""
 
 
@@ -212,9 +212,9 @@ def _noop() -> None:
     pass
 
 
-def refresh_pause_s(query: str, rows: int, refresh_s: float) -> float:
+def refresh_pause_s(query: str, refresh_s: float) -> float:
     """Return the pause after a view's refresh, which limits its share of the event loop."""
-    if rows >= query_spec(query).throttled_from_rows:
+    if query_spec(query).is_throttled:
         return min(THROTTLED_PAUSE_MAX_S, THROTTLED_PAUSE_FACTOR * refresh_s)
     return min(REFRESH_PAUSE_MAX_S, 2 * refresh_s)
 
@@ -361,7 +361,7 @@ class ViewHub:
         if changed:
             self._unserved.extend(view.rpc_subscribers)
             view.unserved = len(view.rpc_subscribers)
-        pause_s = refresh_pause_s(view.name, len(view.rows), time.perf_counter() - started_at)
+        pause_s = refresh_pause_s(view.name, time.perf_counter() - started_at)
         view.next_refresh_at = asyncio.get_running_loop().time() + pause_s
 
     def _serve(self, subscriber: _RpcSubscriber) -> None:

@@ -45,12 +45,12 @@ def plan_rows(plan: Plan) -> Rows:
     return rows
 
 
-def apply_changes(rows: Rows, changed: Mapping[tuple[str, str], Any]) -> tuple[Rows, tuple[str, ...]]:
-    """Apply instance updates (None if removed) to a view's rows; return the delta, as `difference` does."""
+def apply_changes(rows: Rows, changed: Mapping[tuple[str, ...], Any]) -> tuple[Rows, tuple[str, ...]]:
+    """Apply changed rows (None if removed) to a view's rows; return the delta, as `difference` does."""
     upserts: Rows = {}
     deletes = []
-    for instance_key, row in changed.items():
-        key = SEPARATOR.join(instance_key)
+    for key_parts, row in changed.items():
+        key = SEPARATOR.join(key_parts)
         old = rows.get(key)
         if row is None:
             if rows.pop(key, None) is not None:
