@@ -75,6 +75,8 @@ class ClientJob(Job):
 
     SERVER_LINK = "server-link", Scope.PROCESS
     HEARTBEATS = "heartbeats", Scope.LINK, OnFailure.RESTART_SOON
+    LEADER_ANNOUNCEMENTS = "leader-announcements", Scope.PROCESS
+    LEADER_LINK = "leader-link", Scope.PROCESS
     CLUSTER_REJOIN = "cluster-rejoin", Scope.PROCESS
 
 

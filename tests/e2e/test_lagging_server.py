@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -14,7 +15,7 @@ import pytest
 from node.agent.servers.backend import RpcBackend
 from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret, using_token
 from node.backend.protocol.declarations import call_operator
-from node.backend.protocol.operator_rpcs import GetAutopilotSettings
+from node.backend.protocol.operator_rpcs import GetAutopilotSettings, TransferLeader
 from node.errors import NoLeader, Refused
 from node.server.acl_management.acl_writes import write_acl
 from node.server.backend import lag_monitor
@@ -158,6 +159,31 @@ async def test_the_leader_authorizes_in_place_of_the_api_with_the_token_alone(tm
             found.leader.backend.writes.authorize = None  # as if it had ACLs disabled
             assert (await register("client-1"))[0] == 403
             assert (await register("other"))[0] == 200
+
+
+async def test_a_busy_agent_calls_the_leader_and_follows_it(tmp_path: Path) -> None:
+    async with scene(tmp_path) as found:
+        link = found.agent.link
+        versions = itertools.count()
+
+        def connections(server: ServerNode) -> int:
+            return sum(connection.peer.node == "client-1" for connection in server.listener.connections)
+
+        async def write_until_direct(server: ServerNode) -> None:
+            async with asyncio.timeout(PATIENCE_S):
+                while (direct := link.leader.connection_for_call()) is None or direct.peer.node != server.node.name:
+                    with using_token(SECRET):  # applying one twice would fail its condition
+                        assert (await found.agent.apply(c.KVCas(f"new/{next(versions)}", b"", 0))).unwrap()
+
+        await write_until_direct(found.leader)
+        assert (connections(found.follower), connections(found.leader)) == (1, 1)
+        (third,) = (server for server in found.made.servers.values() if server not in (found.leader, found.follower))
+        writes = asyncio.create_task(write_until_direct(third))
+        await call_operator(found.leader.backend, TransferLeader(third.node.name))
+        await writes
+        await eventually(lambda: (connections(found.leader), connections(third)) == (0, 1))
+        await found.made.clients.pop("client-1").stop()
+        await eventually(lambda: not connections(third))
 
 
 async def test_a_subscription_moves_to_the_leader_and_back(tmp_path: Path) -> None:

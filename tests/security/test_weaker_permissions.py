@@ -399,7 +399,7 @@ async def test_an_agent_cannot_speak_for_a_server(server: Server, method: str) -
 def test_every_method_is_listed(server: Server) -> None:
     methods = server.methods
     served = {*methods.immediate, *methods.unary, *methods.streaming, *methods.feeding}
-    without_token = {wire.HEARTBEAT, wire.SUBSCRIBE}
+    without_token = {wire.HEARTBEAT, wire.LEADERS, wire.SUBSCRIBE}
     assert served == {wire.APPLY, wire.OPERATOR, *SERVER_METHODS, *without_token, *(row[0] for row in METHODS)}
 
 

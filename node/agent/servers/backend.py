@@ -1,5 +1,5 @@
 """The backend of a client agent: RPC to a server. If the server is lost, requests that are safe to retry go to the
-next server until they time out."""
+next server until they time out. A busy agent also calls the leader; see `node.agent.servers.leader_link`."""
 
 from __future__ import annotations
 
@@ -167,11 +167,13 @@ class RpcBackend:
         *,
         write: bool,
         once: bool = False,
+        for_leader: bool = False,
     ) -> T:
         """Retry a request until it has a final result or times out.
 
         With `once`, it is not retried after an attempt whose outcome is unknown. A retry needs the budget if the
-        server was busy, or if a read has failed before, since the read itself may be the cause.
+        server was busy, or if a read has failed before, since the read itself may be the cause. The first attempt
+        of a request ``for_leader`` goes there directly, if this agent has such a connection.
         """
         deadline = self._loop.time() + timeout_s
         outcome_unknown = False
@@ -179,10 +181,11 @@ class RpcBackend:
         busy_count = 0
         failed_reads = 0
         last_error: NodeError | None = None
+        direct = self.link.leader.connection_for_call() if for_leader else None
         while (remaining_s := deadline - self._loop.time()) > 0:
             sent = False
             try:
-                connection = await self.link.connection(remaining_s)
+                connection = direct or await self.link.connection(remaining_s)
                 if failed_reads:
                     await self.subscriptions.take_turn(connection)
                 sent = True
@@ -192,6 +195,9 @@ class RpcBackend:
                 outcome_unknown = outcome_unknown or (write and sent and not isinstance(error, NoLeader))
                 if once and outcome_unknown:
                     break
+                if direct is not None:
+                    direct = None
+                    continue  # it says nothing about the own server, so that is tried at once
                 if sent and not write and isinstance(error, Unreachable | TimedOut):
                     failed_reads += 1
                     if failed_reads > 1 and not self._retry_budget.withdraw(self._loop.time()):
@@ -218,6 +224,7 @@ class RpcBackend:
             else:
                 self._retry_budget.record_success()
                 return response
+            direct = None
             await asyncio.sleep(max(0.0, min(BACKOFF.delay_s(failures), deadline - self._loop.time())))
             failures += 1
         raise UnknownOutcome() if outcome_unknown else last_error or NoLeader()
@@ -243,7 +250,10 @@ class RpcBackend:
         versions = unconfirmed_versions()
         body = encode(ApplyRequest(request_id, raw, False, self._token(), current_caller(), versions, None, rules))
         response = await self._retry(
-            lambda connection, remaining_s: connection.call(wire.APPLY, body, remaining_s), timeout_s, write=True
+            lambda connection, remaining_s: connection.call(wire.APPLY, body, remaining_s),
+            timeout_s,
+            write=True,
+            for_leader=True,
         )
         applied = as_applied(decode(response, ApplyReply))
         record_write()
@@ -376,10 +386,11 @@ class RpcBackend:
             # The server has authorized this token, so it may have the rows that another one of its scope fetched.
             key = (canonical(name, params), reply.scope)
             request = replace(request, seen_index=reply.applied_index)
-            load = partial(fetch_pages, connection, request, reply.scope)
-            return (await self._large.get(key, connection, reply.applied_index, load)).fill(result)
+            server = await self.link.connection(remaining_s)  # not the leader, which would encode them for all agents
+            load = partial(fetch_pages, server, request, reply.scope)
+            return (await self._large.get(key, server, reply.applied_index, load)).fill(result)
 
-        return self._retry(attempt, wait_s + timeout_s, write=False)
+        return self._retry(attempt, wait_s + timeout_s, write=False, for_leader=mode != "stale")
 
     async def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
         """See Backend.subscribe. When another server sends the whole view, only the difference is passed on."""

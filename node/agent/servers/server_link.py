@@ -13,6 +13,7 @@ from functools import partial
 
 from node.agent.servers.clone_guard import CloneGuard
 from node.agent.servers.known_servers import KnownServers
+from node.agent.servers.leader_link import LeaderLink
 from node.backend.interface import QUERY_TIMEOUT_S
 from node.backend.protocol.wire import HEARTBEAT, Heartbeat, HeartbeatReply, decode, encode
 from node.backend.rpc.client import ClientConnection, dial
@@ -91,6 +92,7 @@ class ServerLink:
         """Why there is no connection: each server's last dial error, or why the previous connection ended."""
         self._datacenter = datacenter
         self._liveness = liveness
+        self.leader = LeaderLink(self.open_connection, self._dial_leader)
         self.set_tls_context(context)
         self._node_id = node_id
         self._guard = guard
@@ -147,9 +149,11 @@ class ServerLink:
     def start(self) -> None:
         """Start looking for a server."""
         self._tasks.start_job(ClientJob.SERVER_LINK, self._maintain_connection)
+        self._tasks.start_job(ClientJob.LEADER_ANNOUNCEMENTS, self.leader.follow_leader)
+        self._tasks.start_job(ClientJob.LEADER_LINK, self.leader.maintain_connection)
 
     async def stop(self) -> None:
-        """Close the connection."""
+        """Close the connections."""
         await self._tasks.close()
         if self._cut_off_timer is not None:
             self._cut_off_timer.cancel()
@@ -199,6 +203,7 @@ class ServerLink:
         """Use this TLS context for new connections."""
         self._context = context
         self._set_cluster_id(self._cluster_id)
+        self.leader.reconnect()
 
     def _set_cluster_id(self, cluster_id: str) -> None:
         self._cluster_id = cluster_id
@@ -309,6 +314,7 @@ class ServerLink:
             heartbeats.cancel()
             self._connection = None
             self.level = 0
+            self.leader.is_offered = False
             self._set_known_leader(False)
             self._connected.clear()
 
@@ -389,6 +395,14 @@ class ServerLink:
             on_reached=on_reached,
         )
 
+    async def _dial_leader(self, name: str) -> ClientConnection:
+        if (address := self.known.current().get(name)) is None:
+            raise Unreachable(f"the address of {name} is not known yet")
+        return await dial(
+            server_address(address), self._context, self._datacenter,
+            expect_node=name, timeout_s=DIAL_TIMEOUT_S, blocked=self._blocked,
+        )  # fmt: skip
+
     def _winner(self, done: set[asyncio.Task[ClientConnection]], failures: list[str]) -> ClientConnection | None:
         winner: ClientConnection | None = None
         for task in done:
@@ -436,6 +450,7 @@ class ServerLink:
                 self._set_cluster_id(reply.cluster_id)
             await self._learn_servers(reply)
             self.level = reply.level
+            self.leader.is_offered = reply.announces_leaders
             self._set_known_leader(reply.known_leader)
             self._reported_contact_ms = reply.last_contact_ms
             self._last_response_at = asyncio.get_running_loop().time()

@@ -21,6 +21,7 @@ SIGN = "sign_leaf"
 OPERATOR = "operator"
 HEARTBEAT = "heartbeat"
 HEARTBEATS = "heartbeats"
+LEADERS = "leaders"
 SERVER_OVERLOADED = "crowded"
 AGENTS = "agents"
 CERTIFICATE = "certificate"
@@ -298,6 +299,8 @@ class HeartbeatReply(_Body, frozen=True):
     """Version of the cluster's settings; empty if it has none."""
     level: int = 0
     """The cluster's feature level; 0 from servers up to 0.8.0."""
+    announces_leaders: bool = False
+    """Whether the agent may call the leader directly, as named by the stream `LEADERS`."""
 
 
 T = TypeVar("T")

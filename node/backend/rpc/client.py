@@ -102,14 +102,19 @@ class ClientConnection(FrameConnection):
         self._timeouts: Timeouts[int] = Timeouts(self._loop)
         self._streams: dict[int, _Stream] = {}
         self._upload_windows: dict[int, CallWindow] = {}
-        self._draining = False
+        self.is_draining = False
+
+    @property
+    def has_calls(self) -> bool:
+        """Whether a call waits for its response."""
+        return bool(self._waiting)
 
     def drain(self) -> None:
         """Stop accepting calls, and close the connection once those in flight have finished.
 
         Streams that can be resumed on another connection end immediately, with Unreachable.
         """
-        self._draining = True
+        self.is_draining = True
         for call_id, stream in self._streams.items():
             if stream.resumable:
                 self.send(Cancel(call_id))
@@ -122,7 +127,7 @@ class ClientConnection(FrameConnection):
         return self._loop.time() - self.last_read_at < silence_max_s
 
     def _close_if_drained(self) -> None:
-        if self._draining and not (self._waiting or self._streams):
+        if self.is_draining and not (self._waiting or self._streams):
             self.close()
 
     async def call(self, method: str, body: bytes, timeout_s: float) -> bytes:
@@ -232,7 +237,7 @@ class ClientConnection(FrameConnection):
             self._close_if_drained()
 
     def _open(self, method: str, body: bytes) -> int:
-        if self.closed or self._draining:
+        if self.closed or self.is_draining:
             raise Unreachable(f"the connection to {self.peer.node} is closed")
         if len(body) > REQUEST_BYTES_MAX - 1024:
             raise BadRequest(f"the request ({method}) is too large at {len(body)} bytes: split it")

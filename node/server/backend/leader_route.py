@@ -63,6 +63,7 @@ class LeaderRoute:
         self.tokens = TokenCheck(replica, datacenter)
         self._exclusion = ""
         self._changed = asyncio.Event()
+        self._elected = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         replica.on_leader(self._on_leader)
 
@@ -71,6 +72,14 @@ class LeaderRoute:
         if leader is not None:
             # The old leader may be paused or partitioned: abort the calls to it, so that they go to the new one.
             self._peers.drop_all_but(leader)
+            self._elected.set()
+            self._elected.clear()
+
+    async def next_leader(self, known: str) -> str:
+        """Return the leader as soon as there is one other than ``known``."""
+        while (leader := self._replica.leader) is None or leader == known:
+            await self._elected.wait()
+        return leader
 
     def address_of(self, server: str) -> str | None:
         """Return ``host:port`` of a member."""

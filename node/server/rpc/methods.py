@@ -144,6 +144,7 @@ class ServerRpc:
         self.methods.add_immediate(wire.SERVER_OVERLOADED, self.server_overloaded)
         self.methods.add_immediate(wire.AGENTS, self.agents_report)
         self.methods.add_stream(wire.QUERY_PAGES, self._queries.pages)
+        self.methods.add_stream(wire.LEADERS, self.leaders)
         self.methods.add_stream(wire.SUBSCRIBE, self.subscribe)
         self.methods.add_feed(wire.SUBSCRIBE, self.feed, is_essential)
         self.methods.add_stream(wire.SNAPSHOT_SAVE, self.snapshot_save)
@@ -345,11 +346,20 @@ class ServerRpc:
                 settings=stored_settings(self._backend.replica.machine.store).version,
                 secured=bool(key_state(self._backend.replica.machine.store).secure_step),
                 level=level_of(self._backend.replica.machine.store),
+                # Rate limits are per server, so all calls would otherwise have to fit into the leader's.
+                announces_leaders=self._limits is None or not self._limits.is_limiting,
             )
             self._packed_reply = encode(self._reply)
         if external := self._checks_version(call.peer.node):
             return encode(msgspec.structs.replace(self._reply, external=external))
         return self._packed_reply
+
+    async def leaders(self, call: Call) -> AsyncGenerator[bytes, None]:
+        """Stream the name of the leader, and of each new one. See `node.agent.servers.leader_link`."""
+        leader = ""
+        while True:
+            leader = await self._backend.route.next_leader(leader)
+            yield encode(leader)
 
     def heartbeats(self, call: Call) -> bytes:
         """Record heartbeats forwarded by another server; respond with this server's own time."""

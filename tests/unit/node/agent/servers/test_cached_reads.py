@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -23,6 +24,8 @@ class Link:
     """A link to a server on which every query has the same value."""
 
     known_leader = True
+    level = 0
+    leader = SimpleNamespace(connection_for_call=lambda: None)
 
     def __init__(self) -> None:
         self.backend = RpcBackend(self, node="client-1", faults=FaultFilter(enabled=False))

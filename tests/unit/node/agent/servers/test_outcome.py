@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 from typing import Any, cast
 
 import msgspec
@@ -37,6 +38,7 @@ class Link:
 
     server = "server-1"
     level = LEVEL
+    leader = SimpleNamespace(connection_for_call=lambda: None)
     sends_tokens = staticmethod(lambda: True)
 
     def __init__(self, *script: NodeError) -> None:
