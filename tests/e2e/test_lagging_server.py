@@ -14,14 +14,15 @@ import pytest
 
 from node.agent.servers.backend import RpcBackend
 from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret, using_token
+from node.backend.protocol import wire
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import GetAutopilotSettings, TransferLeader
-from node.errors import NoLeader, Refused
+from node.errors import NodeError, NoLeader, Refused
 from node.server.acl_management.acl_writes import write_acl
 from node.server.backend import lag_monitor
 from node.server.node import ServerNode
 from raftstate.model.levels import LEVEL
-from raftstate.model.reason_codes import TOKEN_NOT_FOUND, TOKEN_UNVERIFIED
+from raftstate.model.reason_codes import TOKEN_NOT_FOUND, TOKEN_OUTDATED, TOKEN_UNVERIFIED
 from raftstate.model.rows.acl import Policy, Token
 from raftstate.model.rows.catalog import Node
 from raftstate.model.rows.kv import Session
@@ -133,6 +134,30 @@ async def test_an_agent_that_checks_nothing_gains_nothing_from_a_lagging_server(
             with using_token(SECRET), pytest.raises(Refused) as denial:
                 await request()
             assert denial.value.reason in (TOKEN_NOT_FOUND, TOKEN_UNVERIFIED)
+
+
+@pytest.mark.parametrize("to_leader", [False, True])
+async def test_an_agent_gains_nothing_by_naming_the_version_of_a_deleted_token(
+    tmp_path: Path, to_leader: bool
+) -> None:
+    async with scene(tmp_path) as found:
+        server = found.leader if to_leader else found.follower
+        while (connection := await found.agent.link.connection(PATIENCE_S)).peer.node != server.node.name:
+            found.agent.link.move(connection, "the test needs another server")
+        principal = await TokenResolver(found.leader.backend).resolve(SECRET)
+        claims: dict[str, Any] = {"token": SECRET, "token_versions": ((hash_secret(SECRET), principal.version),)}
+        calls = [
+            (wire.QUERY, wire.QueryRequest("kv.get", {"key": "a"}, **claims)),
+            (wire.APPLY, wire.ApplyRequest("", wire.encode_command(c.KVSet("b")), **claims)),
+            (wire.QUERY, wire.QueryRequest("kv.get", {"key": "a"}, "stale", **claims)),
+        ]
+        for method, request in calls:  # the servers then cache the token
+            await connection.call(method, wire.encode(request), PATIENCE_S)
+        await server.backend.catch_up((await found.leader.backend.apply(c.DeleteToken("token"))).index)
+        for method, request in calls:
+            with pytest.raises(NodeError) as denial:
+                await connection.call(method, wire.encode(request), PATIENCE_S)
+            assert denial.value.reason in (TOKEN_OUTDATED, TOKEN_NOT_FOUND)
 
 
 @pytest.mark.usefixtures("unnoticed")

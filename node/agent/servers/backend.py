@@ -229,20 +229,22 @@ class RpcBackend:
             failures += 1
         raise UnknownOutcome() if outcome_unknown else last_error or NoLeader()
 
-    async def apply(
-        self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
-    ) -> Applied:
-        """See Backend.apply."""
-        return await self._apply(command, b"", request_id, timeout_s)
-
     async def apply_if_permitted(self, command: Command, rules: bytes, request_id: str | None) -> Applied | None:
         """See Backend.apply_if_permitted."""
         if self.link.level >= wire.LEADER_AUTHORIZES_LEVEL:
             with suppress(NotApproved):
-                return await self._apply(command, rules, request_id, APPLY_TIMEOUT_S)
+                return await self.apply(command, request_id=request_id, rules=rules)
         return None
 
-    async def _apply(self, command: Command, rules: bytes, request_id: str | None, timeout_s: float) -> Applied:
+    async def apply(
+        self,
+        command: Command,
+        *,
+        request_id: str | None = None,
+        timeout_s: float = APPLY_TIMEOUT_S,
+        rules: bytes = b"",
+    ) -> Applied:
+        """See Backend.apply. ``rules``: see `apply_if_permitted`."""
         if self.link.level < LEVEL:
             await self._require_level(required_level(command))
         raw = wire.encode_command(command)

@@ -21,8 +21,9 @@ from node.backend.acl.permissions import ANY, Permission, denial_message
 from node.backend.acl.queries import query_spec
 from node.backend.acl.readable import KEYS, visible_txn_outcome
 from node.backend.acl.stored_rows import StoredRows
-from node.backend.acl.tokens import TokenResolver, lookup_key
+from node.backend.acl.tokens import Principal, TokenResolver, lookup_key
 from node.backend.protocol.declarations import Need
+from node.backend.protocol.wire import TokenVersions
 from node.errors import NotApproved, Refused
 from raftstate.acl import DENY, LIST, READ, WRITE, Authorizer, compile_rules, node_rules, parse_rules
 from raftstate.model.rows.catalog import Node, ServiceInstance, serves_gateway
@@ -95,7 +96,13 @@ class RpcAuthorizer:
         """Like `accessor_of`, but empty if the token's rules would have to be compiled first."""
         return self._tokens.accessor_of(lookup_key(token))
 
-    async def write(self, node: str, token: str | None, command: Any) -> ResultFilter | None:
+    def principal_in(self, versions: TokenVersions, token: str | None) -> Principal | None:
+        """See `TokenResolver.cached_in`. The methods that take the result look the token up if it is None."""
+        return self._tokens.cached_in(versions, token or "") if versions else None
+
+    async def write(
+        self, node: str, token: str | None, command: Any, principal: Principal | None = None
+    ) -> ResultFilter | None:
         """Authorize a command; return a filter for its value, if parts of it may be hidden. Raises Refused (403)."""
         if not self.is_checked(token):
             return None
@@ -115,19 +122,22 @@ class RpcAuthorizer:
             ]
         if self._key_list_policy and isinstance(command, c.Txn):
             permissions = [*permissions, *(need for op in command.ops for need in list_permissions(op))]
-        await self._require(node, token, permissions)
+        await self._require(node, token, permissions, principal)
         if isinstance(command, c.Txn) and any(map(reads_tree, command.ops)):
             return partial(visible_txn_outcome, (await self._tokens.resolve(token or "")).authorizer)
         return None
 
-    async def approve(self, token: str, rules: bytes, command: Any) -> ResultFilter | None:
+    async def approve(
+        self, token: str, rules: bytes, command: Any, principal: Principal | None = None
+    ) -> ResultFilter | None:
         """Authorize a command in place of the node that has received it: with the token alone. Raises NotApproved.
 
         That node would use ``rules``; see `TokenResolver.rules_of`. If they differ here, so might the decision.
         """
         with suppress(Refused):
-            if self._tokens.rules_of(await self._tokens.resolve(token)) == rules:
-                return await self.write("", token, command)
+            principal = principal or await self._tokens.resolve(token)
+            if self._tokens.rules_of(principal) == rules:
+                return await self.write("", token, command, principal)
         raise NotApproved
 
     async def _is_registered(self, node: str, name: str, service: ServiceInstance | None) -> bool:
@@ -148,16 +158,18 @@ class RpcAuthorizer:
         gateway = await self._stored.instance(node, service.proxy.destination_service_id)
         return gateway is not None and serves_gateway(service, gateway.kind, gateway.service)
 
-    async def read(self, node: str, token: str | None, name: str, params: Mapping[str, Any]) -> Authorizer | None:
+    async def read(
+        self, node: str, token: str | None, name: str, params: Mapping[str, Any], principal: Principal | None = None
+    ) -> Authorizer | None:
         """Authorize a query; return the token's rules if they may hide some of its keys. Raises Refused (403)."""
         if not self.is_checked(token):
             return None
         if name == "kv.get" and not str(params.get("key", "")).startswith(_SHARED_PREFIXES):
-            await self._require(node, token, [Permission("key", READ, str(params.get("key", "")))])
+            await self._require(node, token, [Permission("key", READ, str(params.get("key", "")))], principal)
         elif name in _KV_PREFIX_QUERIES and not str(params.get("prefix", "")).startswith(_SHARED_PREFIXES):
             if self._key_list_policy and (permission := list_permission(name, params)):
-                await self._require(node, token, [permission])
-            authorizer = (await self._tokens.resolve(token or "")).authorizer
+                await self._require(node, token, [permission], principal)
+            authorizer = (principal or await self._tokens.resolve(token or "")).authorizer
             return None if KEYS.allows_all_results(authorizer, params) else authorizer
         elif name in ("acl.list", "acl.token"):
             principal = await self._tokens.resolve(token or "")
@@ -193,8 +205,9 @@ class RpcAuthorizer:
         if self.is_checked(token):
             await self._require(node, token, [Permission("acl", WRITE)])
 
-    async def _require(self, node: str, token: str | None, permissions: Iterable[Permission]) -> None:
-        principal = None
+    async def _require(
+        self, node: str, token: str | None, permissions: Iterable[Permission], principal: Principal | None = None
+    ) -> None:
         for permission in permissions:
             if node and permission.is_granted(_node_authorizer(node)):
                 continue

@@ -214,9 +214,9 @@ def _enables_audit_mode(entry: Mapping[str, Any]) -> bool:
 
 
 async def _session(command: c.SessionDestroy | c.SessionRenew, stored: StoredRows) -> list[Permission]:
-    rows = await stored.query("session.info", {"id": command.id})
+    node = await stored.node_of_session(command.id)
     by_id = Permission("session", WRITE, command.id)
-    return [Permission("session", WRITE, row["Node"], hidden_as=by_id) for row in rows or ()]
+    return [] if node is None else [Permission("session", WRITE, node, hidden_as=by_id)]
 
 
 async def _query(command: c.UpsertPreparedQuery | c.DeletePreparedQuery, stored: StoredRows) -> list[Permission]:

@@ -45,6 +45,11 @@ class StoredRows:
         rows = await self.query("health.node", {"node": node})
         return next((msgspec.convert(row, Check) for row in rows if row["CheckID"] == id), None)
 
+    async def node_of_session(self, id: str) -> str | None:
+        """Return the node to which a session belongs."""
+        rows = await self.query("session.info", {"id": id})
+        return str(rows[0]["Node"]) if rows else None
+
     async def _with_instances(self, node: str) -> Any:
         found = await self.query("catalog.node", {"node": node})
         return found if found and found["Node"]["Node"] == node else None
@@ -72,3 +77,7 @@ class LocalRows(StoredRows):
         store = self._store()
         spelling = node if node in store.nodes.rows else store.nodes.spellings.of(node)[0]
         return store.checks.rows.get((spelling, id))
+
+    async def node_of_session(self, id: str) -> str | None:
+        session = self._store().sessions.rows.get(id)
+        return None if session is None else session.node

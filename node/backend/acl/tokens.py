@@ -33,6 +33,7 @@ from node.backend.fairness.scheduler import Work, charged_to, pause, urgently
 from node.backend.fairness.usage import Party
 from node.backend.interface import Backend, QueryResult
 from node.backend.protocol.callers import SECRET_CHARS_MAX
+from node.backend.protocol.wire import TokenVersions
 from node.config.settings import ClusterConfig
 from node.config.token_kinds import TOKEN_KINDS, token_kind
 from node.config.trusted_network import trusts_network
@@ -250,6 +251,17 @@ class TokenResolver:
         if lookups is not None:
             lookups.versions.setdefault(secret_hash, principal.version)
         return principal
+
+    def cached_in(self, versions: TokenVersions, secret: str) -> Principal | None:
+        """Return a secret's principal without a lookup, if it is cached in one of these versions.
+
+        It may be outdated or deleted, so it counts only for a request whose ``versions`` the leader confirms.
+        """
+        secret_hash = lookup_key(secret)
+        cached = self._cache.get(secret_hash)
+        if cached is None or (secret_hash, cached.principal.version) not in versions:
+            return None
+        return None if self._has_expired(cached.principal) else cached.principal
 
     def rules_of(self, principal: Principal) -> bytes:
         """Return a value that is equal on two nodes only if they give a token the same permissions."""

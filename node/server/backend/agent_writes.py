@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from node.backend.acl.agent_calls import RpcAuthorizer
-from node.backend.protocol.wire import ApplyReply, ApplyRequest, decode, encode
+from node.backend.protocol.wire import ApplyReply, ApplyRequest, TokenVersions, decode, encode
 from node.errors import BadRequest, Refused
 from node.observability.audit_log.events import Events
 from raftstate.state.envelope import any_command
@@ -27,18 +27,22 @@ def decode_command(data: msgspec.Raw) -> Any:
         raise BadRequest(f"malformed command: {error}") from None
 
 
-async def write_if_authorized(access: RpcAuthorizer, events: Events, request: ApplyRequest, write: Write) -> bytes:
+async def write_if_authorized(
+    access: RpcAuthorizer, events: Events, request: ApplyRequest, write: Write, confirmed: TokenVersions
+) -> bytes:
     """Run ``write`` if the request's agent and token may; return what they may read of it.
 
+    ``confirmed``: the token versions that this server has just found in its state, as the leader.
     Raises Refused (403), or NotApproved. The sender follows that up with its own check, and reports a denial.
     """
     assert request.agent is not None
     command = decode_command(request.command)
+    principal = access.principal_in(confirmed, request.token)
     try:
         if request.rules:
-            result_filter = await access.approve(request.token or "", request.rules, command)
+            result_filter = await access.approve(request.token or "", request.rules, command, principal)
         else:
-            result_filter = await access.write(request.agent, request.token, command)
+            result_filter = await access.write(request.agent, request.token, command, principal)
     except Refused as error:
         events.record_refusal(request.caller, command.tag(), error, lambda: command)
         raise

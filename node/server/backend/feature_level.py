@@ -86,6 +86,7 @@ class FeatureLevel:
 
     def has_reached(self, level: int) -> bool:
         """Whether the cluster has a level that this server supports."""
+        self._at_own_level = self._at_own_level or self.current >= LEVEL
         return self._at_own_level or self.current >= level
 
     # -- writes ----------------------------------------------------------------------------------------------------

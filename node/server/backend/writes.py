@@ -16,7 +16,14 @@ from node.backend.acl.token_versions import record_write, unconfirmed_versions
 from node.backend.acl.tokens import caller_token
 from node.backend.interface import APPLY_TIMEOUT_S, Applied
 from node.backend.protocol import wire
-from node.backend.protocol.wire import LEADER_AUTHORIZES_LEVEL, ApplyReply, ApplyRequest, decode, encode
+from node.backend.protocol.wire import (
+    LEADER_AUTHORIZES_LEVEL,
+    ApplyReply,
+    ApplyRequest,
+    TokenVersions,
+    decode,
+    encode,
+)
 from node.backend.state_reads.replies import as_applied
 from node.backend.state_reads.seen_indexes import SeenIndexes
 from node.errors import NotApproved
@@ -38,6 +45,7 @@ if TYPE_CHECKING:
     from node.backend.rpc.client import ClientConnection
     from node.multicluster.replication.forwarding import WriteForwarder
     from node.server.backend.feature_level import FeatureLevel
+    from raftstate.model.levels import RequiredLevel
     from raftstate.replica.replica import Replica
     from raftstate.state.commands import Command
 
@@ -112,7 +120,7 @@ class ServerWrites:
         self._trees = LoggedTrees()
         self._forwarder_for = forwarder_for
         self._on_session_renewed = on_session_renewed
-        self.authorize: Callable[[ApplyRequest, Write], Awaitable[bytes]] | None = None
+        self.authorize: Callable[[ApplyRequest, Write, TokenVersions], Awaitable[bytes]] | None = None
         """Runs an agent's write if it is permitted; None if ACLs are disabled."""
         self.before_lock: Callable[[msgspec.Raw], Awaitable[None]] | None = None
         """Called on the leader with each command that may lock a key."""
@@ -123,60 +131,85 @@ class ServerWrites:
         self._id_prefix = GENERATED + secrets.token_hex(12)
         self._count = itertools.count()
 
+    @property
+    def leader_authorizes(self) -> bool:
+        """Whether every possible leader authorizes agents' writes, and confirms token versions."""
+        return self._level.has_reached(LEADER_AUTHORIZES_LEVEL)
+
     async def apply(
-        self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
+        self,
+        command: Command,
+        *,
+        request_id: str | None = None,
+        timeout_s: float = APPLY_TIMEOUT_S,
+        rules: bytes = b"",
     ) -> Applied:
-        """See Backend.apply."""
-        return await self._apply_own(command.tag(), self._own_request(command, request_id), timeout_s)
-
-    async def apply_if_permitted(self, command: Command, rules: bytes, request_id: str | None) -> Applied | None:
-        """See Backend.apply_if_permitted."""
-        if not self._level.has_reached(LEADER_AUTHORIZES_LEVEL):
-            return None
-        request = self._own_request(command, request_id)
-        request = msgspec.structs.replace(request, token=caller_token.get(), agent="", rules=rules)
-        with suppress(NotApproved):
-            return await self._apply_own(command.tag(), request, APPLY_TIMEOUT_S)
-        return None
-
-    def _own_request(self, command: Command, request_id: str | None) -> ApplyRequest:
+        """See Backend.apply. ``rules``: see `apply_if_permitted`."""
         if request_id and self._level.current < DIGEST_LEVEL:
             request_id, _ = split_digest(request_id)
-        return ApplyRequest(
+        name = command.tag()
+        request = ApplyRequest(
             request_id or self._new_request_id(),
             wire.encode_command(command),
-            caller=self._actors.of_task(command.tag()),
+            caller=self._actors.of_task(name),
             token_versions=unconfirmed_versions(),
         )
-
-    async def _apply_own(self, name: str, request: ApplyRequest, timeout_s: float) -> Applied:
-        applied = as_applied(decode(await self.apply_raw(request, timeout_s), ApplyReply))
+        if rules:
+            request = msgspec.structs.replace(request, token=caller_token.get(), agent="", rules=rules)
+        applied = as_applied(decode(await self.apply_raw(request, timeout_s, name), ApplyReply))
         record_write()
         self.seen.record_write(name, applied.index)
         return applied
 
-    async def apply_raw(self, request: ApplyRequest, timeout_s: float) -> bytes:
-        """Write an encoded command, and return an encoded ApplyReply. Every write passes through here."""
+    async def apply_if_permitted(self, command: Command, rules: bytes, request_id: str | None) -> Applied | None:
+        """See Backend.apply_if_permitted."""
+        if self.leader_authorizes:
+            with suppress(NotApproved):
+                return await self.apply(command, request_id=request_id, rules=rules)
+        return None
+
+    def apply_raw(self, request: ApplyRequest, timeout_s: float, name: str = "") -> Awaitable[bytes]:
+        """Write an encoded command, and return an encoded ApplyReply. Every write passes through here.
+
+        ``name``: the command's, if the caller knows it. A step with nothing to wait for is a plain function, because
+        each coroutine is entered again when the write is committed.
+        """
         LOOP.requests -= 1  # it only waits for Raft
-        name = wire.command_name(request.command)
+        name = name or wire.command_name(request.command)
         primary = None if request.forwarded else self._forwarder_for(name)
         if request.agent is not None and self.authorize is not None and not request.forwarded:
-            may_skip_check = primary is not None or not self._level.has_reached(LEADER_AUTHORIZES_LEVEL)
+            may_skip_check = primary is not None or not self.leader_authorizes
             if may_skip_check:  # it goes to another datacenter, or perhaps to an older leader
-                return await self.authorize(request, partial(self._send, name, request, primary, timeout_s))
-        return await self._send(name, request, primary, timeout_s)
+                return self.authorize(request, partial(self._send, name, request, primary, timeout_s), ())
+        return self._send(name, request, primary, timeout_s)
 
-    async def _send(
+    def _send(
         self, name: str, request: ApplyRequest, primary: WriteForwarder | None, timeout_s: float
+    ) -> Awaitable[bytes]:
+        unmet = self._level.missing_level(request.command)
+        if unmet is None and primary is None:
+            return self._send_to_leader(name, request, timeout_s)
+        return self._prepare_and_send(name, request, unmet, primary, timeout_s)
+
+    async def _prepare_and_send(
+        self,
+        name: str,
+        request: ApplyRequest,
+        unmet: RequiredLevel | None,
+        primary: WriteForwarder | None,
+        timeout_s: float,
     ) -> bytes:
-        if (unmet := self._level.missing_level(request.command)) is not None:
+        if unmet is not None:
             await self._level.require(unmet)
         if primary is not None:
             request_id = request.request_id or self._new_request_id()
             token = request.token or caller_token.get()
             if reply := await primary.forward(request.command, request_id, token, timeout_s, request.caller):
                 return encode(reply)
-        return await self._route.run(
+        return await self._send_to_leader(name, request, timeout_s)
+
+    def _send_to_leader(self, name: str, request: ApplyRequest, timeout_s: float) -> Awaitable[bytes]:
+        return self._route.run(
             partial(self._apply_as_leader if request.agent is None else self._apply_for_agent, name, request),
             partial(_forward, request),
             timeout_s=timeout_s,
@@ -191,8 +224,9 @@ class ServerWrites:
             if request.rules:
                 raise NotApproved
             return await write()
-        await self._replica.reads.leader_caught_up(remaining_s)
-        return await self.authorize(request, write)
+        if not request.token_versions:  # otherwise the route has waited for this, and has confirmed them
+            await self._replica.reads.leader_caught_up(remaining_s)
+        return await self.authorize(request, write, request.token_versions)
 
     def _apply_as_leader(self, name: str, request: ApplyRequest, remaining_s: float) -> Awaitable[bytes]:
         if name == "SessionRenew":

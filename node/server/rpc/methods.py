@@ -177,7 +177,7 @@ class ServerRpc:
             self._limit_write(self._count_write(call, request, name), request)
         if len(call.body) > SMALL_BYTES_MAX:
             return await self._apply_large(call, request, name)
-        return await self._backend.writes.apply_raw(request, call.remaining_s())
+        return await self._backend.writes.apply_raw(request, call.remaining_s(), name)
 
     async def _apply_large(self, call: Call, request: ApplyRequest, name: str) -> bytes:
         """Wait for a large write's turn. Unlike a small one, it is also charged to a server that forwards it."""
@@ -186,7 +186,7 @@ class ServerRpc:
         # A misdirected write fails at once. Otherwise two servers could wait for each other after an election.
         size = 0 if request.forwarded and not self._backend.replica.is_leader else len(call.body)
         async with self._large_writes.turn(self._party(call, request, name), size):
-            return await self._backend.writes.apply_raw(request, call.remaining_s())
+            return await self._backend.writes.apply_raw(request, call.remaining_s(), name)
 
     def _count_write(self, call: Call, request: ApplyRequest, name: str) -> Party:
         party = self._party(call, request, name)

@@ -25,7 +25,7 @@ from node.backend.interface import OMITTED, QueryResult
 from node.backend.overload.limits import READ_RATE, ConfiguredLimits
 from node.backend.protocol import wire
 from node.backend.protocol.declarations import Callers
-from node.backend.protocol.wire import PagesRequest, QueryRequest, decode, encode
+from node.backend.protocol.wire import PagesRequest, QueryRequest, TokenVersions, decode, encode
 from node.backend.rpc.methods import Call
 from node.backend.state_reads.large_results import Version
 from node.backend.state_reads.page_transfer import encode_pages
@@ -90,15 +90,20 @@ class QueryRpc:
         party = Party(node, accessor[:ACCESSOR_CHARS], request.name if request.name in QUERIES else "unknown")
         return Work(party, is_urgent=spec.is_urgent)
 
-    async def _authorize(self, call: Call, request: QueryRequest) -> Authorizer | None:
-        """See `RpcAuthorizer.read`. Another server has checked the token, and sends its version."""
+    async def _authorize(self, call: Call, request: QueryRequest, confirmed: TokenVersions = ()) -> Authorizer | None:
+        """See `RpcAuthorizer.read`. Another server has checked the token, and sends its version.
+
+        ``confirmed``: the token versions without which the leader will not serve the read.
+        """
         if self._access is None or call.peer.role == SERVER:
             return None
-        return await self._access.read(call.peer.node, request.token, request.name, request.params)
+        principal = self._access.principal_in(confirmed, request.token)
+        return await self._access.read(call.peer.node, request.token, request.name, request.params, principal)
 
     async def _reply(self, call: Call, request: QueryRequest, work: Work) -> bytes:
-        restriction = await self._authorize(call, request)
         mode = wire.read_mode(request.mode)
+        is_confirmed = request.token_versions and mode != "stale" and self._backend.writes.leader_authorizes
+        restriction = await self._authorize(call, request, request.token_versions if is_confirmed else ())
         is_forwarded = request.forwarded and call.peer.role == SERVER
         result = await self._backend.start_query(
             request.name,

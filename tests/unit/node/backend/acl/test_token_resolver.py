@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from node.backend.acl.agent_calls import RpcAuthorizer
+from node.backend.acl.stored_rows import StoredRows
 from node.backend.acl.tokens import SMALL_CHARS_MAX, Principal, TokenResolver, hash_secret
 from node.backend.fairness import scheduler
 from node.backend.fairness.usage import Party
@@ -169,5 +170,19 @@ async def test_a_compilation_starts_ahead_of_the_queue_and_is_charged_to_its_cal
 
 async def test_a_call_is_charged_to_its_token_while_that_is_being_compiled():
     tokens = TokenResolver(ChangingBackend())
-    assert RpcAuthorizer(tokens, None, tokens_required=lambda: True).accessor_of("secret") == "accessor"
+    access = RpcAuthorizer(tokens, StoredRows(None), tokens_required=lambda: True)
+    assert access.accessor_of("secret") == "accessor"
     await tokens.resolve("secret")
+
+
+async def test_a_lookup_is_skipped_only_for_the_cached_version_of_a_token_that_has_not_expired():
+    backend, clock = LostServers(), VirtualClock()
+    secret = await token_with(backend, 'key "a" { policy = "read" }', expiration_time="2100-01-01T00:00:00Z")
+    tokens = TokenResolver(backend, clock=clock.time)
+    principal = await tokens.resolve(secret)
+    versions = ((hash_secret(secret), principal.version),)
+    assert tokens.cached_in(versions, secret) is principal
+    assert tokens.cached_in(((hash_secret(secret), b"another"),), secret) is None
+    assert tokens.cached_in(((hash_secret("another"), principal.version),), secret) is None
+    clock.now = principal.expires_at
+    assert tokens.cached_in(versions, secret) is None
