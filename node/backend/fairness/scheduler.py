@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import copy
+import math
 import time
 import types
 import weakref
@@ -38,6 +39,9 @@ LONG_QUEUED_MAX = 1024
 """Per party."""
 WAIT_S_MAX = 8.0
 """A request that could not start within this time is rejected, before its caller times out."""
+CPU_CLOCK_S = 0.001
+"""Reading the CPU clock is a system call, so shorter steps are timed with the monotonic clock. A step during which
+the process was preempted is charged at most this much too long."""
 SEND_S_PER_BYTE = 2e-9
 """An estimate for copying, TLS and the kernel, whose work on a chunk is done outside its step."""
 BATCH_ROWS = 128
@@ -67,6 +71,9 @@ class Scheduler:
         self.arrivals = count()
         self.is_contended = False
         """Whether steps are queued, or have been woken for this slice."""
+        self.cpu_clock_s = 0.0
+        """A reading of the CPU clock that was at most `CPU_CLOCK_S` old when the last step began."""
+        self.cpu_clock_at = -math.inf
         self._rest_iterations = 0
         self._is_scheduled = False
 
@@ -141,6 +148,7 @@ class Work:
     """One request. An *urgent* one is charged like any other, but has more time outside the queue."""
 
     __slots__ = (
+        "_cpu_clock_s",
         "_scheduler",
         "_step_s",
         "_step_started_at",
@@ -164,6 +172,7 @@ class Work:
         self._step_s = 0.0
         self._scheduler = scheduler()
         self._step_started_at = 0.0
+        self._cpu_clock_s = 0.0
         self.arrival = next(self._scheduler.arrivals)
         self.usage = self._scheduler.ledger.of(party)
         self.usage.requests += 1
@@ -205,7 +214,7 @@ class Work:
                 error = raised
             outer = node.current
             node.current = self
-            self._step_started_at = time.thread_time()
+            self._start_step()
             try:
                 awaited = coroutine.send(None) if error is None else coroutine.throw(error)
             except StopIteration as ended:
@@ -236,8 +245,21 @@ class Work:
         if waited_s > WAIT_S_MAX and not (self.is_admitted or self.cpu_s):
             raise rejection(self.usage)
 
+    def _start_step(self) -> None:
+        node = self._scheduler
+        self._step_started_at = time.monotonic()
+        if self._step_started_at - node.cpu_clock_at > CPU_CLOCK_S:
+            node.cpu_clock_at = self._step_started_at
+            node.cpu_clock_s = time.thread_time()
+        self._cpu_clock_s = node.cpu_clock_s
+
+    def _step_cpu_s(self) -> float:
+        """Return the CPU time of the running step."""
+        elapsed_s = time.monotonic() - self._step_started_at
+        return elapsed_s if elapsed_s < CPU_CLOCK_S else min(elapsed_s, time.thread_time() - self._cpu_clock_s)
+
     def _end_step(self) -> None:
-        step_s = time.thread_time() - self._step_started_at
+        step_s = self._step_cpu_s()
         self._scheduler.charge(self, step_s)
         if self.cpu_s:  # the ledger may have started a new period during the wait
             self.usage = self._scheduler.ledger.of(self.party)
@@ -248,7 +270,7 @@ class Work:
 
     def should_pause(self) -> bool:
         """Whether the running step has used up the slice. Raises Throttled if its party's queue is full."""
-        if time.thread_time() - self._step_started_at < SLICE_S:
+        if self._step_cpu_s() < SLICE_S:
             return False
         if not self.is_admitted and self._scheduler.queue.size_of((*self.party, True)) >= LONG_QUEUED_MAX:
             raise rejection(self.usage)

@@ -19,7 +19,7 @@ from raftstate.model.values.filter import BadFilter, Branch, Comparison, compile
 RowFilter = Callable[[Any], Awaitable[bool]]
 
 PAUSE_EVERY_S = 0.0002
-"""`pause` reads the CPU clock, which costs more than most comparisons."""
+"""`pause` costs more than most comparisons."""
 EXPRESSION_CHARS_MAX = 64 * 1024
 """Generated filters, such as Dapr's, have a comparison for each service."""
 FILTERS_MAX = 256

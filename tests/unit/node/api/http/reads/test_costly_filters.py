@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -41,7 +40,7 @@ async def test_no_iteration_runs_many_comparisons(
     monkeypatch.setattr(filters, "compile_regex", spend)
     monkeypatch.setattr(selectors, "perf_counter", lambda: used_ms / 1000)
     monkeypatch.setattr(
-        scheduler, "time", SimpleNamespace(thread_time=lambda: used_ms / 1000, monotonic=time.monotonic)
+        scheduler, "time", SimpleNamespace(thread_time=lambda: used_ms / 1000, monotonic=lambda: used_ms / 1000)
     )
     async with guarded(tmp_path) as node:
         for number, name in enumerate(["web", *["wide"] * 130]):
