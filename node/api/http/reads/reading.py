@@ -9,13 +9,14 @@ import msgspec
 from aiohttp import web
 
 from node.api.http.reads.lists import list_response
+from node.api.http.reads.plan import plan_read
 from node.api.http.reads.selectors import RowFilter, matching, row_filter
 from node.api.http.reads.sources import Source, source_of
 from node.api.http.reads.view_rows import sorted_rows, typed_rows
-from node.api.http.requests.body import Body, Parked, record_query
+from node.api.http.requests.body import Parked, record_query
 from node.api.http.requests.context import Context
 from node.api.http.requests.errors import BadRequest
-from node.api.http.requests.options import ReadOptions, options_of
+from node.api.http.requests.options import ReadOptions, read_options
 from node.api.http.responses.respond import filtered_by_acls, json_response, query_headers
 from node.backend.fairness.pages import PagedRows
 from node.backend.interface import QueryResult
@@ -53,7 +54,7 @@ class ReadResult(msgspec.Struct):
 
     def optional(self, kind: type[T]) -> T | None:
         """Return the value as a model type, or None."""
-        return None if self.raw is None else self.decode(kind)
+        return self.raw if self.raw is None or type(self.raw) is kind else self.decode(kind)
 
     @property
     def value(self) -> Any:
@@ -69,52 +70,38 @@ async def read(
     A blocking query that has to wait raises :class:`Parked` if the listener can hold the request without a task. The
     handler runs again when there may be a new result.
     """
-    options = options_of(request)
+    options = read_options(request.query, request.headers)
     source = source_of(ctx, request, name, params or {}, prefers_view=options.cached and rows)
-    uses_cache = options.cached and source.has_cache
-    is_hit = uses_cache and source.is_cached()
-    body: Any = request.content
-    can_park = options.min_index > 0 and isinstance(body, Body) and request.method == "GET"
-    watchable = source.watchable() if can_park else None
+    plan = plan_read(source, options, request)
 
-    mode = "stale" if uses_cache else options.mode
-    result = await source.query(mode, options.min_index, options.wait_s if watchable is None else 0.0)
-    has_age_limit = uses_cache or options.max_stale_s is not None
-    if has_age_limit and (fresh := await _revalidate(source, result, options, uses_cache=uses_cache)):
+    result = await source.query(plan.mode, options.min_index, plan.wait_s)
+    cache_status = plan.cache_status
+    if result.last_contact_ms / 1000 > plan.max_age_s and (fresh := await _revalidate(source, result, options)):
         result = fresh
-        is_hit = False
-
-    # Such a read depends only on this node's rows, so the listener can repeat it without the handler.
-    is_repeatable = mode == "stale" and not (has_age_limit or source.is_remote)
-    if watchable is not None and body.may_block and not result.ends_wait(options.min_index):
-        raise Parked(watchable, name, source.params, options.min_index, options.wait_s, stale=is_repeatable)
+        cache_status = cache_status and "MISS"
+    if plan.parks_on is not None and not result.ends_wait(options.min_index):
+        raise Parked(plan.parks_on, name, source.params, options.min_index, options.wait_s, stale=plan.is_repeatable)
 
     outcome = ReadResult(result.raw, result.index, headers_of(result), options)
-    if uses_cache:
-        outcome.headers |= {"X-Cache": "HIT" if is_hit else "MISS", "Age": str(result.last_contact_ms // 1000)}
+    if cache_status:
+        outcome.headers |= {"X-Cache": cache_status, "Age": str(result.last_contact_ms // 1000)}
     if source.is_remote and ctx.agent.options.translate_wan_addrs:
         outcome.raw = translate_result(name, result.raw)
         outcome.headers |= TRANSLATED_HEADER
-    if is_repeatable and not (options.min_index or source.reports_on_other_rows()):
+    if plan.is_repeatable and not (options.min_index or source.reports_on_other_rows()):
         outcome.query = (name, source.params, result.raw if result.unfiltered is msgspec.UNSET else result.unfiltered)
     return outcome
 
 
-async def _revalidate(
-    source: Source, result: QueryResult, options: ReadOptions, *, uses_cache: bool
-) -> QueryResult | None:
-    """Return the leader's result, if ``?max_stale`` or ``Cache-Control`` forbids one of this age."""
-    age_s = result.last_contact_ms / 1000
-    max_age_s = options.max_age_s if uses_cache else None
-    if max_age_s != 0 and all(limit_s is None or age_s <= limit_s for limit_s in (max_age_s, options.max_stale_s)):
-        return None
+async def _revalidate(source: Source, result: QueryResult, options: ReadOptions) -> QueryResult | None:
+    """Return the leader's result in place of one that is too old; None if ``stale-if-error`` allows the old one."""
     try:
         # Another cluster's default mode may be served from a watch.
         return await source.query("consistent" if source.is_remote else "default")
     except Refused:
         raise
     except NodeError:
-        if options.stale_if_error_s is None or age_s > options.stale_if_error_s:
+        if options.stale_if_error_s is None or result.last_contact_ms / 1000 > options.stale_if_error_s:
             raise
         return None
 

@@ -8,12 +8,11 @@ from __future__ import annotations
 
 import random
 from collections.abc import Mapping
-from functools import lru_cache
 from typing import Any
 
 import msgspec
 from aiohttp import web
-from multidict import MultiDict, MultiMapping
+from multidict import MultiMapping
 
 from node.api.http.requests.errors import BadRequest
 from node.backend.interface import ReadMode
@@ -103,6 +102,7 @@ class ReadOptions(msgspec.Struct, frozen=True):
     max_stale_s: float | None = None
 
 
+_DEFAULTS = ReadOptions()
 _NEUTRAL = ("", "default")
 _NO_PARTITIONS = "Partitions are a Consul Enterprise feature; only the 'default' partition exists"
 _SCOPES = {
@@ -124,20 +124,10 @@ def check_scope(query: MultiMapping[str]) -> None:
             raise BadRequest(f'Invalid query parameter: "{name}" - {_SCOPES[name]}')
 
 
-def options_of(request: web.Request) -> ReadOptions:
-    """Like `read_options`, but cached, except for a blocking query, whose wait has its own jitter."""
-    if "index" in request.query:
-        return read_options(request.query, request.headers)
-    return _cached_options(tuple(request.query.items()), request.headers.get("Cache-Control", ""))
-
-
-@lru_cache(maxsize=128)
-def _cached_options(query: tuple[tuple[str, str], ...], cache_control: str) -> ReadOptions:
-    return read_options(MultiDict(query), {"Cache-Control": cache_control})
-
-
 def read_options(query: MultiMapping[str], headers: Mapping[str, str]) -> ReadOptions:
     """Parse a read's parameters. Raises :class:`BadRequest`."""
+    if not query and "Cache-Control" not in headers:
+        return _DEFAULTS
     stale = "stale" in query
     consistent = "consistent" in query
     leader = "leader" in query
@@ -146,26 +136,15 @@ def read_options(query: MultiMapping[str], headers: Mapping[str, str]) -> ReadOp
     cached = "cached" in query
     if cached and consistent:
         raise BadRequest("Cannot specify ?cached with ?consistent, conflicting semantics.")
-    min_index = _index(query.get("index", ""))
-    wait_s = _wait(query.get("wait", ""))
+    min_index = _index(query["index"]) if "index" in query else 0
+    wait_s = _wait(query["wait"]) if "wait" in query else 0.0
     if min_index:
         wait_s = min(wait_s or DEFAULT_WAIT_S, MAX_WAIT_S)
         wait_s += random.uniform(0.0, wait_s / 16)
     else:
         wait_s = 0.0
-    max_age_s = None
-    stale_if_error_s = None
-    for directive in headers.get("Cache-Control", "").split(","):
-        name, _, value = directive.strip().partition("=")
-        if name in ("max-age", "stale-if-error"):
-            if not (value.isascii() and value.isdigit() and len(value) <= 10):
-                raise BadRequest(f"Invalid Cache-Control {name}")
-            if name == "max-age":
-                max_age_s = float(value)
-            else:
-                stale_if_error_s = float(value)
-        elif name == "must-revalidate":
-            max_age_s = 0.0
+    cache_control = headers.get("Cache-Control")
+    max_age_s, stale_if_error_s = _ages(cache_control) if cache_control else (None, None)
     max_stale_s = None
     if "max_stale" in query:
         try:
@@ -185,11 +164,29 @@ def read_options(query: MultiMapping[str], headers: Mapping[str, str]) -> ReadOp
         wait_s=wait_s,
         filter=query.get("filter", ""),
         near=query.get("near", ""),
-        node_meta=node_meta(query),
+        node_meta=node_meta(query) if "node-meta" in query else {},
         max_age_s=max_age_s,
         stale_if_error_s=stale_if_error_s,
         max_stale_s=max_stale_s,
     )
+
+
+def _ages(cache_control: str) -> tuple[float | None, float | None]:
+    """Return ``max-age`` and ``stale-if-error``."""
+    max_age_s = None
+    stale_if_error_s = None
+    for directive in cache_control.split(","):
+        name, _, value = directive.strip().partition("=")
+        if name in ("max-age", "stale-if-error"):
+            if not (value.isascii() and value.isdigit() and len(value) <= 10):
+                raise BadRequest(f"Invalid Cache-Control {name}")
+            if name == "max-age":
+                max_age_s = float(value)
+            else:
+                stale_if_error_s = float(value)
+        elif name == "must-revalidate":
+            max_age_s = 0.0
+    return max_age_s, stale_if_error_s
 
 
 def wait_of(query: MultiMapping[str]) -> float:
