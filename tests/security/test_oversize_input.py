@@ -129,8 +129,8 @@ def test_no_numeric_field_of_a_file_fails_on_a_large_number() -> None:
                 assert all(file_problems("a.json", filled(holed, text), []))
 
 
-async def test_an_overflow_without_a_large_number_is_a_bug(tmp_path: Path, monkeypatch, caplog) -> None:
-    monkeypatch.setattr("node.api.http.server.middleware._handle", Mock(side_effect=OverflowError))
+async def test_an_overflow_outside_the_encoding_is_a_bug(tmp_path: Path, monkeypatch, caplog) -> None:
+    monkeypatch.setattr("node.api.http.server.pipeline.screen", Mock(side_effect=OverflowError))
     async with guarded(tmp_path) as node:
-        assert (await ask(node, "PUT", "/v1/session/create", ROOT, data="{}"))[0] == 500
+        assert (await ask(node, "PUT", "/v1/session/create", ROOT, json={"LockDelay": 2**64}))[0] == 500
     assert "OverflowError" in caplog.text

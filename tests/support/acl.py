@@ -34,9 +34,9 @@ async def guarded(
         await backend.close()
 
 
-async def token_with(backend: SigningBackend, rules: str, **fields: Any) -> str:
+async def token_with(backend: SigningBackend, rules: str, secret: str = "", **fields: Any) -> str:
     """Create a token with these rules; return its secret."""
-    secret = str(uuid.uuid4())
+    secret = secret or str(uuid.uuid4())
     policies: tuple[str, ...] = ()
     if rules:
         policy_id = str(uuid.uuid4())

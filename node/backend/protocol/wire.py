@@ -11,7 +11,6 @@ from node.backend.interface import READ_MODES, ReadMode
 from node.backend.protocol.callers import Caller
 from node.errors import BadRequest
 from raftstate.model.rows.cluster_settings import ClusterSettings
-from raftstate.model.wire import to_msgpack
 
 APPLY = "apply"
 QUERY = "query"
@@ -342,15 +341,18 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 def encode(body: Any) -> bytes:
-    """Serialize a body."""
-    return _encoder.encode(body)
+    """Serialize a body. Raises BadRequest for an integer beyond 64 bits, which a client's JSON may have."""
+    try:
+        return _encoder.encode(body)
+    except OverflowError as error:
+        raise BadRequest(f"a number in the request is too large: {error}") from None
 
 
 def encode_command(command: Any) -> msgspec.Raw:
     """Serialize a command. Raises BadRequest."""
     try:
-        return msgspec.Raw(to_msgpack(command))
-    except (TypeError, OverflowError) as error:
+        return msgspec.Raw(encode(command))
+    except TypeError as error:
         raise BadRequest(f"the command cannot be encoded: {error}") from None
 
 

@@ -63,7 +63,6 @@ from node.multicluster.links.watches import RemoteConnection, Vouch, Watches, vo
 from node.tasks import Tasks
 from raftstate.model.rows.peering import peer_name_problem
 from raftstate.model.values.clusters import cluster_of, is_link_name, peer_of
-from raftstate.model.wire import to_msgpack
 
 if TYPE_CHECKING:
     from raftstate.state.commands import Command
@@ -217,10 +216,7 @@ class RemoteBackend:
         self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
     ) -> Applied:
         """See Backend.apply. Raises NoPath only if the write was certainly not applied."""
-        try:
-            raw = msgspec.Raw(to_msgpack(command))
-        except (TypeError, OverflowError) as error:
-            raise BadRequest(f"the command cannot be encoded: {error}") from None
+        raw = wire.encode_command(command)
         request = ApplyRequest(request_id or uuid.uuid4().hex, raw, token=caller_token.get())
         return as_applied(decode(await self._call(wire.APPLY, request, timeout_s, write=True), ApplyReply))
 

@@ -23,6 +23,7 @@ from node.backend.acl.tokens import TokenResolver, hash_secret, using_token
 from node.backend.interface import Applied, Backend
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import OpenSecrets, Outcome, WriteAcl
+from node.backend.protocol.wire import encode
 from node.errors import BadRequest, Refused
 from node.host.text_files import NotText, read_text
 from node.server.backend.token_secrets import TokenSecrets
@@ -44,12 +45,11 @@ AclCommand = (
 """ACL commands, and prepared queries that have their own token."""
 Validator = Callable[[c.UpsertAuthMethod | c.UpsertBindingRule], Awaitable[None]]
 _decoder = msgspec.msgpack.Decoder(AclCommand)
-_encoder = msgspec.msgpack.Encoder()
 
 
 def encode_write(token: str, command: AclCommand, request_id: str, secret: str = "", digest: str = "") -> WriteAcl:
     """Return the RPC request for a write. ``secret``: the secret of the token that the command writes."""
-    return WriteAcl(token, _encoder.encode(command), request_id, secret, digest)
+    return WriteAcl(token, encode(command), request_id, secret, digest)
 
 
 def decode_write(request: WriteAcl, secrets: TokenSecrets) -> AclCommand:

@@ -17,6 +17,7 @@ from node.backend.acl.tokens import TokenResolver, using_token
 from node.backend.interface import Applied, Backend
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import Outcome, WriteBatch
+from node.backend.protocol.wire import encode
 from node.errors import BadRequest, Refused
 from node.server.acl_management.acl_writes import to_outcome, unwrap_outcome
 from raftstate.model.rows.cluster_keys import NODE_CA_KEY
@@ -25,7 +26,6 @@ from raftstate.state import commands as c
 
 _ACL_CHANGES = (c.UpsertPolicy, c.DeletePolicy, c.UpsertRole, c.DeleteRole)
 _decoder = msgspec.msgpack.Decoder(c.Batch)
-_encoder = msgspec.msgpack.Encoder()
 _kv_decoder = msgspec.msgpack.Decoder(c.KVSet | c.KVCas | c.KVLock | c.KVUnlock | c.KVDelete | c.Txn | c.Batch)
 _INTERNAL_BYTES = INTERNAL_PREFIX.encode()
 _RESERVED_KEYS = (NODE_CA_KEY, HISTORY_PURGE_KEY)
@@ -80,4 +80,4 @@ class BatchWrites:
 
 async def write_batch(backend: Backend, token: str, command: c.Batch, request_id: str | None = None) -> Any:
     """Write a batch from any node; return its value. Raises Refused."""
-    return unwrap_outcome(await call_operator(backend, WriteBatch(token, _encoder.encode(command), request_id or "")))
+    return unwrap_outcome(await call_operator(backend, WriteBatch(token, encode(command), request_id or "")))

@@ -7,7 +7,7 @@ import pytest
 from cli.errors import EXIT_FAILED, EXIT_NO_LEADER, EXIT_UNKNOWN, exit_code_of
 from node import errors
 from node.api.client.client import error_for
-from node.api.http.server.middleware import node_error
+from node.api.http.server.error_responses import node_error
 from raftstate.model import reason_codes
 from raftstate.model.reason_codes import REASON_HEADER, reason_code
 

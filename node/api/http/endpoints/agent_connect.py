@@ -11,14 +11,13 @@ from aiohttp import web
 
 from node.agent.proxy_config.feed import SidecarFeed
 from node.agent.streams.registration import with_registered_clusters
-from node.api.http.acl.middleware import request_token
 from node.api.http.acl.registration_permissions import SERVICE_WRITE, stream_permissions
 from node.api.http.endpoints.certificate_authority import roots
 from node.api.http.endpoints.sidecar_startup import is_local_client
 from node.api.http.requests.context import BODY, OPEN, Context, Routes, requires_write
 from node.api.http.requests.errors import BadRequest, NotFound
 from node.api.http.requests.options import path_part, read_options
-from node.api.http.requests.permit import PERMISSIONS, PRINCIPAL, TOKEN_WATCHED, require_permissions
+from node.api.http.requests.permit import PERMISSIONS, PRINCIPAL, TOKEN_WATCHED, request_token, require_permissions
 from node.api.http.responses.connect import Authorization, Roots
 from node.api.http.responses.respond import empty, json_response, query_headers
 from node.api.http.writes.writing import body_as

@@ -7,14 +7,13 @@ from typing import TypedDict
 from aiohttp import web
 from msgspec import field
 
-from node.api.http.acl.middleware import request_token
 from node.api.http.endpoints.acl.shapes import HIDDEN
 from node.api.http.reads.reading import consistency_name, headers_of, query_response, read
 from node.api.http.requests.body import IndexedBody
 from node.api.http.requests.context import BODY, COMMAND, Context, Routes
 from node.api.http.requests.errors import BadRequest, NotFound
 from node.api.http.requests.options import query_bool, read_options
-from node.api.http.requests.permit import PRINCIPAL, require_any_read
+from node.api.http.requests.permit import PRINCIPAL, request_token, require_any_read
 from node.api.http.responses.catalog import HealthRow
 from node.api.http.responses.common import Created, FreshnessRow, ResponseBody
 from node.api.http.responses.respond import empty, freshness, json_response, query_headers

@@ -12,12 +12,11 @@ from typing import Annotated
 import msgspec
 from aiohttp import web
 
-from node.api.http.acl.middleware import request_token
 from node.api.http.requests.context import ACL_WRITE, CONTEXT, Context, Routes
 from node.api.http.requests.errors import BadRequest, HttpError
-from node.api.http.requests.permit import PERMISSIONS, PRINCIPAL, require_permissions
+from node.api.http.requests.permit import PERMISSIONS, PRINCIPAL, request_token, require_permissions
 from node.api.http.responses.respond import empty, json_response, query_headers
-from node.api.http.server.middleware import node_error, plain_text
+from node.api.http.server.error_responses import node_error, plain_text
 from node.api.http.writes.writing import body_as, body_timeout
 from node.backend.acl.token_versions import TokenLookups
 from node.backend.protocol.declarations import call_operator

@@ -119,10 +119,6 @@ class LocalReads(Protocol):
         """See `LocalState.health`."""
 
 
-RemoteHandler = Callable[[web.Request, str], Awaitable[web.StreamResponse | None]]
-"""Serves a request in the named datacenter; returns None if its endpoint is always served locally."""
-
-
 @dataclass
 class Context:
     """The node state that a handler receives with each request.
@@ -145,7 +141,6 @@ class Context:
     link: Link | None = None
     """Set if the request is for another datacenter. The backends and ``access`` are then that datacenter's, and
     even ``unfiltered`` returns only what the request's token may read there."""
-    other_datacenters: RemoteHandler | None = None
     home: Context = field(init=False, repr=False, compare=False)
     """The unfiltered context of this agent's own datacenter."""
     backend: Reads = field(init=False)

@@ -7,9 +7,18 @@ from collections.abc import Mapping
 from functools import lru_cache
 from urllib.parse import urlsplit
 
-from node.api.http.requests.context import LOCAL_NAMES
+from aiohttp import web
+
+from node.api.http.requests.context import LOCAL_NAMES, Context
+from node.api.http.requests.errors import HttpError
 
 _LOOPBACK_NAMES = frozenset({"localhost", "localhost.localdomain", "ip6-localhost"})
+
+
+def reject_forged(ctx: Context, request: web.Request, *, reason: str = "") -> None:
+    """Raise HttpError (403) if a web page may have forged a request."""
+    if rejection := cross_site_error(request.method, request.headers, ctx.options.allowed_hosts, tls=request.secure):
+        raise HttpError(403, rejection, reason=reason)
 
 
 def cross_site_error(method: str, headers: Mapping[str, str], allowed: frozenset[str], *, tls: bool = False) -> str:

@@ -39,7 +39,7 @@ class NotSupported(HttpError):
 
 
 class OtherDatacenter(HttpError):
-    """A request's body names another datacenter. The middleware reruns the request there, unless ``?dc=`` differs."""
+    """A request's body names another datacenter. The request runs again there, unless ``?dc=`` differs."""
 
     def __init__(self, datacenter: str, expected: str) -> None:
         super().__init__(

@@ -6,7 +6,7 @@ from aiohttp import web
 
 from node.api.http.requests.context import DENIAL
 from node.backend.acl.permissions import ANY, Permission, denial_message, first_missing
-from node.backend.acl.tokens import Principal
+from node.backend.acl.tokens import Principal, bearer_token
 from node.errors import Refused
 from raftstate.acl import READ
 
@@ -18,6 +18,11 @@ COMMAND_AUTHORIZED = web.RequestKey("lictor.acl.covered", bool)
 """Whether the endpoint's permission check covers the command that it writes, so that it is not checked again."""
 TOKEN_WATCHED = web.RequestKey("lictor.acl.watched", bool)
 """Whether a streaming handler watches the token itself, and ends the stream when it is no longer valid."""
+
+
+def request_token(request: web.Request) -> str:
+    """Return the token secret sent with a request, or an empty string."""
+    return bearer_token(request.headers, request.query.get("token", ""))
 
 
 def may_read(request: web.Request, resource: str, name: str) -> bool:

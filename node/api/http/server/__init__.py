@@ -1,8 +1,7 @@
-"""The listener, and what happens to a request before its handler runs.
+"""The listener, and what happens to a request before and after its handler runs.
 
-`front` accepts connections, and serves plain requests itself; aiohttp gets the others. `middleware` turns errors into
-responses, `fair_share` bounds each caller, and `datacenters` runs a handler against another
-datacenter.
+`front` accepts connections, and parses plain requests itself; aiohttp gets the others. Both pass each request to
+`pipeline`, which lists the steps up to its response. The other modules have those steps.
 
 It may import `writes`, `reads`, `acl`, `requests` and `responses`.
 """

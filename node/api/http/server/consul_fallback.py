@@ -7,12 +7,12 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from node.api.http.acl.middleware import request_token
 from node.api.http.requests.context import REQUEST_BODY, Context
-from node.api.http.requests.cross_site import cross_site_error
+from node.api.http.requests.cross_site import reject_forged
 from node.api.http.requests.errors import HttpError, OtherDatacenter, require_datacenter
 from node.api.http.requests.options import read_options
-from node.api.http.server.middleware import plain_text
+from node.api.http.requests.permit import request_token
+from node.api.http.server.error_responses import plain_text
 from node.api.http.writes.writing import read_body
 from node.errors import UnknownOutcome
 from node.multicluster.consul_fallback.client import ConsulFallback
@@ -72,10 +72,8 @@ async def forward(ctx: Context, fallback: ConsulFallback, request: web.Request, 
 def caller_secret(ctx: Context, request: web.Request) -> str:
     """Return the token to forward a request with. Raises HttpError if a web page may have forged the request."""
     token = request_token(request)
-    if not token and (
-        rejection := cross_site_error(request.method, request.headers, ctx.options.allowed_hosts, tls=request.secure)
-    ):
-        raise HttpError(403, rejection)
+    if not token:
+        reject_forged(ctx, request)
     if not token.isprintable():
         raise HttpError(400, "the ACL token contains a control character")
     return token if ctx.access is None else ctx.access.secret_for(token)

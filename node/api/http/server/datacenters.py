@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
@@ -11,12 +11,10 @@ import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
-from node.api.http.requests.context import Context, Route
-from node.api.http.requests.cross_site import cross_site_error
+from node.api.http.requests.context import Context
+from node.api.http.requests.cross_site import reject_forged
 from node.api.http.requests.errors import HttpError
-from node.api.http.requests.permit import COMMAND_AUTHORIZED, PERMISSIONS, PRINCIPAL
 from node.api.http.server.consul_fallback import forward
-from node.api.http.server.fair_share import handler_of
 from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver
 from node.errors import NodeError, NoPath, Refused, Unsupported
 from raftstate.model.reason_codes import TOKEN_UNVERIFIED
@@ -33,38 +31,31 @@ LEADER_TIMEOUT_S = 1.0
 class OtherDatacenters:
     """Serves the requests of one agent that name another datacenter."""
 
-    def __init__(self, home: Context, routes: Mapping[str, Route]) -> None:
-        """``routes``: see `routes_by_name`."""
+    def __init__(self, home: Context) -> None:
         self._home = home
-        self._routes = routes
         self._contexts: dict[str, Context] = {}
         self._links: dict[str, Any] = {}
         """By datacenter: the link from which its context was built."""
 
-    async def handle(self, request: web.Request, datacenter: str) -> web.StreamResponse | None:
-        """Return the response, or None if the endpoint is always served locally. Raises NoPath."""
-        resource = request.match_info.route.resource
-        route = self._routes.get(f"{request.method} {resource.canonical}") if resource is not None else None
-        if route is None or request.path.startswith(LOCAL_PATHS) or not request.path.startswith("/v1/"):
-            return None
+    async def serve(
+        self, datacenter: str, request: web.Request, run: Callable[[Context], Awaitable[web.StreamResponse]]
+    ) -> web.StreamResponse:
+        """Return the response. ``run`` authorizes the request and runs its handler in a context. Raises NoPath."""
+        if request.path.startswith(LOCAL_PATHS) or not request.path.startswith("/v1/"):
+            return await run(self._home)
         if request.path.startswith(NODE_PATHS):
-            raise HttpError(400, f"{route.path} applies only to the agent that receives it: remove ?dc=")
+            raise HttpError(400, f"{request.path} applies only to the agent that receives it: remove ?dc=")
         try:
             ctx = await self.context(datacenter)
         except NoPath:
             if (fallback := self._home.fallback_for(request)) is None:
                 raise
             return await forward(self._home, fallback, request, datacenter)
-        for key in (PRINCIPAL, PERMISSIONS, COMMAND_AUTHORIZED):
-            request.pop(key, None)  # set if the datacenter was only found in the body
         if ctx.access is None:
-            if rejection := cross_site_error(
-                request.method, request.headers, ctx.options.allowed_hosts, tls=request.secure
-            ):
-                raise HttpError(403, rejection)
-            return await handler_of(route, ctx)(request)
+            reject_forged(ctx, request)
+            return await run(ctx)
         try:
-            response = await handler_of(route, ctx)(request)
+            return await run(ctx)
         except Refused as error:
             if error.reason != TOKEN_UNVERIFIED:
                 raise
@@ -72,7 +63,6 @@ class OtherDatacenters:
                 raise error.__cause__ from None
             cause = str(error.__cause__ or "") or "it did not respond in time"
             raise NoPath.unreachable(ctx.datacenter, f"the ACL token cannot be checked: {cause}") from None
-        return response
 
     async def context(self, datacenter: str) -> Context:
         """Return the context of another datacenter. Raises NoPath if there is no link to it."""

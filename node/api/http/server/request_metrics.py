@@ -37,15 +37,13 @@ def count(method: str, match: Any, status: str) -> None:
     response_counter(method, match, status).add()
 
 
-def count_response(request: web.Request, response: web.StreamResponse, started_at: float) -> None:
-    """Count a response, and record the time since ``started_at`` (monotonic) unless it is a blocking query or
-    stream."""
-    method = request.method
-    path = path_of(request.match_info)
+def count_response(request: web.Request, path: str, status: int, started_at: float | None) -> None:
+    """Count a response, and record the time since ``started_at`` (monotonic; None for a stream) unless it is a
+    blocking query."""
     query = request.query
-    _REQUESTS.labels(method, path, str(response.status)).add()
-    if isinstance(response, web.Response) and not ("index" in query or "hash" in query or "wait" in query):
-        _SECONDS.labels(method, path).observe(time.monotonic() - started_at)
+    _REQUESTS.labels(request.method, path, str(status)).add()
+    if started_at is not None and not ("index" in query or "hash" in query or "wait" in query):
+        _SECONDS.labels(request.method, path).observe(time.monotonic() - started_at)
 
 
 def status_of(response: bytes) -> str:

@@ -9,11 +9,10 @@ from urllib.parse import unquote
 
 from aiohttp import web
 
-from node.api.http.acl.middleware import request_token
 from node.api.http.reads.reading import query_response, read
 from node.api.http.requests.context import Context, Handler, Routes
 from node.api.http.requests.errors import BadRequest, HttpError, NotFound
-from node.api.http.requests.permit import PRINCIPAL
+from node.api.http.requests.permit import PRINCIPAL, request_token
 from node.api.http.responses.respond import json_response
 from node.api.http.writes.ids import imported_id, new_id, uuid_of
 from node.api.http.writes.writing import body_as, request_digest, request_id

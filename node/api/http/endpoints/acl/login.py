@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from node.api.http.acl.middleware import request_token
 from node.api.http.endpoints.acl.crud import when_enabled
 from node.api.http.endpoints.acl.tokens import respond_with_token
 from node.api.http.requests.context import OPEN_UNFILTERED, Context, Routes
+from node.api.http.requests.permit import request_token
 from node.api.http.responses.acl import AuthUrlRow, TokenRow
 from node.api.http.responses.respond import json_response
 from node.api.http.writes.writing import body_as

@@ -11,7 +11,6 @@ from typing import Never
 import msgspec
 from aiohttp import web
 
-from node.api.http.acl.middleware import request_token
 from node.api.http.endpoints.acl.crud import (
     decrypt_secrets,
     deleted_since,
@@ -37,6 +36,7 @@ from node.api.http.reads.lists import list_response
 from node.api.http.reads.reading import query_response, read
 from node.api.http.requests.context import ACL_READ, ACL_WRITE, OPEN, OPEN_UNFILTERED, Context, Routes
 from node.api.http.requests.errors import BadRequest, HttpError, NotFound, NotSupported
+from node.api.http.requests.permit import request_token
 from node.api.http.responses.acl import TokenRow
 from node.api.http.responses.respond import json_response
 from node.api.http.writes.ids import new_id

@@ -276,10 +276,14 @@ class Connection(asyncio.Protocol):
         Raises Parked.
         """
         listener = self._listener
+        request: Any = PlainRequest(listener.app, head, body, self)
         try:
-            response = await listener.handle(head, PlainRequest(listener.app, head, body, self))
+            if head.match is None:
+                head.match = listener.router.known_match(head)
+            request.match_info = await listener.router.resolve(head, request) if head.match is None else head.match
+            response = await listener.serve(request)
             encoded = encode(response, closing=listener.closing)
-            if listener.caches_reads and body.recorded_query is not None:  # once the response has been sent
+            if body.recorded_query is not None:  # once the response has been sent
                 listener.loop.call_soon(repeats.store, head, body, cast(Any, response), not listener.acls_disabled)
         except Parked:
             raise

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
-from collections.abc import Mapping
-from typing import Any
 
 from aiohttp import web
 
@@ -17,16 +15,12 @@ from node.api.http.server.front.heads import HeadCache, is_blocking_query
 from node.api.http.server.front.intake import Intake
 from node.api.http.server.front.repeated_reads import StaleRead
 from node.api.http.server.front.routing import Router
-from node.backend.interface import QueryResult
+from node.api.http.server.pipeline import Pipeline
 from node.host.draining import drain
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 LINGER_S = 2.0
 LINGERING_MAX = 256
-
-
-def _no_stale_read(name: str, params: Mapping[str, Any]) -> QueryResult | None:
-    return None
 
 
 class HttpListener:
@@ -35,26 +29,24 @@ class HttpListener:
     def __init__(
         self,
         app: web.Application,
+        pipeline: Pipeline,
         server: web.Server,
         options: FrontOptions,
         streams: tuple[str, ...],
-        stale_read: StaleRead | None,
-        *,
-        acls_disabled: bool,
     ) -> None:
-        self.acls_disabled = acls_disabled
+        self.acls_disabled = app[CONTEXT].access is None
         """Whether ACLs are disabled, so that a response depends only on the request head."""
         self.loop = asyncio.get_running_loop()
         self.app = app
-        self.handle = Router(app).handle
+        self.router = Router(app)
+        self.serve = pipeline.serve
         self.create_aiohttp_protocol = server
         self._aiohttp_handler = server.request_handler
         server.request_handler = self._handle_for_aiohttp
         self._streams = streams
         self._aiohttp_requests = 0
         """How many requests that will end soon aiohttp is handling."""
-        self.caches_reads = stale_read is not None
-        self.stale_read: StaleRead = stale_read or _no_stale_read
+        self.stale_read: StaleRead = app[CONTEXT].unfiltered.query_now
         self.parking = ParkedQueries()
         self.read_intake = Intake()
         self.write_intake = Intake()

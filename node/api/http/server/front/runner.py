@@ -7,12 +7,11 @@ from typing import Any, cast
 
 from aiohttp import web
 
-from node.api.http.requests.context import CONTEXT
 from node.api.http.server.front.connection import LONG_HEAD_BYTES_MAX, Connection
 from node.api.http.server.front.guards import FrontOptions
 from node.api.http.server.front.listener import HttpListener
 from node.api.http.server.front.long_heads import handle_if_bounded
-from node.api.http.server.middleware import guard
+from node.api.http.server.pipeline import Pipeline
 
 AIOHTTP_IDLE_S = 120.0
 """aiohttp closes its own connections this long after the last response, unless a complete head has arrived."""
@@ -24,6 +23,7 @@ class FrontRunner(web.AppRunner):
     def __init__(
         self,
         app: web.Application,
+        pipeline: Pipeline,
         options: FrontOptions,
         streams: tuple[str, ...],
     ) -> None:
@@ -39,6 +39,7 @@ class FrontRunner(web.AppRunner):
             max_field_size=LONG_HEAD_BYTES_MAX,
             auto_decompress=False,  # `read_body` decompresses; aiohttp would return 500 for a corrupt body
         )
+        self._pipeline = pipeline
         self._options = options
         self._streams = streams
         self._listener: HttpListener | None = None
@@ -58,22 +59,9 @@ class FrontRunner(web.AppRunner):
     async def setup(self) -> None:
         """Create the listener."""
         await super().setup()
-        # Cached responses bypass the middleware, so they are enabled only if all middleware is known.
-        ctx = self.app[CONTEXT]
-        backend = ctx.unfiltered
-        is_standard = list(self.app.middlewares) == [guard]
-        acls_disabled = is_standard and ctx.access is None
-        stale_read = backend.query_now if is_standard else None
         server = cast(web.Server, super().server)
         server.request_handler = partial(handle_if_bounded, server.request_handler)
-        self._listener = HttpListener(
-            self.app,
-            server,
-            self._options,
-            self._streams,
-            stale_read,
-            acls_disabled=acls_disabled,
-        )
+        self._listener = HttpListener(self.app, self._pipeline, server, self._options, self._streams)
         self._factory = partial(Connection, self._listener)
 
     async def cleanup(self) -> None:

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from node.api.http.server.error_responses import node_error
 from node.api.http.server.front.intake import REQUESTS_PER_ITERATION, Intake
-from node.api.http.server.middleware import node_error
 from node.backend.fairness import scheduler as scheduling
 from node.backend.fairness.scheduler import SLICE_S, UNQUEUED_S, Work, pause, scheduler
 from node.backend.fairness.subtasks import gather, subtask
@@ -49,6 +49,28 @@ async def test_a_burst_gets_a_bounded_part_of_each_iteration(cpu: Cpu) -> None:
         await asyncio.sleep(0)
         assert cpu.used_s - before_s <= UNQUEUED_S + 3 * SLICE_S
     assert sum(usage.cpu_s for usage in scheduler().ledger.recent().values()) == pytest.approx(2000 * STEP_S)
+
+
+async def test_time_without_the_cpu_is_not_charged(monkeypatch: pytest.MonkeyPatch) -> None:
+    clocks = SimpleNamespace(cpu_s=0.0, wall_s=0.0)
+    readings = []
+
+    def thread_time() -> float:
+        readings.append(clocks.cpu_s)
+        return clocks.cpu_s
+
+    async def step(cpu_s: float, preempted_s: float = 0.0) -> None:
+        clocks.cpu_s += cpu_s
+        clocks.wall_s += cpu_s + preempted_s
+
+    monkeypatch.setattr(scheduling, "time", SimpleNamespace(thread_time=thread_time, monotonic=lambda: clocks.wall_s))
+    short, preempted = Work(GREEDY), Work(GREEDY)
+    for _ in range(50):
+        await short.run(step(0.0001))
+    assert short.cpu_s == pytest.approx(0.005)
+    assert len(readings) <= 5, "short steps rarely need the CPU clock"
+    await preempted.run(step(0.0001, preempted_s=1.0))
+    assert 0.0001 <= preempted.cpu_s <= 0.0001 + scheduling.CPU_CLOCK_S
 
 
 async def test_a_flood_of_urgent_requests_queues_too(cpu: Cpu) -> None:

@@ -19,7 +19,10 @@ from node.api.http.server.front import blocking_queries as parking
 from node.api.http.server.front.blocking_queries import ParkedQueries
 from node.api.http.server.front.connection import Connection
 from node.api.http.server.front.heads import Head, parse_head
+from node.backend.acl.tokens import hash_secret
 from node.errors import NodeError
+from raftstate.state.commands import DeleteToken, KVSet
+from tests.support.acl import guarded, token_with
 from tests.support.http_api import Node, eventually, serving
 from tests.support.raw_http import RawClient
 
@@ -97,14 +100,14 @@ async def test_a_request_is_parked_without_its_handler_if_that_would_find_nothin
         await node.put("/v1/catalog/register", register(80))
         request = get(f"/v1/health/service/web?index={await index_of(node)}&wait=60s&stale")
         await park(node, stack, request, 1)
-        handled = node.runner.listener.handle
+        handled = node.runner.listener.serve
 
-        async def never(head: Head, request: web.Request) -> web.StreamResponse:
+        async def never(request: web.Request) -> web.StreamResponse:
             raise AssertionError("the handler ran")
 
-        node.runner.listener.handle = never
+        node.runner.listener.serve = never
         (second,) = await park(node, stack, request, 1)
-        node.runner.listener.handle = handled
+        node.runner.listener.serve = handled
         await node.put("/v1/catalog/register", register(7))
         assert json.loads((await second.answer()).body)[0]["Service"]["Port"] == 7
         second.send(request)  # whose index is the past's by now: answered at once
@@ -129,24 +132,14 @@ async def test_a_parked_request_leaves_no_watch_when_its_client_disconnects(tmp_
 
 
 async def test_a_token_deleted_during_a_blocking_query_gets_no_data(tmp_path: Path) -> None:
-    async with serving(tmp_path) as node, AsyncExitStack() as stack:
-        good = {"secret-1", "secret-2"}
-
-        @web.middleware
-        async def require_token(request: web.Request, handler: Any) -> web.StreamResponse:
-            if request.headers.get("X-Consul-Token") not in good:
-                return web.Response(status=403, text="ACL not found")
-            return cast(web.StreamResponse, await handler(request))
-
-        # Before the application's own guard, where the process puts its own.
-        app = cast(Any, node.runner.app)
-        app._middlewares = [require_token, *app._middlewares]
-        path = "/v1/kv/k?index=1&wait=60s&raw"
-        (first,) = await park(node, stack, get(path, "X-Consul-Token: secret-1\r\n"), 1)
-        (second,) = await park(node, stack, get(path, "X-Consul-Token: secret-2\r\n"), 1)
-        good.discard("secret-1")
-        async with node.http.put(node.url + "/v1/kv/k", data=b"v", headers={"X-Consul-Token": "secret-2"}) as done:
-            assert done.status == 200
+    async with guarded(tmp_path) as node, AsyncExitStack() as stack:
+        deleted, kept = [await token_with(node.backend, 'key "k" { policy = "read" }') for _ in range(2)]
+        path = f"/v1/kv/k?index={(await node.backend.apply(KVSet(key='k', value=b''))).index}&wait=60s&raw"
+        (first,) = await park(node, stack, get(path, f"X-Consul-Token: {deleted}\r\n"), 1)
+        (second,) = await park(node, stack, get(path, f"X-Consul-Token: {kept}\r\n"), 1)
+        row = node.backend.machine.store.tokens.by_secret_hash[hash_secret(deleted)]
+        await node.backend.apply(DeleteToken(row.accessor_id))
+        await node.backend.apply(KVSet(key="k", value=b"v"))
         answer = await first.answer()
         assert (answer.status, answer.body) == (403, b"ACL not found")
         assert (await second.answer()).body == b"v"

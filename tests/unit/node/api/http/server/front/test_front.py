@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import Any
 from unittest.mock import patch
 
 import pytest
@@ -206,39 +205,3 @@ async def test_a_cached_response_is_reused_only_while_its_token_has_permission(
         await ask_with(node, "PUT", "/v1/agent/token/default", ROOT, json={"Token": ROOT})
         assert await told("") == shown
         assert not any(one.served_by_aiohttp() for one in node.runner.listener.connections)
-
-
-async def test_an_unknown_middleware_disables_response_caching(tmp_path: Path) -> None:
-    """A middleware may judge by what no head says."""
-    from aiohttp import web
-
-    from node.agent.agent import LocalAgent
-    from node.api.http.app import create_app, create_runner
-    from tests.support.http_api import SigningBackend, TestCa, options
-
-    backend, seen = SigningBackend(TestCa()), 0
-
-    @web.middleware
-    async def count(request: web.Request, handler: Any) -> web.StreamResponse:
-        nonlocal seen
-        seen += 1
-        answer: web.StreamResponse = await handler(request)
-        return answer
-
-    agent = LocalAgent(backend, options(tmp_path))
-    await agent.start()
-    app = create_app(backend, agent)
-    app.middlewares.insert(0, count)
-    runner = create_runner(app)
-    await runner.setup()
-    try:
-        await web.TCPSite(runner, "127.0.0.1", 0).start()
-        async with await RawClient.open(runner.addresses[0][1]) as client:
-            for number in range(1, 4):
-                client.send(get("/v1/health/service/web?stale"))
-                assert (await client.answer()).status == 200
-                assert seen == number
-    finally:
-        await agent.stop()
-        await runner.cleanup()
-        await backend.close()
