@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
 from collections.abc import Awaitable, Callable, Sequence
 
 from proxy.clusters.gateway_dialer import paths_to
@@ -9,6 +11,7 @@ from proxy.clusters.local_app import has_app_started
 from proxy.clusters.probe import probe_instances
 from proxy.config.configuration import Configuration
 from proxy.net.namespace import NamespaceLink
+from proxy.net.reachable import start_polls
 from proxy.net.tasks import Tasks
 from raftstate.model.proxy.sidecar import ProbeReport, ProbeRequest, ProbeResult
 from raftstate.model.values.address import LOOPBACK
@@ -28,6 +31,7 @@ class Prober:
         self._run_check = run_check
         self._namespace = namespace
         self._reports: list[ProbeReport] = []
+        self._app_polls = start_polls()
         self._tasks = Tasks("probes")
         self.on_outcome: Callable[[], None] = lambda: None
         """Called when a result is ready for the agent."""
@@ -41,7 +45,7 @@ class Prober:
         config = self._config
         results: tuple[ProbeResult, ...]
         if request.app:
-            results = (ProbeResult("" if await has_app_started(config, self._namespace) else "app-down"),)
+            results = (ProbeResult("" if await self._wait_for_app(request.wait_s) else "app-down"),)
         elif request.check:
             address = config.self.local_address if config.self is not None else LOOPBACK
             results = (await self._run_check(request.check, address),)
@@ -56,6 +60,15 @@ class Prober:
             )
         self._reports.append(ProbeReport(request.id, results))
         self.on_outcome()
+
+    async def _wait_for_app(self, wait_s: float) -> bool:
+        """Whether the app listens within this time."""
+        deadline = time.monotonic() + wait_s
+        while not await has_app_started(self._config, self._namespace):
+            if time.monotonic() >= deadline:
+                return False
+            await asyncio.sleep(self._app_polls.next_s())
+        return True
 
     def take_results(self) -> tuple[ProbeReport, ...]:
         """Return and clear the queued results."""

@@ -7,19 +7,20 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncGenerator, Callable, Mapping
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing, closing, suppress
 from typing import Any
 from urllib.parse import quote
 
 import msgspec
 
+from proxy.control.agent_client import AgentClient, AgentEndpoint, Response
 from proxy.control.former_instances import FormerInstances
 from proxy.control.on_demand import UpstreamRequests
 from proxy.control.probes import Prober
 from proxy.control.traffic_reports import TrafficReports
 from proxy.errors import ProxyError
-from proxy.net.light_aiohttp import aiohttp
+from proxy.net.os_errors import reason_of
 from raftstate.backoff import Backoff
 from raftstate.model.proxy.sidecar import SidecarAck, SidecarUpdate
 from raftstate.model.proxy.sidecar_changes import DeltaDecoder
@@ -45,10 +46,7 @@ TAP_BATCH_S = 0.2
 """How long the calls captured for ``lictor tap`` are batched before they are sent."""
 FAILURE_POLL_S = 0.5
 """How often the sidecar checks for new failures while traffic is being watched."""
-IDLE_TIMEOUT_S = 30.0
-"""The agent sends a line every few seconds; after this long without one the connection counts as dead."""
 BACKOFF_MIN_S, BACKOFF_MAX_S = 0.1, 2.0
-CONNECT_TIMEOUT_S = 5.0
 MAX_LINE_BYTES = 64 << 20
 
 
@@ -66,18 +64,6 @@ class StreamRejected(ProxyError):
     def __init__(self, text: str, status: int, reason: str) -> None:
         super().__init__(text)
         self.status, self.reason = status, reason
-
-
-class AgentEndpoint(msgspec.Struct, frozen=True):
-    """How to reach the agent's HTTP API."""
-
-    url: str
-    connector: Callable[[], aiohttp.BaseConnector]
-    server_name: str | None
-    """The name to verify in the agent's certificate, if it is not the URL's host."""
-    credentials: Mapping[str, str]
-    """The authentication headers."""
-    has_token: bool
 
 
 class UpdateStream:
@@ -119,10 +105,10 @@ class UpdateStream:
         """Whether the sidecar was deregistered, and is in its drain time."""
         self._configured = False
         self._agent = agent
-        self._url = f"{agent.url}/v1/agent/connect/proxy/{_quote(sidecar_id)}/stream"
-        self._ack_url = f"{agent.url}/v1/agent/connect/answer/{_quote(sidecar_id)}"
-        self._upstreams_url = f"{agent.url}/v1/agent/connect/upstreams/{_quote(sidecar_id)}"
-        self._dns_url = f"{agent.url}/v1/agent/connect/dns/{_quote(sidecar_id)}?aliases"
+        self._stream_path = f"/v1/agent/connect/proxy/{_quote(sidecar_id)}/stream"
+        self._ack_path = f"/v1/agent/connect/answer/{_quote(sidecar_id)}"
+        self._upstreams_path = f"/v1/agent/connect/upstreams/{_quote(sidecar_id)}"
+        self._dns_path = f"/v1/agent/connect/dns/{_quote(sidecar_id)}?aliases"
         self.on_demand = UpstreamRequests(self._request_upstreams)
         self._ack_task: asyncio.Task[None] | None = None
         self._body = msgspec.json.encode(definition)
@@ -145,8 +131,8 @@ class UpdateStream:
         self._version = 0
         """The version of the last applied update."""
         self._decoder = msgspec.json.Decoder(SidecarUpdate)
-        self._session: aiohttp.ClientSession | None = None
-        self._response: aiohttp.ClientResponse | None = None
+        self._client: AgentClient | None = None
+        self._response: Response | None = None
 
     async def open(self, wait_s: float, on_unverified_token: Callable[[], None]) -> None:
         """Open the stream for the first time. Raises `StreamRejected`, or `StreamError` after ``wait_s``.
@@ -296,26 +282,22 @@ class UpdateStream:
         if self._response is not None:
             self._response.close()
             self._response = None
-        if self._session is not None:
-            session, self._session = self._session, None
-            await session.close()
+        if self._client is not None:
+            self._client.close()
+            self._client = None
 
-    async def _dial(self) -> aiohttp.ClientResponse:
+    async def _dial(self) -> Response:
         """Send the registration. Raises :class:`StreamError` or :class:`StreamRejected`."""
-        if self._session is None:
-            timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT_S, sock_read=IDLE_TIMEOUT_S)
-            self._session = aiohttp.ClientSession(connector=self._agent.connector(), timeout=timeout)
-        headers = {"Content-Type": "application/json", **self._headers()}
+        self._client = self._client or AgentClient(self._agent)
         try:
-            response = await self._session.post(
-                self._url, data=self._body, headers=headers, server_hostname=self._agent.server_name
-            )
+            response = await self._client.post(self._stream_path, self._headers(), self._body)
             if response.status == 200:
                 return response
-            text = (await response.text()).strip()
-            reason = reason_code(response.headers.get(REASON_HEADER), response.status, text)
-        except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise StreamError(str(error) or type(error).__name__) from None
+            with closing(response):
+                text = (await response.read()).decode(errors="replace").strip()
+        except OSError as error:
+            raise StreamError(_describe(error)) from None
+        reason = reason_code(response.headers.get(REASON_HEADER.lower()), response.status, text)
         if reason in LEADERLESS or response.status in (429, 503):
             raise AgentNotReady(text)
         raise StreamRejected(text or f"the agent returned status {response.status}", response.status, reason)
@@ -341,9 +323,8 @@ class UpdateStream:
 
     async def _send_ack(self) -> None:
         open_calls = await self._traffic.take_open_calls()
-        while self._session is not None:
+        while self._client is not None:
             former = self._former.by_upstream() if self._upstreams_known and not self._former_sent else {}
-            timeout = aiohttp.ClientTimeout(total=ACK_TIMEOUT_S)
             now = asyncio.get_running_loop().time()
             ack = msgspec.structs.replace(
                 self._traffic.next_ack(now, self._version),
@@ -354,21 +335,15 @@ class UpdateStream:
                 app_error=self._app_error(),
                 probe_reports=self._prober.take_results(),
             )
-            body = to_json(ack) if ack != SidecarAck() else None
+            body = to_json(ack) if ack != SidecarAck() else b""
             try:
-                async with self._session.put(
-                    self._ack_url,
-                    data=body,
-                    headers=self._headers(),
-                    timeout=timeout,
-                    server_hostname=self._agent.server_name,
-                ) as response:
-                    await response.read()
-                    accepted = response.status == 200
-                    if accepted and ack.traffic is not None:
-                        self._traffic.mark_reported(ack.traffic, now)
-            except (aiohttp.ClientError, TimeoutError, OSError):
+                async with asyncio.timeout(ACK_TIMEOUT_S):
+                    status, _ = await self._client.put(self._ack_path, self._headers(), body)
+            except OSError:
                 return  # the stream detects a lost agent, and the next update is acknowledged again
+            accepted = status == 200
+            if accepted and ack.traffic is not None:
+                self._traffic.mark_reported(ack.traffic, now)
             if self._former_sent or not self._upstreams_known:
                 return
             if former == self._former.by_upstream():
@@ -377,35 +352,30 @@ class UpdateStream:
 
     async def _request_upstreams(self, names: list[str]) -> bool:
         """Ask the agent for these on-demand upstreams, and return whether it has accepted the request."""
-        return await self._put(self._upstreams_url, names) is not None
+        return await self._put(self._upstreams_path, names) is not None
 
     async def query_dns(self, query: bytes, udp: bool) -> DnsMessage:
         """Return the agent's response to a DNS query under the sidecar's ACL token; empty if there is none."""
-        body = await self._put(self._dns_url, DnsMessage(query, udp))
+        body = await self._put(self._dns_path, DnsMessage(query, udp))
         return msgspec.json.decode(body, type=DnsMessage) if body else DnsMessage()
 
-    async def _put(self, url: str, body: object) -> bytes | None:
+    async def _put(self, path: str, body: object) -> bytes | None:
         """Return the body of the agent's response, or None if the request has failed."""
-        if self._session is None:
+        if self._client is None:
             return None
         try:
-            async with self._session.put(
-                url,
-                data=to_json(body),
-                headers=self._headers(),
-                timeout=aiohttp.ClientTimeout(total=ACK_TIMEOUT_S),
-                server_hostname=self._agent.server_name,
-            ) as response:
-                content = await response.read()
-                return content if response.status == 200 else None
-        except (aiohttp.ClientError, TimeoutError, OSError):
+            async with asyncio.timeout(ACK_TIMEOUT_S):
+                status, content = await self._client.put(path, self._headers(), to_json(body))
+        except OSError:
             return None
+        return content if status == 200 else None
 
     def _headers(self) -> dict[str, str]:
         replaces = {REPLACES_HEADER: self._replaces} if self._replaces else {}
         if self.replaced:
             replaces = {REPLACED_HEADER: "1"}
         return {
+            "Content-Type": "application/json",
             PID_HEADER: str(os.getpid()),
             **dict.fromkeys(CAPABILITY_HEADERS.values(), "1"),
             **({} if self._configured else {STARTING_HEADER: "1"}),
@@ -413,14 +383,12 @@ class UpdateStream:
             **({SHARED_HEADER: "1"} if self._shared else {}),
             **({WRAPS_APP_HEADER: "1"} if self._wraps_app else {}),
             **replaces,
-            **self._agent.credentials,
         }
 
-    async def _lines(self, response: aiohttp.ClientResponse) -> AsyncGenerator[bytes, None]:
-        # Not StreamReader.readline, because a line with thousands of endpoints exceeds its limit.
+    async def _lines(self, response: Response) -> AsyncGenerator[bytes, None]:
         buffer = bytearray()
         try:
-            async for chunk in response.content.iter_any():
+            async for chunk in response.blocks():
                 buffer += chunk
                 if b"\n" not in chunk:
                     if len(buffer) > MAX_LINE_BYTES:
@@ -431,12 +399,14 @@ class UpdateStream:
                 for line in complete:
                     if line.strip():
                         yield line
-        except aiohttp.ClientPayloadError:
-            raise StreamError("the connection was closed unexpectedly") from None
-        except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise StreamError(str(error) or type(error).__name__) from None
+        except OSError as error:
+            raise StreamError(_describe(error)) from None
         finally:
             response.close()
+
+
+def _describe(error: OSError) -> str:
+    return "timed out" if isinstance(error, TimeoutError) else reason_of(error)
 
 
 def _quote(text: str) -> str:

@@ -1,4 +1,5 @@
-"""Imports aiohttp without the data and libraries that Lictor never uses. Agents and sidecars import this first.
+"""Imports aiohttp without the data and libraries that Lictor never uses. Whatever needs aiohttp imports this
+first.
 
 - aiohttp loads the system's CAs twice on import, for default TLS contexts, but each client gets its own. Loading them
   takes a tenth of the startup time of an agent or a sidecar.

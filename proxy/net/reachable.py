@@ -11,10 +11,11 @@ import asyncio
 import errno
 import socket
 import struct
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from typing import Any
 
-from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, connect_socket, interleave, race
+from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, Address, connect_socket, interleave, race
+from raftstate.backoff import Backoff
 
 PROBE_TIMEOUT_S = 1.0
 _LINGER_RESET = struct.pack("ii", 1, 0)
@@ -25,16 +26,32 @@ SocketFactory = Callable[[int, int], socket.socket]
 
 async def probe_port(host: str, port: int, new_socket: SocketFactory = socket.socket) -> None:
     """Check that the port accepts connections. Raises OSError with the reason; has no timeout."""
+    addresses = interleave(await look_up(host, port))
+    if len(addresses) == 1:
+        await probe_address(new_socket, *addresses[0])
+    else:
+        await race((probe_address(new_socket, *address) for address in addresses), ATTEMPT_DELAY_S, lambda _: None)
+
+
+async def look_up(host: str, port: int) -> list[Address]:
+    """Return the addresses of a host. Only a name needs a thread, which costs more than a probe. Raises OSError."""
     try:
-        address_infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        try:
+            infos = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
+        except socket.gaierror:
+            infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except ValueError as error:  # user input: empty or overlong labels, for example
         raise OSError(errno.EINVAL, f"{host[:300]!r} is not a valid hostname: {error}") from error
-    addresses = interleave([(family, address) for family, _, _, _, address in address_infos])
-    await race((probe_address(new_socket, *address) for address in addresses), ATTEMPT_DELAY_S, lambda _: None)
+    return [(family, address) for family, _, _, _, address in infos]
+
+
+def start_polls() -> Backoff:
+    """Return the pauses between the probes of a starting application. They add a tenth to its start, up to 1 s."""
+    return Backoff(0.05, 1.0, factor=1.1, jitter=0.0)
 
 
 async def accepts_connections(
-    addresses: Iterable[tuple[str, int]], new_socket: SocketFactory = socket.socket
+    addresses: Sequence[tuple[str, int]], new_socket: SocketFactory = socket.socket
 ) -> bool:
     """Whether any of these hosts and ports passes :func:`probe_port` within `PROBE_TIMEOUT_S`."""
 
@@ -46,6 +63,8 @@ async def accepts_connections(
             return False
         return True
 
+    if len(addresses) == 1:
+        return await accepts(*addresses[0])
     return any(await asyncio.gather(*(accepts(*address) for address in addresses)))
 
 

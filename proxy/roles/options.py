@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import importlib
 import logging
 import socket
 from dataclasses import dataclass, field
@@ -91,7 +92,8 @@ def bind_admin(options: SidecarOptions, sidecar: AdminTarget, sockets: SocketSto
     """Bind the admin and metrics endpoints, if they are enabled. Raises :class:`PortUnavailable`."""
     if options.admin_port == OFF and options.metrics_address is None:
         return None
-    from proxy.telemetry.admin import AdminServer  # aiohttp's server is slow to import
+    importlib.import_module("proxy.net.light_aiohttp")  # aiohttp is slow to import, and few sidecars need it
+    from proxy.telemetry.admin import AdminServer
 
     admin = None
     metrics = None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from proxy.config.configuration import Configuration
 from proxy.errors import ProxyError
@@ -13,10 +13,12 @@ from proxy.net.tasks import Tasks
 from proxy.telemetry.access_log import AccessLog, Observer, combine_observers
 from proxy.telemetry.metrics import Metrics
 from proxy.telemetry.otlp_headers import Headers
-from proxy.telemetry.span_export import REASONS, SpanExporter
 from proxy.telemetry.tap import CallTap, OnCall
 from proxy.telemetry.tracing import Tracer
 from raftstate.model.proxy.traffic import Tap
+
+if TYPE_CHECKING:
+    from proxy.telemetry.span_export import SpanExporter
 
 log = logging.getLogger("lictor.proxy")
 
@@ -57,6 +59,8 @@ class CallTelemetry:
             except OSError as error:
                 raise ProxyError(f"cannot write the access log {options.access_log}: {error.strerror}") from error
         if options.otlp_endpoint:
+            from proxy.telemetry.span_export import SpanExporter  # imported late: it needs aiohttp
+
             self._spans = SpanExporter(options.otlp_endpoint, self._resource, tasks, headers=options.otlp_headers)
             self.tracer = Tracer(options.otlp_sample)
         self.outbound: Observer | None = None
@@ -112,7 +116,7 @@ class CallTelemetry:
         if (spans := self._spans) is not None:
             metrics.gauges["lictor_spans_exported_total"] = lambda: [((), spans.exported)]
             metrics.gauges["lictor_spans_dropped_total"] = lambda: [
-                ((("reason", reason),), spans.dropped_by[reason]) for reason in REASONS
+                ((("reason", reason),), count) for reason, count in spans.drops()
             ]
 
     def reopen_log(self) -> None:

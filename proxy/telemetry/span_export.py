@@ -103,6 +103,10 @@ class SpanExporter:
         """Number of dropped spans."""
         return self.dropped_by.total()
 
+    def drops(self) -> list[tuple[str, int]]:
+        """Return every reason for dropping spans, with its count."""
+        return [(reason, self.dropped_by[reason]) for reason in REASONS]
+
     def record(self, entry: Entry) -> None:
         """Queue the span of a request, if it is recorded."""
         trace = entry.trace

@@ -144,7 +144,6 @@ LOCAL_HTTP_CLIENTS = (
     "node/api/client",
     "node/processes/kubernetes/sync/catalog_api.py",
     "node/processes/sidecar/envoy_run.py",
-    "proxy/control/stream.py",
 )
 """They call only a Lictor agent or a local proxy."""
 

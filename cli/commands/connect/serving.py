@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 import os
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
@@ -52,7 +51,6 @@ def serving_options(args: Args, command: str) -> SidecarOptions:
 
     Headers for the collector come only from the environment, because they usually contain secrets.
     """
-    importlib.import_module("proxy.net.light_aiohttp")  # must precede the imports below, which load aiohttp
     from proxy.roles.options import OFF, SidecarOptions
     from proxy.telemetry.otlp_headers import endpoint_of, headers_of, resource_of, traces_url
 

@@ -15,16 +15,15 @@ from node.agent.streams.connected import ConnectedSidecar
 from node.agent.streams.probes import PROBE_WAIT_S, SidecarProbes
 from node.backend.state_reads.live_views import View, Views
 from node.config.definitions.services_and_checks import ServiceDefinition
-from proxy.net.reachable import accepts_connections
+from proxy.net.reachable import accepts_connections, start_polls
 from raftstate.model.rows.catalog import ServiceProxy
 from raftstate.model.rows.new_defaults import WAIT_FOR_APP
 from raftstate.model.values.address import LOOPBACK
 
 DEFAULTS_WAIT_S = 1.0
-POLL_S_MIN = 0.05
-POLL_S_MAX = 1.0
-POLL_GROWTH = 1.1
-"""Polling adds about a tenth to the time that an application takes to start."""
+SIDECAR_WAIT_S = 20.0
+"""A sidecar polls its app for this long before it reports, because a report costs ten times as much as a poll. If the
+report that the app listens is lost, the next request follows after this time and `PROBE_WAIT_S`."""
 
 
 class AppStart:
@@ -58,24 +57,33 @@ class AppStart:
             self._views.release(defaults)
 
     async def wait(self, sidecar: ConnectedSidecar) -> None:
-        """Poll until the app listens, or until the cluster turns the wait off."""
-        defaults = self._views.acquire("config.new_defaults")
-        try:
-            poll_s = POLL_S_MIN
-            while _may_apply(defaults) and not await self._has_started(sidecar):
-                await asyncio.sleep(poll_s)
-                poll_s = min(poll_s * POLL_GROWTH, POLL_S_MAX)
-        finally:
-            self._views.release(defaults)
+        """Wait until the app listens, or until the cluster turns the wait off."""
+        async with self._views.acquired("config.new_defaults") as defaults:
+            waits = (
+                asyncio.create_task(self._poll(sidecar)),
+                asyncio.create_task(defaults.until(lambda: not _may_apply(defaults), None)),
+            )
+            try:
+                ended, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+                ended.pop().result()
+            finally:
+                for wait in waits:
+                    wait.cancel()
         await self._end_wait(sidecar.id)
+
+    async def _poll(self, sidecar: ConnectedSidecar) -> None:
+        polls = start_polls()
+        while not await self._has_started(sidecar):  # noqa: ASYNC110 - there is no event
+            await asyncio.sleep(polls.next_s())
 
     async def _has_started(self, sidecar: ConnectedSidecar) -> bool:
         if sidecar.owner.is_envoy:
             registered = self._local.services.get(sidecar.id)
             return registered is None or registered.row.proxy is None or await _listens(registered.row.proxy)
         with suppress(TimeoutError):
-            async with asyncio.timeout(PROBE_WAIT_S):
-                return not any(result.cause for result in await self._probes.request(sidecar, app=True))
+            async with asyncio.timeout(SIDECAR_WAIT_S + PROBE_WAIT_S):
+                results = await self._probes.request(sidecar, app=True, wait_s=SIDECAR_WAIT_S)
+                return not any(result.cause for result in results)
         return False
 
 

@@ -68,10 +68,16 @@ class SidecarProbes:
         return sidecar.feed.used_upstreams() if sidecar is not None else ()
 
     async def request(
-        self, sidecar: ConnectedSidecar, callees: Sequence[Endpoint] = (), check: str = "", *, app: bool = False
+        self,
+        sidecar: ConnectedSidecar,
+        callees: Sequence[Endpoint] = (),
+        check: str = "",
+        *,
+        app: bool = False,
+        wait_s: float = 0.0,
     ) -> tuple[ProbeResult, ...]:
         """Send a :class:`ProbeRequest` and wait for its results, without a timeout."""
-        request = ProbeRequest(uuid.uuid4().hex, tuple(callees), check, app)
+        request = ProbeRequest(uuid.uuid4().hex, tuple(callees), check, app, wait_s)
         result: asyncio.Future[tuple[ProbeResult, ...]] = asyncio.get_running_loop().create_future()
         self._pending[request.id] = result
         sidecar.feed.request_probes(request)

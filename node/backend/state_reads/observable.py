@@ -30,7 +30,7 @@ class Observable:
         self._changed_event.set()
         self._changed_event.clear()
 
-    async def until(self, condition: Callable[[], bool], timeout_s: float) -> bool:
+    async def until(self, condition: Callable[[], bool], timeout_s: float | None) -> bool:
         """Wait for a condition, and return whether it was met before the timeout."""
         if condition():  # the common case, and cheaper than setting a timeout
             return True

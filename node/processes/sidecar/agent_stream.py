@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
+from functools import cache, partial
+from typing import cast
 
 import msgspec
 
+from node.api.client.address import AgentAddress
 from node.api.client.client import ApiClient
 from node.api.client.errors import NoAgent, NoLeader, Rejected
 from node.api.client.tls import client_context
 from node.processes.sidecar.startup import WAITING_FOR_TOKEN
 from node.processes.sidecar.status_lines import log_status
-from proxy.control.stream import AgentEndpoint, AgentNotReady, StreamError, StreamRejected, UpdateStream
-from proxy.net.light_aiohttp import aiohttp
+from proxy.control.agent_client import AgentEndpoint, Streams
+from proxy.control.stream import AgentNotReady, StreamError, StreamRejected, UpdateStream
+from proxy.net.happy_eyeballs import dial_first
 from proxy.net.namespace import NamespaceLink, loopback_for
+from proxy.net.reachable import look_up
 from raftstate.model.proxy.sidecar import ProbeResult
 from raftstate.model.rows.catalog import CRITICAL
 from raftstate.model.values.address import LOOPBACK
@@ -21,15 +27,26 @@ from raftstate.model.values.address import LOOPBACK
 
 def agent_endpoint(api: ApiClient) -> AgentEndpoint:
     """Return the address, TLS settings and credentials of ``api`` for the stream's client."""
+    return _endpoint_at(api.endpoint, api)
 
-    def connector() -> aiohttp.BaseConnector:
-        if api.endpoint.scheme == "unix":
-            return aiohttp.UnixConnector(api.endpoint.path)
-        if api.endpoint.scheme == "https":
-            return aiohttp.TCPConnector(ssl=client_context(api.tls))
-        return aiohttp.TCPConnector()
 
-    return AgentEndpoint(api.endpoint.url, connector, api.tls.server_name or None, api.credentials, bool(api.token))
+def _endpoint_at(address: AgentAddress, api: ApiClient) -> AgentEndpoint:
+    tls_context = cache(partial(client_context, api.tls))
+
+    async def connect() -> Streams:
+        if address.scheme == "unix":
+            return await asyncio.open_unix_connection(address.path)
+        sock = await dial_first(await look_up(address.host, address.port))
+        if address.scheme == "http":
+            return await asyncio.open_connection(sock=cast(socket.socket, sock))
+        name = api.tls.server_name or address.host
+        return await asyncio.open_connection(sock=cast(socket.socket, sock), ssl=tls_context(), server_hostname=name)
+
+    def redirected(path: str, location: str) -> AgentEndpoint | None:
+        moved = address.redirected(path, location)
+        return None if moved is None else _endpoint_at(moved, api)
+
+    return AgentEndpoint(connect, address.authority, address.prefix, redirected, api.credentials, bool(api.token))
 
 
 async def open_stream(stream: UpdateStream, api: ApiClient, wait_s: float) -> None:

@@ -11,7 +11,6 @@ import subprocess
 from contextlib import suppress
 from dataclasses import replace
 
-import proxy.net.light_aiohttp  # noqa: F401 - before the other modules import aiohttp
 from node.api.client.client import ApiClient
 from node.host.process_tree import ORPHANING_SIGNALS, ProcessTree, was_stopped
 from node.processes.sidecar.errors import SidecarError

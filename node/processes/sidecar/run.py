@@ -14,7 +14,6 @@ from typing import Any
 
 import msgspec
 
-import proxy.net.light_aiohttp  # noqa: F401 - before the other modules import aiohttp
 from node.api.client.client import ROUTES, ApiClient
 from node.api.client.errors import Rejected
 from node.processes.sidecar.agent_stream import agent_endpoint, open_stream, run_check

@@ -465,6 +465,8 @@ class ProbeRequest(Wire, frozen=True):
     """A check definition in JSON. The one result has the check's status as ``cause``, and its output as ``text``."""
     app: bool = False
     """Instead, test whether its own application listens. The one result has a ``cause`` if not."""
+    wait_s: float = 0.0
+    """How long to keep testing an application that does not listen. Sidecars of 0.8.0 report at once."""
 
 
 CALLER_HUNG = "caller-hung"

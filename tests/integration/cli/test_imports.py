@@ -52,7 +52,7 @@ NOT_IN_A_SIDECAR = (
     "yaml",
     "lark",
     "re2",
-    "aiohttp.web",
+    "aiohttp",
     "jwt",
     "grpc",
     "cli.local.cluster.supervisor",

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import importlib
 import logging
 import os
 import signal
@@ -179,7 +180,8 @@ class SharedProxy:
     async def _serve_metrics(self) -> None:
         if self._settings.metrics_address is None:
             return
-        from node.processes.sidecar.shared.metrics import serve_metrics  # aiohttp's server is slow to import
+        importlib.import_module("proxy.net.light_aiohttp")  # aiohttp is slow to import, and few proxies need it
+        from node.processes.sidecar.shared.metrics import serve_metrics
 
         try:
             sock = self._sockets.bind("metrics", "", *self._settings.metrics_address)
