@@ -10,6 +10,8 @@ PREFIX = "operation:"
 IMPORT_PREFIX = "import:"
 """Begins the request IDs of a migration or an import, whose writes are the starting point of the history."""
 _UNDO_MARK = b"undo".hex()
+UNDO_PREFIX = PREFIX + _UNDO_MARK
+"""Begins the request IDs of an undo, whose writes are no conflict for the undo of an earlier write."""
 _POINT_DIGITS = 14
 _REQUEST_ID = re.compile(PREFIX + r"([0-9a-f]{32}):([0-9]{1,9})(?:#.*)?")
 

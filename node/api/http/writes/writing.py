@@ -25,7 +25,7 @@ from node.backend.interface import Applied
 from node.config.input.consul_json import BadJson, loads
 from raftstate.acl import WRITE
 from raftstate.model.values.input_warnings import warn
-from raftstate.model.values.operations import IMPORT_PREFIX
+from raftstate.model.values.operations import IMPORT_PREFIX, UNDO_PREFIX
 from raftstate.state.commands import Batch, DeleteConfigEntry, SetConfigEntry, UpsertIntention
 from raftstate.state.request_ids import digest_of_request
 
@@ -51,9 +51,14 @@ def request_id(request: web.Request) -> str | None:
         raise BadRequest(
             f"Invalid {REQUEST_ID_HEADER}: must be 8 to 128 characters, using only letters, digits and . _ : -"
         )
-    if provided is not None and provided.startswith(IMPORT_PREFIX) and not _may_import(request):
+    if provided is not None and _is_reserved(provided, request):
         return provided.replace(":", "/", 1)  # no client can choose an ID with a slash
     return provided
+
+
+def _is_reserved(id: str, request: web.Request) -> bool:
+    """Whether an ID would give a write a meaning in the history that this client may not give it."""
+    return id.startswith(UNDO_PREFIX) or (id.startswith(IMPORT_PREFIX) and not _may_import(request))
 
 
 def _may_import(request: web.Request) -> bool:

@@ -24,7 +24,7 @@ from raftstate.clock import utc_now
 from raftstate.model.rows.acl import Policy, Role
 from raftstate.model.rows.catalog import SERF_HEALTH, Check, Node, ServiceInstance
 from raftstate.model.rows.prepared_query import PreparedQuery, ServiceQuery
-from raftstate.model.values.operations import IMPORT_PREFIX
+from raftstate.model.values.operations import IMPORT_PREFIX, request_ids, undo_operation
 from raftstate.state import commands as c
 from raftstate.state.prepared_queries import PreparedQueries
 from tests.support.history import EVERYTHING, Recorded
@@ -111,6 +111,20 @@ async def test_only_an_operator_can_mark_a_write_as_an_import(server, rules, rea
     request = make_mocked_request("PUT", "/v1/kv/a", {REQUEST_ID_HEADER: IMPORT_PREFIX + "12345678"})
     request[PRINCIPAL] = SimpleNamespace(authorizer=compile_rules(parse_rules(rules), DENY))
     assert await server.undo(server.write(c.KVSet("a", b"1"), request_id(request))) == reasons
+
+
+async def test_no_client_can_mark_a_write_as_an_undo(server):
+    server.write(c.KVSet("a", b"1"))
+    mistake = server.write(c.KVDelete("a"))
+    server.write(c.KVSet("a", b"1"))
+    forged = next(request_ids(undo_operation(mistake, "0123456789"), is_series=False))
+    request = make_mocked_request("DELETE", "/v1/kv/a", {REQUEST_ID_HEADER: forged})
+    revocation = server.write(c.KVDelete("a"), request_id(request))
+    assert await server.undo(mistake) == [f"write {revocation} has changed it since"]
+
+    server.write(c.KVSet("a", b"2"))
+    server.write(c.KVDelete("a"), request_id(request))
+    assert keys(server) == {"a": b"2"}, "the ID still identifies a retry"
 
 
 @pytest.mark.parametrize("point", ["10", "soon"])
