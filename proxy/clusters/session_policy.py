@@ -13,6 +13,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from proxy.limits.token_bucket import TokenBucket
+
 SESSIONS_MAX = 32
 """Calls are spread over at most this many sessions."""
 DISTANT_SESSIONS = 4
@@ -35,33 +37,12 @@ Clock = Callable[[], float]
 """Returns monotonic seconds."""
 
 
-class _TokenBucket:
-    """Allows ``burst`` events at once, and then one in each ``interval_s``."""
-
-    def __init__(self, burst: int, interval_s: float) -> None:
-        self._interval_s = interval_s
-        self._burst_s = (burst - 1) * interval_s
-        self._next_at = float("-inf")
-
-    def take(self, now: float) -> bool:
-        if now < self._next_at:
-            return False
-        self._next_at = max(self._next_at, now - self._burst_s) + self._interval_s
-        return True
-
-    def refund(self) -> None:
-        self._next_at -= self._interval_s
-
-    def empty_until(self, time_s: float) -> None:
-        self._next_at = time_s
-
-
 class HandshakeBudget:
     """The handshakes with one host that only serve to spread calls. They run one at a time."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._tokens = _TokenBucket(SPREAD_BURST, SPREAD_INTERVAL_S)
+        self._tokens = TokenBucket(SPREAD_BURST, 1 / SPREAD_INTERVAL_S)
         self._started_at: float | None = None
 
     def try_start(self) -> bool:
@@ -91,8 +72,8 @@ class SessionPolicy:
         """Why calls are spread: ``distance``, ``loss`` or ``congestion``. Empty if they are not."""
         self._clock = clock
         self._spread_until = float("-inf")
-        self._direct = _TokenBucket(1, BACKOFF_S)
-        self._through_gateways = _TokenBucket(GATEWAY_BURST, GATEWAY_BACKOFF_S)
+        self._direct = TokenBucket(1, 1 / BACKOFF_S)
+        self._through_gateways = TokenBucket(GATEWAY_BURST, 1 / GATEWAY_BACKOFF_S)
 
     def record_path(self, *, is_distant: bool, is_lossy: bool, is_congested: bool) -> None:
         """Record what a sample of one session has shown."""
@@ -119,7 +100,7 @@ class SessionPolicy:
 
     def refund_replacement(self, *, through_gateways: bool) -> None:
         """Record that such a handshake got a response while the old sessions got none, so they were at fault."""
-        self._ration(through_gateways).refund()
+        self._ration(through_gateways).tokens += 1
 
-    def _ration(self, through_gateways: bool) -> _TokenBucket:
+    def _ration(self, through_gateways: bool) -> TokenBucket:
         return self._through_gateways if through_gateways else self._direct

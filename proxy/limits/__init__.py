@@ -1,1 +1,1 @@
-"""Rate limits and concurrency limits. Pure: the clock is passed in."""
+"""Rate limits, concurrency limits, and the token bucket that other budgets use. Pure: the clock is passed in."""

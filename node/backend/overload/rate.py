@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 
+from proxy.limits.token_bucket import TokenBucket
+
 WINDOW_S = 10.0
 CALLERS_MAX = 4096
 
@@ -17,24 +19,17 @@ class SharedRate:
 
     def __init__(self, per_s: float, burst: float) -> None:
         self.per_s = per_s
-        self._burst = burst
-        self._tokens = burst
-        self._filled_at = 0.0
+        self._bucket = TokenBucket(burst, per_s)
         self._attempts: dict[Hashable, int] = {}
         """By caller, in about the last `WINDOW_S`."""
         self._period = 0
 
     def admits(self, caller: Hashable, now: float) -> bool:
         """Count a request, and return whether it is within the limit."""
-        self._tokens = min(self._burst, self._tokens + (now - self._filled_at) * self.per_s)
-        self._filled_at = now
         attempts = self._count(caller, now)
         per_window = self.per_s * WINDOW_S
         is_modest = len(self._attempts) > 1 and attempts < per_window / len(self._attempts)
-        if self._tokens - 1 < (-per_window if is_modest else 0):
-            return False
-        self._tokens -= 1
-        return True
+        return self._bucket.take(now, overdraft=per_window if is_modest else 0.0)
 
     def _count(self, caller: Hashable, now: float) -> int:
         """Add an attempt, and return the caller's earlier ones. All counts are halved twice per window."""
