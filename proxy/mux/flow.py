@@ -2,8 +2,9 @@
 
 The receiver grants credit and the sender spends it. Both begin with a window that the session's version implies, so
 data can follow OPEN at once. The receiver renews the credit that its app has consumed, and moves the window toward a
-multiple of what the stream carries in a round trip, within the budget (:mod:`proxy.net.memory_budget`). So a slow app
-holds no more than its window, and little data can queue at a mesh gateway in front of a slow link.
+multiple of what the stream carries in a round trip, within the budgets of its session and its process
+(:func:`proxy.net.memory_budget.next_window`). So a slow app holds no more than its window, and little data can queue
+at a mesh gateway in front of a slow link.
 
 Windows stay small for nearby peers. On loopback, 512 KiB instead of 2 MiB cut the latency of short calls during a
 bulk transfer from 7.9 to 1.9 ms, and cost the transfer 8 % more CPU per byte.
@@ -15,7 +16,7 @@ from collections.abc import Callable
 from typing import Final
 
 from proxy.errors import MuxError
-from proxy.net.memory_budget import MIN_WINDOW_BYTES, MemoryBudget
+from proxy.net.memory_budget import MIN_WINDOW_BYTES, MemoryBudget, next_window
 
 BASE_WINDOW_BYTES: Final = 256 * 1024
 """The smallest window while credit is plentiful. Before version 4 of the protocol, every stream begins with it."""
@@ -125,7 +126,7 @@ class ReceiveWindow:
         if self._buffered:
             self._release_buffered()
         if self._counted:
-            self._memory.release_window(self._counted)
+            self._memory.grant(-self._counted)
             self._counted = 0
         if self.size > BASE_WINDOW_BYTES:
             self._budget.left += self.size - BASE_WINDOW_BYTES
@@ -138,7 +139,7 @@ class ReceiveWindow:
     def _grant(self, *, grow: bool = True) -> int:
         """Renew the consumed credit. The window at most doubles, and a falling rate withholds at most half."""
         size = self.size
-        largest = min(2 * size, max(size, BASE_WINDOW_BYTES) + self._budget.left) if grow else size
+        largest = 2 * size if grow else size
         smallest = max(self._floor(), size - self.unacknowledged // 2)
         return self._resize(max(smallest, min(self._size_for_rate(), largest)))
 
@@ -146,9 +147,14 @@ class ReceiveWindow:
         return BASE_WINDOW_BYTES if self._memory.is_plentiful else MIN_WINDOW_BYTES
 
     def _resize(self, wanted: int) -> int:
+        """Move the window toward a size, and charge both budgets for it. Return the credit to grant now."""
         before = self.size
-        self.size, self._counted = self._memory.resize_window(before, self._counted, wanted, self.unacknowledged)
-        self._budget.left -= max(self.size, BASE_WINDOW_BYTES) - max(before, BASE_WINDOW_BYTES)
+        counted = self._counted
+        session_max = max(before, BASE_WINDOW_BYTES) + self._budget.left
+        allowance = self._memory.allowance(counted)
+        self.size, self._counted = next_window(before, counted, self.unacknowledged, wanted, session_max, allowance)
+        self._memory.grant(self._counted - counted)
+        self._budget.left = session_max - max(self.size, BASE_WINDOW_BYTES)
         credit = self.unacknowledged + self.size - before
         self.unacknowledged = 0
         self.left += credit

@@ -28,6 +28,31 @@ BUFFERS_FULL: Final = "sidecar's buffers are nearly full"
 """Why a new stream is refused."""
 
 
+def next_window(
+    size: int, counted: int, consumed: int, wanted: int, session_max: int, allowance: int
+) -> tuple[int, int]:
+    """Return a stream's next window, and the part of it that the memory budget counts. All values are bytes.
+
+    The window has ``size`` now, of which ``counted`` is counted. It becomes ``wanted``, unless one of two budgets
+    allows less. The stream's session allows a window of ``session_max``. The process allows ``allowance`` in addition
+    to :data:`MIN_WINDOW_BYTES`. Credit cannot be revoked, so the window shrinks at most by ``consumed``, the credit
+    that is due to be renewed.
+
+    For example, a window has 512 KiB, of which 496 are counted and 256 are consumed. The stream wants 1,024 KiB:
+
+    session_max  allowance    window  counted
+    4,096        4,096        1,024   1,008    both budgets have room
+    768          4,096        768     752      the session's other streams have grown already
+    4,096        368          384     368      memory is scarce
+    4,096        0            256     240      memory is low, but the peer still has 256 KiB of credit
+    """
+    allowed = min(min(wanted, session_max) - MIN_WINDOW_BYTES, allowance)
+    new_size = max(MIN_WINDOW_BYTES + allowed, size - consumed)
+    # Implied credit was never counted. It stays that way while the budget has no room for it.
+    countable = max(allowed, counted)
+    return new_size, max(min(new_size - MIN_WINDOW_BYTES, countable), 0)
+
+
 class ProcessMemory:
     """The totals of one process. In both, a sidecar counts with at least its reserve."""
 
@@ -136,24 +161,8 @@ class MemoryBudget:
         process = self.process
         return max(process.reserve - self.granted, 0) + max(process.limit // 4 - process.granted, 0)
 
-    def resize_window(self, size: int, counted: int, wanted: int, consumed: int) -> tuple[int, int]:
-        """Move a window toward ``wanted`` bytes as far as the budget allows; return its ``size`` and ``counted``.
-
-        ``counted`` is the part of the window that is in :attr:`granted`. Credit cannot be revoked, so the window
-        shrinks at most by ``consumed``, the credit that is due to be renewed.
-        """
-        allowed = min(wanted - MIN_WINDOW_BYTES, self._allowance(counted))
-        new_size = max(MIN_WINDOW_BYTES + allowed, size - consumed)
-        new_counted = max(min(new_size - MIN_WINDOW_BYTES, max(allowed, counted)), 0)
-        self._grant(new_counted - counted)
-        return new_size, new_counted
-
-    def release_window(self, counted: int) -> None:
-        """Return the credit of a stream that has ended."""
-        self._grant(-counted)
-
-    def _allowance(self, counted: int) -> int:
-        """Return the most that one window may have counted now."""
+    def allowance(self, counted: int) -> int:
+        """Return the most that a window may have counted, if it has ``counted`` now. See :func:`next_window`."""
         if self.is_low:
             return 0
         process = self.process
@@ -161,7 +170,8 @@ class MemoryBudget:
             return counted + spare
         return max(process.limit // 2 - process.granted + counted, 0) // SCARCE_WINDOWS
 
-    def _grant(self, change: int) -> None:
+    def grant(self, change: int) -> None:
+        """Count credit that is now granted, or released if ``change`` is negative."""
         before = self.granted
         self.granted = before + change
         process = self.process

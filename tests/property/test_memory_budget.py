@@ -8,7 +8,7 @@ import pytest
 
 from proxy.mux.core import MuxCore, MuxStream
 from proxy.net.channel import Channel, Data
-from proxy.net.memory_budget import MIN_WINDOW_BYTES, MemoryBudget, ProcessMemory
+from proxy.net.memory_budget import MIN_WINDOW_BYTES, MemoryBudget, ProcessMemory, next_window
 from proxy.net.tcp import READ_FIRST_BYTES, READ_MAX_BYTES
 
 PAYLOAD = memoryview(bytes(READ_MAX_BYTES))
@@ -147,16 +147,31 @@ def test_memory_is_bounded_and_streams_that_are_read_progress(seed: int) -> None
     assert process.used == process.granted == process.reserve * len(sidecars)
 
 
+@pytest.mark.parametrize(
+    ("session_max", "allowance", "window", "counted"),
+    [(4096, 4096, 1024, 1008), (768, 4096, 768, 752), (4096, 368, 384, 368), (4096, 0, 256, 240)],
+)
+def test_the_worked_example_of_a_window(session_max: int, allowance: int, window: int, counted: int) -> None:
+    arguments = (1024 * kib for kib in (512, 496, 256, 1024, session_max, allowance))
+    assert next_window(*arguments) == (1024 * window, 1024 * counted)
+
+
+def open_window(memory: MemoryBudget, wanted: int) -> int:
+    size, counted = next_window(MIN_WINDOW_BYTES, 0, 0, wanted, wanted, memory.allowance(0))
+    memory.grant(counted)
+    return size
+
+
 def test_a_sidecar_keeps_its_reserve_whatever_the_others_hold() -> None:
     process = ProcessMemory(1 << 24)
     greedy, modest = MemoryBudget(), MemoryBudget()
     process.share([greedy, modest])
     for _ in range(2000):
-        greedy.resize_window(MIN_WINDOW_BYTES, 0, 1 << 24, 0)
+        open_window(greedy, 1 << 24)
     greedy.hold(process.limit)
     modest.hold(process.reserve)
     assert (greedy.is_exceeded, modest.is_scarce, modest.is_low, modest.is_exceeded) == (True, False, False, False)
-    assert modest.resize_window(MIN_WINDOW_BYTES, 0, process.reserve, 0)[0] == process.reserve
+    assert open_window(modest, process.reserve) == process.reserve
 
 
 def test_a_sidecar_that_leaves_takes_its_usage_along() -> None:

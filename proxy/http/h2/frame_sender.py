@@ -193,7 +193,7 @@ class FrameSender:
     def release_windows(self) -> None:
         """Return the credit of all streams to the memory budget, when the connection has ended."""
         if self.memory is not None:
-            self.memory.release_window(sum([stream.counted for stream in self._streams.values()]))
+            self.memory.grant(-sum([stream.counted for stream in self._streams.values()]))
             self.memory = None
 
     def filled_window(self, stream_id: int) -> int:
@@ -252,5 +252,5 @@ class FrameSender:
         """Forget a stream, and return its credit to the memory budget. Return whether it was open."""
         stream = self._streams.pop(stream_id, None)
         if stream is not None and stream.counted and self.memory is not None:
-            self.memory.release_window(stream.counted)
+            self.memory.grant(-stream.counted)
         return stream is not None

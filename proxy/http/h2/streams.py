@@ -8,7 +8,7 @@ from h2.errors import ErrorCodes
 
 from proxy.http.h2.errors import Http2Error, malformed
 from proxy.http.h2.fields import UNKNOWN
-from proxy.net.memory_budget import MemoryBudget
+from proxy.net.memory_budget import MemoryBudget, next_window
 
 WINDOW_MAX: Final = (1 << 31) - 1
 _RESET_HISTORY: Final = 1024
@@ -89,7 +89,11 @@ class Stream(Window):
     def fit_window(self, memory: MemoryBudget) -> None:
         """Resize the receive window before it is renewed."""
         before = self.size_max
-        self.size_max, self.counted = memory.resize_window(before, self.counted, self.wanted, self._consumed)
+        counted = self.counted
+        wanted = self.wanted  # `WindowGrowth` keeps it within the connection's budget
+        allowance = memory.allowance(counted)
+        self.size_max, self.counted = next_window(before, counted, self._consumed, wanted, wanted, allowance)
+        memory.grant(self.counted - counted)
         self._consumed += self.size_max - before
 
     def expect(self, length: int, *, end: bool) -> None:

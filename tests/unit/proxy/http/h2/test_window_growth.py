@@ -76,14 +76,15 @@ async def test_credit_is_returned_when_the_connection_is_lost() -> None:
 async def test_without_credit_to_spare_a_window_shrinks_but_keeps_moving_and_recovers() -> None:
     async with setting() as s:
         memory = s.side.memory
-        _, hoarded = memory.resize_window(MIN_WINDOW_BYTES, 0, memory.process.limit, 0)
+        hoarded = memory.allowance(0)
+        memory.grant(hoarded)
         ProcessMemory(2 * hoarded).share([memory])
         stream_id = s.request(end=False)
         await s.step()
         await upload(s, stream_id, 3, app_reads=True)
         for _ in range(3):
             assert MIN_WINDOW_BYTES // 2 <= await upload(s, stream_id, 1, app_reads=True) <= MIN_WINDOW_BYTES
-        memory.release_window(hoarded)
+        memory.grant(-hoarded)
         assert await upload(s, stream_id, 3, app_reads=True) >= STREAM_WINDOW_BYTES // 2
 
 
