@@ -9,6 +9,8 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Any
 
+import msgspec
+
 from proxy.config.configuration import Configuration
 from proxy.listeners.egress import Egress
 from proxy.listeners.http_connection import HttpAppConnection
@@ -38,6 +40,24 @@ OnUse = Callable[[Collection[str]], None]
 """Receives the names of on-demand upstreams that are needed."""
 
 
+class Destination(msgspec.Struct, frozen=True):
+    """Where an intercepted connection goes in the mesh."""
+
+    upstream: str
+    port: int | None = None
+    """The number that the app has dialed, if it still has to select one of the service's ports."""
+    dialed: str | None = None
+    """Only for an external service: see :attr:`proxy.http.client.Client.dialed`."""
+
+
+class _Waiting(msgspec.Struct, frozen=True):
+    """A connection whose upstream has not been created yet."""
+
+    accepted: AcceptedSocket
+    destination: Destination
+    deadline: float
+
+
 class TransparentListener:
     """Passes connections to on-demand upstreams, which then serve them exactly as a declared upstream does."""
 
@@ -49,8 +69,8 @@ class TransparentListener:
         self.on_use: OnUse = lambda names: None
         self._used: set[str] = set()
         """The upstreams that have received a connection since the last call of ``on_use``."""
-        self._waiting: dict[str, list[tuple[float, AcceptedSocket, str, int]]] = {}
-        """By upstream, the connections that wait for it, each with its deadline, dialed host and port number."""
+        self._waiting: dict[str, list[_Waiting]] = {}
+        """By upstream, oldest first."""
         self._dialed_ports, self._address_ports = DialedPorts(), InstanceAddressPorts()
         self.egress.telemetry.on_outcome = lambda host, port, ok: self._address_ports.record(
             host, port, ok, time.time()
@@ -71,39 +91,41 @@ class TransparentListener:
     def accept(self, tproxy: bool, fd: int, peer: tuple[Any, ...]) -> None:
         """Serve a connection that was intercepted by TPROXY, or else by NAT. Raises OSError."""
         try:
-            destination = local_address(fd, peer) if tproxy else original_destination(fd, peer)
+            address = local_address(fd, peer) if tproxy else original_destination(fd, peer)
         except OSError:
             os.close(fd)
             raise
-        name, dialed, number = self._upstream_at(destination)
-        if name is not None:
-            self._to_upstream(name, AcceptedSocket(fd, peer), dialed, number)
+        if (destination := self._destination_at(address)) is not None:
+            self._serve(AcceptedSocket(fd, peer), destination)
         else:
-            self.egress.accept(fd, peer, *destination, tproxy=tproxy)
+            self.egress.accept(fd, peer, *address, tproxy=tproxy)
 
-    def _upstream_at(self, destination: tuple[bytes, int]) -> tuple[str | None, str, int]:
-        """Return the upstream at a packed address and a port, if any, with the arguments of :meth:`_to_upstream`."""
+    def _destination_at(self, address: tuple[bytes, int]) -> Destination | None:
+        """Return what is at a packed IP address and a port; None if that is outside the mesh."""
+        packed, port = address
         destinations = self._config.destinations
-        if (name := destinations.by_address.get(destination[0])) is not None:
-            return name, "", destination[1]
-        if (name := destinations.by_endpoint.get(destination)) is not None:
-            return name, destinations.dialed.get(destination, ""), 0
-        if name := destinations.for_pod(*destination):
-            return name, "", 0
-        return self.egress.names.upstream_of(destination[0], self._upstreams), "", destination[1]
+        if (name := destinations.by_address.get(packed)) is not None:
+            return Destination(name, port)
+        if (name := destinations.by_endpoint.get(address)) is not None:
+            return Destination(name, dialed=destinations.dialed.get(address))
+        if name := destinations.for_pod(packed, port):
+            return Destination(name)
+        if (name := self.egress.names.upstream_of(packed, self._upstreams)) is not None:
+            return Destination(name, port)
+        return None
 
     async def would_accept(self, packed: bytes, port: int) -> bool | None:
         """See `proxy.listeners.handshakes.Accepts`. A failure is counted like that of an accepted connection.
 
         A client tries both addresses of a service for one call. They share a check, so that its failure counts once.
         """
-        name, _, number = self._upstream_at((packed, port))
-        if name is None:
+        destination = self._destination_at((packed, port))
+        if destination is None:
             return await self.egress.would_accept(packed, port)
-        key = name, port
+        key = destination.upstream, port
         if (earlier := self._checks.pop(key, None)) is not None and earlier[0] != len(packed):
             return await earlier[1]
-        entry = self._checks[key] = len(packed), asyncio.create_task(self._check(name, number))
+        entry = self._checks[key] = len(packed), asyncio.create_task(self._check(destination))
 
         def forget() -> None:
             if self._checks.get(key) is entry:
@@ -114,13 +136,15 @@ class TransparentListener:
         finally:
             asyncio.get_running_loop().call_later(OTHER_FAMILY_S, forget)
 
-    async def _check(self, name: str, number: int) -> bool:
+    async def _check(self, destination: Destination) -> bool:
+        name = destination.upstream
         try:
             upstream = await self._await_upstream(name)
-            if not (selected := self._select_port(upstream, number) if number else name):
-                self.egress.telemetry.blocked(name, number, UNDECLARED_PORT)
-                return False
-            upstream = await self._await_upstream(selected)
+            if port := destination.port:
+                if (selected := self._select_port(upstream, port)) is None:
+                    self.egress.telemetry.blocked(name, port, UNDECLARED_PORT)
+                    return False
+                upstream = await self._await_upstream(selected)
         except TimeoutError:
             self.egress.telemetry.blocked(name, 0, NO_UPSTREAM)
             return False
@@ -136,35 +160,45 @@ class TransparentListener:
                 await self._upstreams_changed.wait()
         return upstream
 
-    def _to_upstream(self, name: str, accepted: AcceptedSocket, dialed: str, number: int = 0) -> None:
-        """For ``dialed``, see :attr:`proxy.http.client.Client.dialed`. ``number`` selects a port, unless it is 0."""
-        if (upstream := self._upstreams.get(name)) is not None:
-            self._used.add(name)
-            if number and (selected := self._select_port(upstream, number)) != name:
-                if selected:
-                    self._to_upstream(selected, accepted, dialed)
-                else:
-                    self.egress.block(accepted, name, number, UNDECLARED_PORT)
-                return
-            connection = upstream.new_connection()
-            connection.dialed = dialed
-            if type(connection) is HttpAppConnection:
-                connection.dialed_port = number
-            TcpTransport(self._poller, connection).accepted(accepted.fd, accepted.address)
-        elif self._waiting_count >= WAITING_MAX:
-            self.egress.block(accepted, name, 0, NO_UPSTREAM)
-        else:
-            waiting = self._waiting.setdefault(name, [])
-            waiting.append((asyncio.get_running_loop().time() + UPSTREAM_WAIT_S, accepted, dialed, number))
-            if len(waiting) == 1:
-                self.on_use((name,))
+    def _to_upstream(self, name: str, accepted: AcceptedSocket, dialed: str) -> None:
+        """Serve a connection that `egress` has routed by its hostname."""
+        self._serve(accepted, Destination(name, dialed=dialed))
 
-    def _select_port(self, upstream: Upstream, number: int) -> str:
-        """Return the upstream for the port that a number selects; empty if the service does not declare it."""
+    def _serve(self, accepted: AcceptedSocket, destination: Destination) -> None:
+        name = destination.upstream
+        port = destination.port
+        if (upstream := self._upstreams.get(name)) is None:
+            self._wait_for_upstream(accepted, destination)
+            return
+        self._used.add(name)
+        if port and (selected := self._select_port(upstream, port)) != name:
+            if selected is None:
+                self.egress.block(accepted, name, port, UNDECLARED_PORT)
+            else:
+                self._serve(accepted, Destination(selected))
+            return
+        connection = upstream.new_connection()
+        connection.dialed = destination.dialed or ""
+        if type(connection) is HttpAppConnection:
+            connection.dialed_port = port or 0
+        TcpTransport(self._poller, connection).accepted(accepted.fd, accepted.address)
+
+    def _wait_for_upstream(self, accepted: AcceptedSocket, destination: Destination) -> None:
+        name = destination.upstream
+        if self._waiting_count >= WAITING_MAX:
+            self.egress.block(accepted, name, 0, NO_UPSTREAM)
+            return
+        waiting = self._waiting.setdefault(name, [])
+        waiting.append(_Waiting(accepted, destination, asyncio.get_running_loop().time() + UPSTREAM_WAIT_S))
+        if len(waiting) == 1:
+            self.on_use((name,))
+
+    def _select_port(self, upstream: Upstream, number: int) -> str | None:
+        """Return the upstream for the port that a number selects; None if the service does not declare it."""
         name, spec = upstream.name, upstream.spec
         if spec is None or (port := (spec.ports or spec.target_ports).get(number)) is None:
             self._dialed_ports.new.add((name, number))
-            return "" if spec is not None and spec.ports else name
+            return None if spec is not None and spec.ports else name
         return upstream_name(*parse_upstream_name(name), port) if port else name
 
     def resume(self) -> None:
@@ -172,9 +206,9 @@ class TransparentListener:
         self._upstreams_changed.set()
         self._upstreams_changed.clear()
         for name in self._waiting.keys() & self._upstreams.keys():
-            for _, accepted, dialed, number in self._waiting.pop(name):
+            for waiting in self._waiting.pop(name):
                 with suppress(OSError):  # the client is gone
-                    self._to_upstream(name, accepted, dialed, number)
+                    self._serve(waiting.accepted, waiting.destination)
 
     def drain_former_routes(self) -> None:
         """Make the HTTP clients of a ClusterIP reconnect, if it now leads to another service or port."""
@@ -186,8 +220,8 @@ class TransparentListener:
     def tick(self, now: float, *, sweep: bool) -> None:
         """Time out waiting connections. If ``sweep`` is set, also report which upstreams are in use."""
         for name, waiting in list(self._waiting.items()):
-            while waiting and waiting[0][0] <= now:
-                self.egress.block(waiting.pop(0)[1], name, 0, NO_UPSTREAM)
+            while waiting and waiting[0].deadline <= now:
+                self.egress.block(waiting.pop(0).accepted, name, 0, NO_UPSTREAM)
             if not waiting:
                 del self._waiting[name]
         self._dialed_ports.tick(time.time())
@@ -215,5 +249,5 @@ class TransparentListener:
         """Close the connections that no upstream has. Idempotent."""
         self.egress.close()
         while self._waiting:
-            for _, accepted, _, _ in self._waiting.popitem()[1]:
-                accepted.close()
+            for waiting in self._waiting.popitem()[1]:
+                waiting.accepted.close()
