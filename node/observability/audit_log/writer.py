@@ -1,4 +1,4 @@
-"""The queue between the event loop and a chain. It never waits for the disk: what does not fit becomes a gap."""
+"""Writes the records of a chain in a thread. What does not fit into the queue, or fails, becomes a gap."""
 
 from __future__ import annotations
 
@@ -14,15 +14,13 @@ import msgspec
 
 from node.backend.protocol.audit_log_rpcs import GAP, Record
 from node.observability.audit_log.chain import Chain, View, marker
-from node.tasks import WorkerThread, wait_for_event
+from node.observability.write_queue import WriteQueue
 from proxy.logs.line_writer import DROPPED
 from proxy.net.jobs import rounds
 
 log = logging.getLogger("lictor.audit_log")
 
-QUEUE_BYTES_MAX = 128 * 1024 * 1024
 ITEM_BYTES = 512
-"""The limit of the queue, and what an item takes in addition to its command."""
 BATCH_S = 0.2
 """Each hand-over to the thread costs as much CPU time as a hundred records."""
 SYNC_S = 1.0
@@ -52,10 +50,7 @@ class Writer:
         self.chain = chain
         self._render = render
         self._applied_index = applied_index
-        self._thread = WorkerThread("audit-log")
-        self._wake = asyncio.Event()
-        self._items: list[Any] = []
-        self._bytes = 0
+        self._queue = WriteQueue[Any]("audit-log", ITEM_BYTES)
         self._busy_since = math.inf
         self._synced_at = -math.inf
         self._lost: Skipped | None = None
@@ -72,17 +67,12 @@ class Writer:
 
     def put(self, item: Any, size: int = 0) -> None:
         """Queue an item."""
-        items = self._items
-        if not items:
-            self._wake.set()
-        if self._bytes < QUEUE_BYTES_MAX:
-            self._bytes += size + ITEM_BYTES
-            items.append(item)
+        if self._queue.offer(item, size):
             return
-        if type(items[-1]) is not Skipped:
-            items.append(Skipped(TOO_SLOW))
-        items[-1].last_index = self._applied_index()
-        items[-1].count += 1
+        gap = self._queue.pop_gap(Skipped) or Skipped(TOO_SLOW)
+        gap.last_index = self._applied_index()
+        gap.count += 1
+        self._queue.put(gap)
         self._dropped.add(1)
 
     async def run(self) -> None:
@@ -91,8 +81,7 @@ class Writer:
             self._busy_since = time.monotonic()
             await self._in_thread(lambda: None)
             self._busy_since = math.inf
-            if await wait_for_event(self._wake, SYNC_S if self._error or not self.chain.is_synced else IDLE_S):
-                await asyncio.sleep(BATCH_S)
+            await self._queue.wait(SYNC_S if self._error or not self.chain.is_synced else IDLE_S, BATCH_S)
 
     async def view(self) -> View:
         """Write what is queued, and return the lines. Raises OSError."""
@@ -113,16 +102,12 @@ class Writer:
     def _in_thread(self, then: Callable[[], Any]) -> asyncio.Future[Any]:
         """Write the queued items, even if the caller is cancelled, and then call a function."""
         applied_index = self._applied_index()
-        items = self._items
-        self._items = []
-        self._bytes = 0
-        self._wake.clear()
 
-        def work() -> Any:
+        def work(items: list[Any]) -> Any:
             self._write(items, applied_index)
             return then()
 
-        return asyncio.shield(self._thread.run(work))
+        return self._queue.flush(work)
 
     def _write(self, items: list[Any], applied_index: int) -> None:
         chain = self.chain

@@ -24,8 +24,8 @@ from node.observability.history.archive import Archive, seconds_of
 from node.observability.history.capture import Captured, capture, records_of
 from node.observability.history.clock import ExpiryClock
 from node.observability.history.streams import Streams
+from node.observability.write_queue import WriteQueue
 from node.security.ca.key_ring import KeyRing
-from node.tasks import WorkerThread, wait_for_event
 from proxy.logs.limited_log import LimitedLog
 from proxy.net.jobs import rounds
 from raftstate.model.rows import new_defaults
@@ -39,9 +39,7 @@ from raftstate.state.store import Store
 
 log = logging.getLogger("lictor.history")
 
-QUEUE_BYTES_MAX = 128 * 1024 * 1024
 ITEM_BYTES = 1024
-"""The limit of the queue, and what an item takes in addition to its command."""
 BATCH_S = 0.5
 SAVE_S = 5.0
 STOP_S = 5.0
@@ -74,10 +72,7 @@ class Recorder:
         self._store = store
         self._ring = ring
         self._writer = _Writer(directory, settings)
-        self._thread = WorkerThread("history")
-        self._wake = asyncio.Event()
-        self._items: list[_Item] = []
-        self._bytes = 0
+        self._queue = WriteQueue[_Item]("history", ITEM_BYTES)
         self._snapshot: _Reached | None = None
         """Until the next write. A snapshot made right after a restore covers more of the log than its index says."""
         self.settings = settings
@@ -92,7 +87,7 @@ class Recorder:
     def applied(self, store: Store, envelope: Envelope[Any], value: Any, refusal: Refusal | None, size: int) -> None:
         """See Observer.applied."""
         if self._snapshot is not None:
-            self._items.append(replace(self._snapshot, index=store.index - 1, time_s=store.clock_us / 1e6))
+            self._queue.put(replace(self._snapshot, index=store.index - 1, time_s=store.clock_us / 1e6))
             self._snapshot = None
         try:
             write = capture(store, envelope, self.keeps_values)
@@ -102,14 +97,11 @@ class Recorder:
             return
         if not (write.keys or write.others or write.trees or envelope.request_id.startswith(operations.PREFIX)):
             return
-        if not self._items:
-            self._wake.set()
         if new_defaults.KEY in write.keys:
             self._read_choice()
-        self._bytes += size + ITEM_BYTES
-        if self._bytes < QUEUE_BYTES_MAX or HISTORY_PURGE_KEY in write.keys:
-            self._items.append(write)
-        else:
+        if HISTORY_PURGE_KEY in write.keys:
+            self._queue.put(write)
+        elif not self._queue.offer(write, size):
             self._skip("the disk was too slow")
 
     def replaced(self, index: int, backup: Backup | None) -> None:
@@ -117,12 +109,12 @@ class Recorder:
         self._read_choice()
         if backup is None:
             self._snapshot = self._reached("this server was not running, or ran an older release")
-            self._items.append(self._snapshot)
+            self._queue.put(self._snapshot)
             return
         record = restore_record(index, backup)
         change = RowChange(SNAPSHOT, str(backup.index), RESTORED, detail=f"as of {record.details['SnapshotTime']}")
         envelope: Envelope[Any] = Envelope("", record.time, None, msgspec.json.encode(record.actor).decode())
-        self._items.append(Captured(index, envelope, False, {}, [change], ()))
+        self._queue.put(Captured(index, envelope, False, {}, [change], ()))
 
     def _read_choice(self) -> None:
         names = in_effect(self._store()).value
@@ -130,9 +122,8 @@ class Recorder:
         self.values_need_write = new_defaults.HISTORY_NEEDS_WRITE.name in names
 
     def _skip(self, reason: str) -> None:
-        if self._items and type(self._items[-1]) is _Reached:
-            self._items.pop()
-        self._items.append(self._reached(reason))
+        self._queue.pop_gap(_Reached)
+        self._queue.put(self._reached(reason))
 
     def _reached(self, gap_reason: str = "") -> _Reached:
         store = self._store()
@@ -143,8 +134,7 @@ class Recorder:
         """Store the writes in batches. Runs forever."""
         warnings = LimitedLog(log, interval_s=WARNING_INTERVAL_S)
         for _ in rounds():
-            if await wait_for_event(self._wake, SAVE_S):
-                await asyncio.sleep(BATCH_S)
+            await self._queue.wait(SAVE_S, BATCH_S)
             try:
                 await self.use(Archive.evict)
             except DiskFull as error:
@@ -157,12 +147,7 @@ class Recorder:
 
     async def use(self, function: Callable[[Archive], T]) -> T:
         """Store what is queued, then call a function in the archive's thread. Raises NodeError."""
-        items = self._items
-        self._items = []
-        self._bytes = 0
-        self._wake.clear()
-        work = self._thread.run(self._writer.run, items, self._reached(), self._ring.to_bytes(), function)
-        result = await asyncio.shield(work)
+        result = await self._queue.flush(self._writer.run, self._reached(), self._ring.to_bytes(), function)
         if isinstance(result, NodeError):
             raise result
         return result

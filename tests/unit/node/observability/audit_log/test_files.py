@@ -195,7 +195,7 @@ async def test_a_partial_write_and_a_full_queue_become_gaps(tmp_path: Path, monk
             await server.write(3, 4)
             await server.write(5, 5)
         assert server.log.status().error == "No space left on device"
-        monkeypatch.setattr(writer, "QUEUE_BYTES_MAX", 1)
+        monkeypatch.setattr("node.observability.write_queue.BYTES_MAX", 1)
         await server.write(6, 9)
         await server.write(10, 10)
         assert await server.indexes() == [1, 2, 6, 10]

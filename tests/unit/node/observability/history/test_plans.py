@@ -137,7 +137,7 @@ async def test_a_gap_in_its_range_is_an_obstacle(server, monkeypatch):
     start = time.time()
     index = server.write(c.KVSet("a", b"1"))
     with monkeypatch.context() as patch:
-        patch.setattr("node.observability.history.recorder.QUEUE_BYTES_MAX", 0)
+        patch.setattr("node.observability.write_queue.BYTES_MAX", 0)
         server.write(c.KVSet("b", b"1"))
     for reasons in (await server.undo(index), await server.restore("key/", start)):
         assert [reason.endswith("may hide changes: the disk was too slow") for reason in reasons] == [True]

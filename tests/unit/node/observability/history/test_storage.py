@@ -155,7 +155,7 @@ async def test_a_gap_is_shown_until_another_server_fills_it(pair, monkeypatch, f
 
     with monkeypatch.context() as patch:
         if fault == "slow disk":
-            patch.setattr("node.observability.history.recorder.QUEUE_BYTES_MAX", 0)
+            patch.setattr("node.observability.write_queue.BYTES_MAX", 0)
         if fault == "snapshot":
             server.install_snapshot_of(other)
         else:
