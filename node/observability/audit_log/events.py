@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from node.backend.protocol import audit_log_rpcs as types
 from node.backend.protocol import wire
@@ -54,6 +55,20 @@ def numbered(record: Record, last_index: int) -> Record:
     return record
 
 
+class _Event(msgspec.Struct, frozen=True):
+    """The fields of a `Record` that depend on what has happened."""
+
+    type: str
+    action: str = ""
+    outcome: str = OK
+    reason: str = ""
+    objects: tuple[str, ...] = ()
+    details: dict[str, Any] = {}
+    omitted: int = 0
+    time: datetime | None = None
+    """Set if another node has reported it. All other events happen now."""
+
+
 class Events:
     """One server's events. ``put`` queues a record; it is None if the audit log is off."""
 
@@ -64,13 +79,24 @@ class Events:
         self._by_node = SourceLimit(PER_NODE_MAX)
         self._key_reads = SourceLimit(PER_NODE_MAX)
 
-    def _record(self, type: str, caller: Caller | None, action: str, outcome: str = OK, **fields: Any) -> None:
-        if self._put is not None:
-            time = fields.pop("time", None) or utc_now()
-            record = Record(0, time.isoformat(), type, self.actors.actor(caller), action, outcome, **fields)
-            self._put(without_secrets(record, secrets_in(self.actors.store(), record)))
+    def _record(self, caller: Caller | None, event: _Event) -> None:
+        if self._put is None:
+            return
+        record = Record(
+            index=0,
+            time=(event.time or utc_now()).isoformat(),
+            type=event.type,
+            actor=self.actors.actor(caller),
+            action=event.action,
+            outcome=event.outcome,
+            objects=event.objects,
+            reason=event.reason,
+            details=event.details,
+            omitted=event.omitted,
+        )
+        self._put(without_secrets(record, secrets_in(self.actors.store(), record)))
 
-    def _record_error(self, type: str, caller: Caller | None, action: str, error: NodeError, **fields: Any) -> None:
+    def _record_error(self, caller: Caller | None, event: _Event, error: NodeError) -> None:
         """Record an error by its code, because its message may quote a secret."""
         source = caller or Caller(UNKNOWN)
         if (
@@ -79,15 +105,15 @@ class Events:
             and self._by_node.admit(Caller(UNKNOWN, source.node))
         ):
             outcome = DENIED if error.http_status == 403 else FAILED
-            self._record(type, caller, action, outcome, reason=error.reason, **fields)
+            self._record(caller, replace(event, outcome=outcome, reason=error.reason))
 
     def record_omitted(self) -> None:
         """Record how many refusals and key reads were over the limits in the last minute."""
         for limit in (self._by_client, self._by_node):
             for source, count in limit.expire().items():
-                self._record(types.REFUSAL, source, "", DENIED, omitted=count)
+                self._record(source, _Event(types.REFUSAL, outcome=DENIED, omitted=count))
         for source, count in self._key_reads.expire().items():
-            self._record(types.SECRET_READ, source, "", omitted=count)
+            self._record(source, _Event(types.SECRET_READ, omitted=count))
 
     async def reported(self, request: ReportRefusals) -> None:
         """Record the HTTP requests that a node has denied. Its limit holds whatever addresses it reports."""
@@ -96,9 +122,16 @@ class Events:
             if item.caller.origin == UNKNOWN:  # a count for several tokens
                 caller = Caller(UNKNOWN, caller.node, caller.address)
             if self._by_node.admit(Caller(UNKNOWN, caller.node)):
-                fields = {"time": datetime.fromtimestamp(item.time_s, UTC), "omitted": item.omitted}
-                fields["objects"] = self._named(item.objects)
-                self._record(types.REFUSAL, caller, _text(item.action), DENIED, reason=_text(item.reason), **fields)
+                event = _Event(
+                    types.REFUSAL,
+                    _text(item.action),
+                    DENIED,
+                    reason=_text(item.reason),
+                    objects=self._named(item.objects),
+                    omitted=item.omitted,
+                    time=datetime.fromtimestamp(item.time_s, UTC),
+                )
+                self._record(caller, event)
 
     async def keys_read(self, request: types.ReportKeyReads) -> None:
         """Record who has received the keys of leaf certificates from a node."""
@@ -109,16 +142,16 @@ class Events:
             caller = from_agent(item.caller, request.node or item.caller.node, item.caller.token)
             source = Caller(UNKNOWN, caller.node)
             if self._key_reads.admit(source):
-                self._record(
+                event = _Event(
                     types.SECRET_READ,
-                    caller,
                     _text(item.action),
                     time=datetime.fromtimestamp(item.time_s, UTC),
                     objects=(f"leaf/{_text(item.service)}",),
                     details={"SerialNumber": _text(item.serial_number)} if item.serial_number else {},
                 )
+                self._record(caller, event)
         if request.omitted and self._key_reads.admit(source):
-            self._record(types.SECRET_READ, source, "", omitted=request.omitted)
+            self._record(source, _Event(types.SECRET_READ, omitted=request.omitted))
 
     def _named(self, objects: tuple[str, ...]) -> tuple[str, ...]:
         return bounded(_text(named(self.actors.store(), id)) for id in bounded(objects))
@@ -139,7 +172,7 @@ class Events:
         objects: tuple[str, ...] = ()
         with suppress(BadRequest):
             objects = self._named(targets(command()))
-        self._record_error(types.REFUSAL, caller, action[:TEXT_CHARS_MAX], error, objects=objects)
+        self._record_error(caller, _Event(types.REFUSAL, action[:TEXT_CHARS_MAX], objects=objects), error)
 
     async def run_rpc(self, request: OperatorRequest, run: Callable[[OperatorRequest], Awaitable[bytes]]) -> bytes:
         """Run an operator RPC. The first server that receives it records it, if it is of a kind that is recorded."""
@@ -149,28 +182,28 @@ class Events:
         details: dict[str, Any] = {
             name.title(): _text(value) for name, value in params if value and isinstance(value, str)
         }
+        event = _Event(type, request.rpc_name, details=details)
         try:
             result = await run(request)
         except NodeError as error:
-            self._record_error(type, request.caller, request.rpc_name, error, details=details)
+            self._record_error(request.caller, event, error)
             raise
         if type == types.OPERATION:
-            self._record(type, request.caller, request.rpc_name, details=details)
+            self._record(request.caller, event)
         elif type == types.SECRET_READ and (names := sorted(msgspec.msgpack.decode(result))):
-            details["Secrets"] = [_secret_name(name) for name in names[:NAMES_MAX]]
-            self._record(type, request.caller, request.rpc_name, details=details, omitted=len(names[NAMES_MAX:]))
+            details = details | {"Secrets": [_secret_name(name) for name in names[:NAMES_MAX]]}
+            self._record(request.caller, replace(event, details=details, omitted=len(names[NAMES_MAX:])))
         return result
 
     def logged_in(self, method: str, accessor_id: str, claims: Mapping[str, str]) -> None:
         """Record who has got a token. ``claims``: those that the auth method maps."""
         details = {"Method": method, "Claims": {name: _text(value) for name, value in claims.items() if value}}
-        self._record(
-            types.LOGIN, current_caller(), Login.spec.name, objects=(f"token/{accessor_id}",), details=details
-        )
+        event = _Event(types.LOGIN, Login.spec.name, objects=(f"token/{accessor_id}",), details=details)
+        self._record(current_caller(), event)
 
     def snapshot_saved(self, caller: Caller | None) -> None:
         """Record the download of a snapshot."""
-        self._record(types.SNAPSHOT, caller, wire.SNAPSHOT_SAVE)
+        self._record(caller, _Event(types.SNAPSHOT, wire.SNAPSHOT_SAVE))
 
     def restore_note(self, caller: Caller | None) -> bytes:
         """On the leader: return a restore's time and actor for the Raft log, from which every server records it."""
@@ -183,7 +216,7 @@ class Events:
         try:
             yield
         except NodeError as error:
-            self._record_error(types.SNAPSHOT, caller, wire.SNAPSHOT_RESTORE, error)
+            self._record_error(caller, _Event(types.SNAPSHOT, wire.SNAPSHOT_RESTORE), error)
             raise
         if self._put is not None:
             self._put(Record(0, utc_now().isoformat(), types.SNAPSHOT, actor, wire.SNAPSHOT_RESTORE, OK))

@@ -37,13 +37,28 @@ log = logging.getLogger("lictor.audit_log")
 CHANGES_MAX = 1000
 Row = tuple[Table[Any, Any], Any, Any, Any]
 """A table, a key, and its row before and after."""
-Applied = tuple[int, Envelope[Any], Any, Refusal | None, list[Row], KVEntry | None, int, Sequence[str], int]
-"""A command's index, envelope, value, refusal and rows; the KV entry with the hash key; the feature level; the
-accessor IDs that are secrets; and the number of deleted keys that are not among the rows."""
+
+
+class Applied(msgspec.Struct, frozen=True):
+    """What the record of a command needs. Rows are immutable, so a thread can render them later."""
+
+    index: int
+    envelope: Envelope[Any]
+    value: Any
+    refusal: Refusal | None
+    rows: list[Row]
+    omitted: int
+    """The number of deleted keys that are not among the rows."""
+    key_entry: KVEntry | None
+    """Holds the key with which secrets are hashed."""
+    level: int
+    """The cluster's feature level."""
+    secrets: Sequence[str]
+    """The accessor IDs that are secrets."""
 
 
 def capture(store: Store, envelope: Envelope[Any], value: Any, refusal: Refusal | None) -> Applied:
-    """Return what the record of the last command needs. Rows are immutable, so a thread can render them later."""
+    """Describe the command that was just applied."""
     rows: list[Row] = []
     omitted = 0
     for table, key, old in store.undo_log:
@@ -58,7 +73,8 @@ def capture(store: Store, envelope: Envelope[Any], value: Any, refusal: Refusal 
     if type(envelope.command) is c.UpsertToken:
         tokens.append(envelope.command.token)
     secrets = [token.accessor_id for token in tokens if token and has_secret_accessor(store, token)]
-    return store.index, envelope, value, refusal, rows, store.kv.rows.get(KEY), level_of(store), secrets, omitted
+    key_entry = store.kv.rows.get(KEY)
+    return Applied(store.index, envelope, value, refusal, rows, omitted, key_entry, level_of(store), secrets)
 
 
 class _Kind(msgspec.Struct, frozen=True):
@@ -142,15 +158,18 @@ class WriteRecords:
 
     def record(self, applied: Applied | Record, last_index: int) -> Record | None:
         """Return a command's record; None if it is noise, or is only being replayed after ``last_index``."""
-        if not isinstance(applied, tuple):  # the record of a restore
+        if isinstance(applied, Record):  # the record of a restore
             return applied if applied.index > last_index else None
-        index, envelope, value, refusal, rows, key_entry, level, secrets, omitted = applied
+        index = applied.index
         if index <= last_index:
             return None
-        if key_entry is not self._key_entry or level != self._level:
-            self._redactor = Redactor((key_entry and key_entry.value) or b"", level)
+        key_entry = applied.key_entry
+        if key_entry is not self._key_entry or applied.level != self._level:
+            self._redactor = Redactor((key_entry and key_entry.value) or b"", applied.level)
             self._key_entry = key_entry
-            self._level = level
+            self._level = applied.level
+        envelope = applied.envelope
+        rows = applied.rows
         command = envelope.command
         record = Record(index, envelope.at, WRITE, None, command.__struct_config__.tag, OK)
         try:
@@ -160,14 +179,14 @@ class WriteRecords:
                 record.changes = [change] if change is not None else []
             elif rows:
                 self._add_changes(record, command, rows)
-                record.omitted += omitted
-            if not record.changes and _without_changes(record, command, value, refusal, rows) is None:
+                record.omitted += applied.omitted
+            if not record.changes and _without_changes(record, applied) is None:
                 return None
             if not self._redactor.is_detailed:
                 return record
             if not record.changes and not record.objects:
                 record.objects = other_targets(command)
-            return without_secrets(record, secrets)
+            return without_secrets(record, applied.secrets)
         except Exception:  # a row that cannot be rendered must not hide its write, or those after it
             log.exception("audit log: the changes at index %d cannot be shown; please report this bug", index)
             record.changes = []
@@ -259,18 +278,17 @@ def as_shown(stored: Intention) -> Intention:
     return replace(row, action=display_action(row.action), permissions=permissions)
 
 
-def _without_changes(
-    record: Record, command: Any, value: Any, refusal: Refusal | None, rows: list[Row]
-) -> Record | None:
+def _without_changes(record: Record, applied: Applied) -> Record | None:
     """Complete the record of a command that has no changes to show. A refusal's message may quote the input."""
+    command = applied.envelope.command
     record.objects = targets(command)
     is_request = record.actor is not None and record.actor.origin in (API, UNKNOWN)
-    if refusal is not None:
+    if applied.refusal is not None:
         record.outcome = FAILED
-        record.reason = refusal.code
-    elif rows or not is_request or _is_routine(command):
+        record.reason = applied.refusal.code
+    elif applied.rows or not is_request or _is_routine(command):
         return None
-    elif type(command) is c.Txn and value["Errors"]:
+    elif type(command) is c.Txn and applied.value["Errors"]:
         record.outcome = FAILED
         record.reason = "rolled-back"
     else:
