@@ -9,8 +9,9 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
+import sys
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -23,7 +24,6 @@ STOP_SIGNALS: frozenset[int] = frozenset({signal.SIGTERM, signal.SIGINT, signal.
 ORPHANING_SIGNALS = STOP_SIGNALS | {signal.SIGHUP}
 """These end a shell. SIGHUP is no stop signal, because many programs take it for an order to reload."""
 _POLL_S = 0.05
-_PR_SET_CHILD_SUBREAPER = 36
 
 
 def adopt_orphans() -> ProcessTree:
@@ -31,11 +31,14 @@ def adopt_orphans() -> ProcessTree:
 
     This process becomes the parent of each descendant whose own parent exits, and must call `reap_orphans`.
     """
-    import ctypes
-
     import psutil
 
-    ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
+    from proxy.transparent import linux  # ctypes is slow to import
+
+    try:
+        linux.become_subreaper()
+    except OSError as error:  # some emulators and sandboxes lack it
+        sys.stderr.write(f"Warning: daemons that the command starts may outlive it (prctl: {error.strerror})\n")
     return ProcessTree(os.getpid(), {process.pid for process in psutil.Process().children(recursive=True)})
 
 
@@ -44,6 +47,25 @@ def reap_orphans(command_pid: int) -> None:
     with suppress(ChildProcessError):
         while (child := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)) and child.si_pid != command_pid:
             os.waitpid(child.si_pid, 0)
+
+
+def with_descendants(
+    is_root: Callable[[psutil.Process], bool], excluded: Collection[int] = ()
+) -> list[psutil.Process]:
+    """Return the processes that ``is_root`` selects, and their descendants. ``excluded`` has branches to skip."""
+    import psutil
+
+    found = []
+    children: dict[int, list[psutil.Process]] = {}
+    for pid in psutil.pids():
+        with suppress(psutil.Error, OSError):  # it has exited, or belongs to another user
+            process = psutil.Process(pid)
+            children.setdefault(process.ppid(), []).append(process)
+            if is_root(process):
+                found.append(process)
+    for process in found:
+        found += (child for child in children.pop(process.pid, ()) if child.pid not in excluded)
+    return list(dict.fromkeys(found))
 
 
 class ProcessTree:
@@ -64,17 +86,7 @@ class ProcessTree:
 
     def refresh(self) -> list[psutil.Process]:
         """Find the new descendants, and return all running members. Call it before a signal may orphan some."""
-        import psutil
-
-        children: dict[int, list[psutil.Process]] = {}
-        for pid in psutil.pids():
-            with suppress(psutil.Error):
-                process = psutil.Process(pid)
-                children.setdefault(process.ppid(), []).append(process)
-        members = [member for member in self._members if member.is_running()]
-        for member in members:
-            members += (child for child in children.pop(member.pid, ()) if child.pid not in self._excluded)
-        self._members = set(members)
+        self._members = set(with_descendants(lambda process: process in self._members, self._excluded))
         return [member for member in self._members if member.pid != os.getpid() and not _has_exited(member)]
 
     def before_signal(self, number: int, *, is_for_group: bool) -> None:

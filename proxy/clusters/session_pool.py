@@ -199,10 +199,8 @@ class SessionPool:
         If that fails, the old ones stay in use, unless they were made with a certificate that was renewed.
         """
         old_sessions = list(peer.sessions)
-        result = await self._try_dial(key, CONNECT_TIMEOUT_S, http2=False)
-        if isinstance(result, NonMuxChannel):
-            result.abort()
-        if isinstance(result, MuxSession) or is_renewal:
+        session = await self._dial_session(key, CONNECT_TIMEOUT_S)
+        if session is not None or is_renewal:
             peer.retire(
                 old_sessions, "the certificate was renewed" if is_renewal else "moved to another mesh gateway"
             )
@@ -260,11 +258,9 @@ class SessionPool:
     async def _dial_extra(self, key: Key, peer: SessionGroup) -> None:
         succeeded = False
         try:
-            result = await self._try_dial(key, peer.connect_timeout_s, http2=False)
-            if isinstance(result, NonMuxChannel):
-                result.abort()
-            elif isinstance(result, MuxSession) and not result.closed:
-                self._extra.add(result)
+            session = await self._dial_session(key, peer.connect_timeout_s)
+            if session is not None and not session.closed:
+                self._extra.add(session)
                 succeeded = True
         finally:
             self._pending_extra -= 1
@@ -367,9 +363,7 @@ class SessionPool:
         """Dial for longer than calls wait. If each attempt lost its place in the peer's queue, none might finish."""
         peer.is_busy = False
         try:
-            result = await self._try_dial(key, max(peer.connect_timeout_s, BACKOFF_S), http2=False)
-            if isinstance(result, NonMuxChannel):
-                result.abort()
+            await self._dial_session(key, max(peer.connect_timeout_s, BACKOFF_S))
         finally:
             peer.has_queued_dial = False
             peer.wake_calls()
@@ -386,6 +380,13 @@ class SessionPool:
             peer.policy.refund_replacement(through_gateways=through_gateways)
             peer.wake_calls()
         return result
+
+    async def _dial_session(self, key: Key, timeout_s: float) -> MuxSession | None:
+        """Dial for no particular call. Return None if that fails, or if the peer has no mux."""
+        result = await self._try_dial(key, timeout_s, http2=False)
+        if isinstance(result, NonMuxChannel):
+            result.abort()
+        return result if isinstance(result, MuxSession) else None
 
     async def _try_dial(
         self, key: Key, timeout_s: float, *, http2: bool

@@ -17,6 +17,7 @@ _NS_GET_USERNS = 0xB701
 _NS_GET_NSTYPE = 0xB703
 _PR_SET_PDEATHSIG = 1
 _PR_CAPBSET_DROP = 24
+_PR_SET_CHILD_SUBREAPER = 36
 _PR_SET_NO_NEW_PRIVS = 38
 _PR_CAP_AMBIENT = 47
 _PR_CAP_AMBIENT_RAISE = 2
@@ -73,6 +74,11 @@ def unmount(target: str) -> None:
 def die_with_parent() -> None:
     """Have the kernel kill this process when its parent exits. Entering a user namespace may reset this."""
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+
+
+def become_subreaper() -> None:
+    """Make this process the parent of each descendant whose own parent exits."""
+    _prctl(_PR_SET_CHILD_SUBREAPER, 1)
 
 
 def pass_on_net_admin() -> None:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from typing import Any
 
 from raftstate.model.levels import without_unused_fields
 from raftstate.model.rows.prepared_query import PreparedQuery
+from raftstate.model.values.uuids import UUID
 from raftstate.state.commands import DeletePreparedQuery, UpsertPreparedQuery
 from raftstate.state.names import require_meta, require_name, require_text
 from raftstate.state.refusal import CONFLICT, INVALID, UNKNOWN_QUERY, UNKNOWN_SESSION, Refused
@@ -20,7 +20,6 @@ QUERIES = ("prepared-queries",)
 """The watch key that every change in this module triggers."""
 LIST_MAX = 128
 TEXT_MAX = 4096
-_UUID = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
 class PreparedQueries(Table[str, PreparedQuery]):
@@ -101,7 +100,7 @@ def _check(store: Store, query: PreparedQuery) -> None:
             if query.name
             else "a query template with an empty name already exists",
         )
-    if _UUID.fullmatch(query.name.lower()) and query.name.lower() in queries.rows:
+    if UUID.fullmatch(query.name.lower()) and query.name.lower() in queries.rows:
         raise Refused(CONFLICT, f"name {query.name!r} aliases an existing query ID")
     if query.session and query.session not in store.sessions.rows:
         raise Refused(UNKNOWN_SESSION, f"invalid session {query.session!r}: there is no such session")

@@ -7,7 +7,6 @@ A Kubernetes service account is ``NAMESPACE/ACCOUNT``.
 
 from __future__ import annotations
 
-import re
 import shlex
 from typing import TYPE_CHECKING, Any
 
@@ -23,13 +22,12 @@ from cli.terminal.output import Styled, called_as_consul, echo, note, print_tabl
 from cli.terminal.rows import print_if_json
 from raftstate.model import reason_codes as reasons
 from raftstate.model.values.pod_identity import account_of, display_name, mesh_name, with_display_names
+from raftstate.model.values.uuids import UUID
 from raftstate.model.values.wording import describe_ports
 
 if TYPE_CHECKING:
     from node.api.client.results import IntentionCheck, IntentionRow
 
-
-_UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 
 _SOURCE_DESTINATION_FLAGS = (
     Flag(
@@ -292,7 +290,7 @@ def _selects_by_id(args: Args) -> bool:
 def _lookup(api: Api, args: Args, command: str) -> tuple[IntentionRow, str]:
     """Return the intention that an id or a pair of names selects, and its name for messages."""
     if _selects_by_id(args):
-        if not _UUID.fullmatch(args.positional[0]):
+        if not UUID.fullmatch(args.positional[0]):
             raise UsageError(
                 f"lictor intentions {command}: {args.positional[0]!r} is not an intention's id; give two names"
             )

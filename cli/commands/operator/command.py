@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
 
@@ -17,6 +16,7 @@ from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, go_bool, whole_number
 from cli.terminal.output import echo, note, one_line, print_json, print_table
 from cli.terminal.rows import Columns, print_if_json, print_rows
+from raftstate.model.values.uuids import UUID
 
 if TYPE_CHECKING:
     from node.api.client.results import AutopilotServer, AutopilotStateServer, RaftServer
@@ -36,7 +36,6 @@ other servers join automatically: at once if their data directory is empty, or a
 If the server's data is damaged, -peers keeps a copy of the files, and continues with what is still readable.
 """
 
-_NODE_ID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 
 commands = Commands()
 
@@ -85,7 +84,7 @@ def remove_peer(args: Args) -> None:
     Api.of(args).raft.remove_peer(params | force)
     (key, value), *_ = params.items()
     echo(f'Removed peer with {key} "{value}"')
-    warn_of_remaining_tokens(Api.of(args), "" if _NODE_ID.fullmatch(args.text("id")) else args.text("id"))
+    warn_of_remaining_tokens(Api.of(args), "" if UUID.fullmatch(args.text("id")) else args.text("id"))
 
 
 @commands.add(

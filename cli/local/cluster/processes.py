@@ -12,12 +12,12 @@ import signal
 import subprocess
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from cli.api.local_nodes import process_stat
 from node.host.installation import LICTOR
+from node.host.process_tree import with_descendants
 from node.waiting import wait_until
 
 RUNNING = "running"
@@ -127,18 +127,14 @@ def descendants(pid_file: Path) -> list[Process]:
         return []
     marker = os.fsencode(f"{_MARKER}={pid_file.resolve()}")
     is_alive = leader.state() != DEAD  # otherwise its pid may have been reused
-    found = []
-    children: dict[int, list[int]] = {}
-    for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
-        with suppress(OSError, IndexError):  # it has exited, or belongs to another user
-            parent = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[1]
-            children.setdefault(int(parent), []).append(pid)
-            in_session = is_alive and os.getsid(pid) == leader.pid
-            if in_session or marker in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0"):
-                found.append(pid)
-    for pid in found:  # PostgreSQL's processes each have their own session, and overwrite their environment
-        found += children.pop(pid, [])
-    others = (pid for pid in dict.fromkeys(found) if pid != leader.pid)
+
+    def is_marked(pid: int) -> bool:
+        in_session = is_alive and os.getsid(pid) == leader.pid
+        return in_session or marker in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
+
+    # PostgreSQL's processes each have their own session, and overwrite their environment.
+    found = with_descendants(lambda process: is_marked(process.pid))
+    others = (process.pid for process in found if process.pid != leader.pid)
     return [Process(pid, stat[1]) for pid in others if (stat := process_stat(pid))]
 
 

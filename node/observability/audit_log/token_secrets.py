@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection
 
 import msgspec
@@ -11,9 +10,8 @@ from node.backend.acl.tokens import hash_secret
 from node.backend.protocol.audit_log_rpcs import Record
 from node.observability.audit_log.redaction import HIDDEN
 from raftstate.model.rows.acl import Token
+from raftstate.model.values.uuids import UUID
 from raftstate.state.store import Store
-
-_UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 
 
 def is_secret(store: Store, text: str) -> bool:
@@ -28,12 +26,12 @@ def has_secret_accessor(store: Store, token: Token) -> bool:
 
 def secrets_in(store: Store, record: Record) -> set[str]:
     """Return the UUIDs in a record that are secrets."""
-    return {text for text in _UUID.findall(msgspec.json.encode(record).decode()) if is_secret(store, text)}
+    return {text for text in UUID.findall(msgspec.json.encode(record).decode()) if is_secret(store, text)}
 
 
 def without_secrets(record: Record, secrets: Collection[str]) -> Record:
     """Return a record with these UUIDs hidden."""
     if not secrets:
         return record
-    text = _UUID.sub(lambda match: HIDDEN if match[0] in secrets else match[0], msgspec.json.encode(record).decode())
+    text = UUID.sub(lambda match: HIDDEN if match[0] in secrets else match[0], msgspec.json.encode(record).decode())
     return msgspec.json.decode(text, type=Record)

@@ -144,6 +144,8 @@ async def _node_ids(ctx: Context) -> dict[str, str]:
 
 async def _server_name(ctx: Context, server: str) -> str:
     """Return the name of the server that has this node ID. Any other text is a name already."""
+    if not server:
+        return ""
     return next((name for name, id in (await _node_ids(ctx)).items() if id.lower() == server.lower()), server)
 
 
