@@ -24,7 +24,7 @@ def display_version(reported: str | None) -> str:
 
 def version_of(member: MemberRow) -> str:
     """Return a member's version as it is shown to users."""
-    return display_version((member.get("Tags") or {}).get("lictor"))
+    return display_version(member["Tags"].get("lictor"))
 
 
 def by_version(members: Iterable[MemberRow]) -> dict[str, list[str]]:

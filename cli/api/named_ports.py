@@ -43,9 +43,7 @@ def warn_about_upstream_ports(api: ApiClient, registration: Any) -> None:
         with suppress(UserFacingError):
             quick = Api.like(api, wait_s=min(api.wait_s, WAIT_S))
             rows = [*quick.catalog.service(service).rows(), *quick.catalog.proxies(service).rows()]
-            lists = (
-                (row.get("ServiceProxy") or {}).get("LocalServicePorts") or row.get("ServicePorts") for row in rows
-            )
+            lists = (row["ServiceProxy"].get("LocalServicePorts") or row.get("ServicePorts") for row in rows)
             declared = {item["Name"] for ports in lists for item in ports or ()}
             if rows and name not in declared:
                 note(f"Warning: {PortUse('an upstream', service, name).warning(declared)}")

@@ -9,8 +9,8 @@ from cli.terminal.flags import Args
 from cli.terminal.output import print_json, print_table
 
 R = TypeVar("R", bound=Mapping[str, object])
-Columns = Mapping[str, str | Callable[[R], object]]
-"""Maps a column heading to the field it shows (a dash if empty), or to a function of the row."""
+Columns = Mapping[str, Callable[[R], object]]
+"""Maps a column's heading to the function that gets its cell from a row."""
 
 
 def print_if_json(args: Args, value: Any) -> bool:
@@ -23,13 +23,9 @@ def print_if_json(args: Args, value: Any) -> bool:
 def print_rows(args: Args, rows: Sequence[R], columns: Columns[R], *, empty: str = "") -> None:
     """Print rows as a table, or as JSON with ``-json``. ``empty`` is the message if there are none."""
     if not print_if_json(args, rows):
-        print_table(
-            tuple(columns), [[_cell(row, column) for column in columns.values()] for row in rows], empty=empty
-        )
+        print_table(tuple(columns), [[column(row) for column in columns.values()] for row in rows], empty=empty)
 
 
-def _cell(row: R, column: str | Callable[[R], object]) -> object:
-    if callable(column):
-        return column(row)
-    value = row.get(column)
+def or_dash(value: object) -> object:
+    """Return a cell that shows a dash if the value is missing or empty."""
     return "-" if value in (None, "") else value

@@ -136,7 +136,7 @@ def programs_on_servers(consul: ApiClient, catalog: ConsulCatalog, lictor: Licto
 
 
 def _other_checks(session: SessionRow) -> list[str]:
-    legacy_checks = cast("list[str] | None", session.get("Checks"))  # only Consul has this field
+    legacy_checks = cast("list[str] | None", dict(session).get("Checks"))  # only Consul has this field
     node_checks = (*(legacy_checks or ()), *(session.get("NodeChecks") or ()))
     service_checks = (check["ID"] for check in session.get("ServiceChecks") or ())
     return [check_id for check_id in (*node_checks, *service_checks) if check_id != SERF_HEALTH]

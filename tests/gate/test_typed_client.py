@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import ast
 import re
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -12,7 +14,10 @@ import pytest
 from node.api.client.client import ROUTES
 from node.api.http.endpoints.table import all_routes
 from tests.support import client_results
-from tests.support.client_results import Declarations, calls, route_of
+from tests.support.client_results import Declarations, all_declarations, always_sent, calls, route_of
+from tests.support.consul_replay import recorded_rows
+from tests.support.recorded_consul import RECORDINGS, RecordedConsul
+from tests.support.required_fields import Responses
 
 ROOT = Path(__file__).resolve().parents[2]
 PROSE = re.compile(r"\b(GET|PUT|POST|DELETE) /v1/")
@@ -83,6 +88,47 @@ def test_the_results_have_only_what_the_routes_return() -> None:
     """A new field can wait until a command uses it, which mypy then rejects."""
     outdated = declared_fields(client_results.FILE.read_text()) - declared_fields(client_results.generate())
     assert not outdated, "run python -m tests.support.client_results, and then mypy"
+
+
+def test_this_release_still_sends_what_all_others_do() -> None:
+    required = all_declarations().required
+    dropped = {name: fields - required.get(name, set()) for name, fields in always_sent().items()}
+    assert not {name: fields for name, fields in dropped.items() if fields}
+
+
+def test_consul_has_sent_the_required_fields() -> None:
+    """``tests/e2e/test_required_fields.py`` asks running agents of each release, and of Consul."""
+    responses = Responses()
+    for row in recorded_rows():
+        if row["answer"]["status"] == 200:
+            responses.add(row["method"], row["path"], row["answer"]["body"])
+    for name in RECORDINGS:
+        for path, response in RecordedConsul(name).responses.items():
+            if response["status"] == 200 and path != "/v1/agent/metrics":  # which is no recording
+                responses.add("GET", path, response["body"])
+    assert responses.missing == {}
+    assert responses.types >= {"AgentSelf", "Chain", "Check", "KVEntry", "NodeRow", "ServiceRow", "TokenRow"}
+
+
+def test_a_missing_field_is_noticed() -> None:
+    responses = Responses()
+    responses.add("GET", "/v1/health/service/web?passing", [{"Node": {"Node": "n1"}, "Checks": []}])
+    assert {"HealthRow.Service", "NodeRow.Address"} <= responses.missing.keys()
+    assert "NodeRow.Node" not in responses.missing
+
+
+def test_mypy_rejects_an_unknown_key_in_get(tmp_path: Path) -> None:
+    (tmp_path / "command.py").write_text(
+        "from typing import NotRequired, TypedDict\n"
+        "class Row(TypedDict):\n"
+        "    Name: NotRequired[str]\n"
+        "def known(row: Row) -> str: return row.get('Name', '')\n"
+        "def renamed(row: Row | None) -> object: return (row or {}).get('Title')\n"
+    )
+    mypy = [sys.executable, "-m", "mypy", "--config-file", ROOT / "pyproject.toml", "command.py"]
+    done = subprocess.run(mypy, cwd=tmp_path, capture_output=True, text=True, check=False)
+    errors = [line for line in done.stdout.splitlines() if ": error:" in line]
+    assert errors == ['command.py:5: error: TypedDict "Row" has no key "Title"  [typeddict-item]'], done
 
 
 def test_the_client_without_an_agent_sends_nothing() -> None:

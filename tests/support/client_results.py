@@ -6,6 +6,7 @@ Run ``python -m tests.support.client_results`` after you change a response, or a
 from __future__ import annotations
 
 import enum
+import functools
 import inspect
 import re
 import subprocess
@@ -14,6 +15,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import msgspec
 import msgspec.inspect as shapes
 
 from node.api.client import subject
@@ -32,14 +34,18 @@ HEADER = '''\
 
 Import this module only for type checking: it loads the servers' code.
 
-A response that is made of ``TypedDict``s alone is its own type. One that has a ``msgspec.Struct`` gets
-a ``TypedDict`` with the names on the wire. All its fields are optional, because Consul and older releases omit some.
+A field is required if every release of Lictor sends it, and Consul does too where it has the route. The other fields
+are ``NotRequired``, even if this release always sends them. ``tests/data/always-sent.txt`` has the list.
+
+A route's own ``TypedDict`` is imported if it agrees with that. Any other type is copied, with the names on the wire.
 """
 
 from __future__ import annotations
 
-from typing import Any, Literal, TypedDict
+from typing import Any, Literal, NotRequired, TypedDict
 '''
+ALWAYS_SENT = Path(__file__).parents[1] / "data/always-sent.txt"
+Object = shapes.StructType | shapes.TypedDictType | shapes.DataclassType
 RENAMED: dict[str, str] = {}
 """For types that have the same name as another, by the last part of their module and their name."""
 _SCALARS = {
@@ -120,6 +126,8 @@ class Declarations:
     """The types that some responses are made of."""
 
     def __init__(self) -> None:
+        self.required: dict[str, set[str]] = {}
+        """The required fields of each type."""
         self._classes: dict[str, type] = {}
         self._imports: list[str] = []
         self._definitions: dict[str, str] = {}
@@ -155,27 +163,66 @@ class Declarations:
                 return self._declare(shape)
         return _SCALARS[type(shape)]
 
-    def _declare(self, shape: shapes.StructType | shapes.TypedDictType | shapes.DataclassType) -> str:
+    def _declare(self, shape: Object) -> str:
         cls = shape.cls
-        name = RENAMED.get(f"{cls.__module__.rpartition('.')[2]}.{cls.__name__}", cls.__name__)
+        name = name_of(shape)
         if name in self._classes:
             assert self._classes[name] is cls, f"add {cls} or {self._classes[name]} to RENAMED"
             return name
         self._classes[name] = cls
-        fields = [f"    {field.encode_name}: {self._annotation(field.type)}" for field in shape.fields]
+        required = required_fields(shape)
+        self.required[name] = required
+        fields = [self._field(field, is_required=field.encode_name in required) for field in shape.fields]
         if _is_plain(shape):
             self._imports.append(f"from {cls.__module__} import {cls.__name__} as {name}")
         else:
-            head = f'class {name}(TypedDict, total=False):\n    """`{cls.__module__}.{cls.__name__}`."""\n'
+            head = f'class {name}(TypedDict):\n    """`{cls.__module__}.{cls.__name__}`."""\n'
             self._definitions[name] = "\n".join([head, *fields])
         return name
 
+    def _field(self, field: shapes.Field, *, is_required: bool) -> str:
+        annotation = self._annotation(field.type)
+        return f"    {field.encode_name}: {annotation if is_required else f'NotRequired[{annotation}]'}"
+
+
+def name_of(shape: Object) -> str:
+    """Return a type's name in `FILE`."""
+    cls = shape.cls
+    return RENAMED.get(f"{cls.__module__.rpartition('.')[2]}.{cls.__name__}", cls.__name__)
+
+
+@functools.cache
+def always_sent() -> dict[str, set[str]]:
+    """Return the fields in `ALWAYS_SENT`, by type."""
+    fields: dict[str, set[str]] = {}
+    for line in ALWAYS_SENT.read_text().splitlines():
+        if line and not line.startswith("#"):
+            name, _, listed = line.partition(":")
+            fields.setdefault(name, set()).update(listed.split())
+    return fields
+
+
+def required_fields(shape: Object) -> set[str]:
+    """Return the fields that this release always encodes, and that the others always send too."""
+    encoded = {field.encode_name for field in shape.fields if _is_always_encoded(shape, field)}
+    return encoded & always_sent().get(name_of(shape), set())
+
+
+def _is_always_encoded(shape: Object, field: shapes.Field) -> bool:
+    if field.required or isinstance(shape, shapes.TypedDictType):
+        return field.required
+    if isinstance(shape, shapes.StructType) and shape.cls.__struct_config__.omit_defaults:
+        return False
+    # A default of UNSET is reported as no default.
+    return field.default is not msgspec.NODEFAULT or field.default_factory is not msgspec.NODEFAULT
+
 
 def _is_plain(shape: shapes.Type) -> bool:
-    """Whether a type describes its own decoded JSON."""
+    """Whether a type describes its own decoded JSON, whichever release has sent it."""
     match shape:
         case shapes.TypedDictType():
-            return all(_is_plain(field.type) for field in shape.fields)
+            declared = {field.encode_name for field in shape.fields if field.required}
+            return declared == required_fields(shape) and all(_is_plain(field.type) for field in shape.fields)
         case shapes.UnionType():
             return all(map(_is_plain, shape.types))
         case shapes.ListType():
@@ -185,8 +232,8 @@ def _is_plain(shape: shapes.Type) -> bool:
     return isinstance(shape, (*_SCALARS, shapes.LiteralType))
 
 
-def generate() -> str:
-    """Return the source of `FILE`."""
+def all_declarations() -> Declarations:
+    """Return the types of all the client's results."""
     routes = all_routes()
     declarations = Declarations()
     for call in calls():
@@ -194,7 +241,12 @@ def generate() -> str:
         if route is not None and call.result not in ("None", "Headers"):
             declarations.annotation(route.response)
     declarations.annotation(TappedCall)  # a line of a stream
-    source = declarations.source()
+    return declarations
+
+
+def generate() -> str:
+    """Return the source of `FILE`."""
+    source = all_declarations().source()
     for command in (["check", "--quiet", "--fix-only", "--select=I,F401"], ["format"]):
         ruff = [Path(sys.executable).with_name("ruff"), *command, "--no-cache", "--stdin-filename", FILE]
         source = subprocess.run(ruff, input=source, capture_output=True, text=True, check=True).stdout

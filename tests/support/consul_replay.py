@@ -206,19 +206,24 @@ def fits(rule: dict[str, str], request: str, difference: Difference) -> bool:
     return all(re.search(rule.get(name, ""), value) for name, value in seen.items())
 
 
+def recorded_rows() -> Iterator[dict[str, Any]]:
+    """Yield the recorded requests, each with Consul's answer."""
+    with lzma.open(DATA / "answers.jsonl.xz", "rt") as lines:
+        yield from map(json.loads, lines)
+
+
 def unexplained(address: str) -> Iterator[str]:
     """Send all requests to an agent; yield the differences that no rule accepts."""
     rules = json.loads((DATA / "accepted.json").read_text())
     file, agent = "", Agent(address)
-    with lzma.open(DATA / "answers.jsonl.xz", "rt") as lines:
-        for row in map(json.loads, lines):
-            if row["file"] != file:
-                file, agent = row["file"], Agent(address)
-            request = f"{row['method']} {row['path']}"
-            for one in judge(Answer(**row["answer"]), agent.ask(row)):
-                if not any(fits(rule, request, one) for rule in rules):
-                    sent = f" {short(row['body'])}" if row["body"] is not None else ""
-                    yield f"{request}{sent}\n    {one.field}: Consul {short(one.consul)}, here {short(one.here)}"
+    for row in recorded_rows():
+        if row["file"] != file:
+            file, agent = row["file"], Agent(address)
+        request = f"{row['method']} {row['path']}"
+        for one in judge(Answer(**row["answer"]), agent.ask(row)):
+            if not any(fits(rule, request, one) for rule in rules):
+                sent = f" {short(row['body'])}" if row["body"] is not None else ""
+                yield f"{request}{sent}\n    {one.field}: Consul {short(one.consul)}, here {short(one.here)}"
 
 
 def main() -> int:

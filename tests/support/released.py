@@ -28,6 +28,7 @@ class Release(NamedTuple):
     reported_version: str
 
 
+V0_1 = Release("7c9ef9a", 0, "0.1.0")
 V0_2 = Release("0ee5e60", 0, "0.1.0")
 V0_3 = Release("f33bbde", 1, "0.1.0")
 V0_4 = Release("2a80d7ce", 2, "0.4.0")

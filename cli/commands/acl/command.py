@@ -15,7 +15,7 @@ from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import resolve_text_argument
 from cli.terminal.output import called_as_consul, echo
-from cli.terminal.rows import Columns
+from cli.terminal.rows import Columns, or_dash
 
 if TYPE_CHECKING:
     from node.api.client.results import PolicyTemplateRow
@@ -70,9 +70,9 @@ def set_agent_token(args: Args) -> None:
 commands |= acl_tokens.commands | acl_resources.COMMANDS
 
 _COLUMNS: Columns[PolicyTemplateRow] = {
-    "Name": "TemplateName",
+    "Name": lambda row: row["TemplateName"],
     "Needs": lambda row: ", ".join(json.loads(row["Schema"])["required"]) if row["Schema"] else "-",
-    "Description": "Description",
+    "Description": lambda row: or_dash(row.get("Description")),
 }
 
 _NAME = Flag("name", "template name, such as builtin/service", "NAME", required=True)

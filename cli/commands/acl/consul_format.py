@@ -5,9 +5,12 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from cli.terminal.output import one_line
+
+if TYPE_CHECKING:
+    from node.api.client.results import ServiceIdentityRow, TokenRow
 
 
 @dataclass(frozen=True)
@@ -112,19 +115,20 @@ def _format_value(name: str, value: Any) -> str:
     return one_line(value)
 
 
-def _links(row: Mapping[str, Any]) -> list[str]:
+def _links(any_row: Mapping[str, Any]) -> list[str]:
+    row = cast("TokenRow", any_row)  # other objects have some of these fields, or none
     lines: list[str] = []
-    for name in ("Policies", "Roles"):
-        if items := row.get(name):
+    for name, items in (("Policies", row.get("Policies")), ("Roles", row.get("Roles"))):
+        if items:
             lines += [f"{name}:", *(f"   {link['ID']} - {one_line(link['Name'])}" for link in items)]
-    if items := row.get("ServiceIdentities"):
+    if services := row.get("ServiceIdentities"):
         lines.append("Service Identities:")
-        lines += [f"   {item['ServiceName']} (Datacenters: {_datacenters(item)})" for item in items]
-    if items := row.get("NodeIdentities"):
+        lines += [f"   {item['ServiceName']} (Datacenters: {_datacenters(item)})" for item in services]
+    if nodes := row.get("NodeIdentities"):
         lines.append("Node Identities:")
-        lines += [f"   {item['NodeName']} (Datacenter: {item['Datacenter']})" for item in items]
+        lines += [f"   {item['NodeName']} (Datacenter: {item['Datacenter']})" for item in nodes]
     return lines
 
 
-def _datacenters(identity: dict[str, Any]) -> str:
+def _datacenters(identity: ServiceIdentityRow) -> str:
     return ", ".join(identity.get("Datacenters") or ()) or "all"

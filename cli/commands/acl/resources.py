@@ -29,7 +29,7 @@ from cli.commands.acl.tokens import ID_CHARS
 from cli.errors import UsageError
 from cli.terminal.flags import Args, Command, Flag
 from cli.terminal.input.files import JSON, parse_text, resolve_text_argument
-from cli.terminal.rows import Columns
+from cli.terminal.rows import Columns, or_dash
 from node.api.client.subject import IDENTITY_PROVIDER_S
 from raftstate.model.values.input_warnings import warn
 from raftstate.model.values.times import format_time
@@ -263,7 +263,7 @@ def _rule(args: Args, old: BindingRuleRow) -> dict[str, Any]:
         "selector": "Selector",
         "description": "Description",
     }
-    kept: BindingRuleRow = {} if args.boolean("no-merge") else old
+    kept: Mapping[str, object] = {} if args.boolean("no-merge") else old
     body: dict[str, Any] = {"BindType": "service", **kept, **_fields_from_flags(args, fields)}
     if args.given("bind-vars"):
         body["BindVars"] = args.pairs("bind-vars")
@@ -272,29 +272,43 @@ def _rule(args: Args, old: BindingRuleRow) -> dict[str, Any]:
     return body
 
 
-POLICIES = ObjectType(
+POLICIES: ObjectType[PolicyRow] = ObjectType(
     "policy",
     "policies",
     lambda api: api.acl.policies,
-    {name: name for name in ("ID", "Name", "Description")},
+    {
+        "ID": lambda row: row["ID"],
+        "Name": lambda row: row["Name"],
+        "Description": lambda row: or_dash(row["Description"]),
+    },
     _policy,
     _ID_OR_NAME,
     "-name web",
 )
-ROLES = ObjectType(
+ROLES: ObjectType[RoleRow] = ObjectType(
     "role",
     "roles",
     lambda api: api.acl.roles,
-    {"ID": "ID", "Name": "Name", "Policies": names("Policies"), "Identities": identities},
+    {
+        "ID": lambda row: row["ID"],
+        "Name": lambda row: row["Name"],
+        "Policies": lambda row: names(row.get("Policies")),
+        "Identities": identities,
+    },
     _role,
     _ID_OR_NAME,
     "-name ops",
 )
-METHODS = ObjectType(
+METHODS: ObjectType[AuthMethodRow] = ObjectType(
     "auth method",
     "auth methods",
     lambda api: api.acl.auth_methods,
-    {"Name": "Name", "Type": "Type", "Expires": "MaxTokenTTL", "Description": "Description"},
+    {
+        "Name": lambda row: row["Name"],
+        "Type": lambda row: row["Type"],
+        "Expires": lambda row: or_dash(row.get("MaxTokenTTL")),
+        "Description": lambda row: or_dash(row.get("Description")),
+    },
     _method,
     (_NAME,),
     "-name ci",
@@ -302,11 +316,17 @@ METHODS = ObjectType(
     purpose=", which lets clients log in with a JWT, OIDC or a Kubernetes service account",
     validation_s=IDENTITY_PROVIDER_S,
 )
-RULES = ObjectType(
+RULES: ObjectType[BindingRuleRow] = ObjectType(
     "binding rule",
     "binding rules",
     lambda api: api.acl.binding_rules,
-    {name: name for name in ("ID", "AuthMethod", "BindType", "BindName", "Selector")},
+    {
+        "ID": lambda row: row["ID"],
+        "AuthMethod": lambda row: row["AuthMethod"],
+        "BindType": lambda row: row["BindType"],
+        "BindName": lambda row: or_dash(row["BindName"]),
+        "Selector": lambda row: or_dash(row["Selector"]),
+    },
     _rule,
     (_ID,),
     "-id 7c1f",

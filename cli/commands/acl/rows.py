@@ -6,7 +6,7 @@ A *link* is a policy, role, identity or templated policy that is attached to a t
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from cli.api.changes import AlreadyAbsent
@@ -20,7 +20,7 @@ from cli.terminal.output import as_text, called_as_consul, echo, one_line
 from raftstate.model.values.input_warnings import warn
 
 if TYPE_CHECKING:
-    from node.api.client.results import RoleRow, TokenRow
+    from node.api.client.results import LinkRow, RoleRow, TokenRow
 
 
 def print_row(row: Mapping[str, Any], args: Args) -> None:
@@ -56,7 +56,7 @@ def print_expanded(token: TokenRow) -> None:
     """Print the roles and policies of a token that was read with ``?expanded``."""
     for role in token.get("ExpandedRoles") or ():
         echo(f"\nRole {one_line(link_text(role))}")
-        echo(f"  Policies:   {one_line(names('Policies')(role))}\n  Identities: {one_line(identities(role))}")
+        echo(f"  Policies:   {one_line(names(role.get('Policies')))}\n  Identities: {one_line(identities(role))}")
     for policy in token.get("ExpandedPolicies") or ():
         echo(f"\nPolicy {one_line(link_text(policy))}")
         echo("\n".join(f"  {line}" for line in policy["Rules"].splitlines()))
@@ -91,9 +91,9 @@ def link_text(link: Any) -> str:
     return f"{link['Name']} ({link['ID']})"
 
 
-def names(field: str) -> Callable[[Mapping[str, Any]], str]:
-    """Return the column that shows the names of linked policies or roles."""
-    return lambda row: ", ".join(link["Name"] for link in row.get(field, [])) or "-"
+def names(linked: list[LinkRow] | None) -> str:
+    """Return the names of linked policies or roles."""
+    return ", ".join(link["Name"] for link in linked or ()) or "-"
 
 
 def identities(row: TokenRow | RoleRow) -> str:

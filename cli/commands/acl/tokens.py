@@ -27,7 +27,7 @@ from cli.commands.acl.rows import (
 )
 from cli.errors import UsageError
 from cli.terminal.flags import Args, Commands, Flag
-from cli.terminal.rows import Columns
+from cli.terminal.rows import Columns, or_dash
 from raftstate.model.rows.acl import ANONYMOUS_ID
 
 if TYPE_CHECKING:
@@ -36,12 +36,12 @@ if TYPE_CHECKING:
 
 ID_CHARS = 36
 COLUMNS: Columns[TokenRow] = {
-    "AccessorID": "AccessorID",
-    "Description": "Description",
-    "Policies": names("Policies"),
-    "Roles": names("Roles"),
+    "AccessorID": lambda row: row["AccessorID"],
+    "Description": lambda row: or_dash(row["Description"]),
+    "Policies": lambda row: names(row.get("Policies")),
+    "Roles": lambda row: names(row.get("Roles")),
     "Identities": identities,
-    "Expires": "ExpirationTime",
+    "Expires": lambda row: or_dash(row.get("ExpirationTime")),
 }
 _ACCESSOR = Flag(
     "accessor-id", "accessor id, a unique prefix of it, or anonymous", "ID", required=True, aliases=("id",)
@@ -129,7 +129,7 @@ def update(args: Args) -> None:
     accessor = _accessor(args, api)
     old = api.acl.tokens.by_id(accessor).fetch()
     body: dict[str, Any] = {**changed_links(args, old), "Description": args.text("description", old["Description"])}
-    if old.get("Local"):  # Consul reads an omitted field as false
+    if old["Local"]:  # Consul reads an omitted field as false
         body["Local"] = True
     print_update(old, api.acl.tokens.update(accessor, body), args)
 

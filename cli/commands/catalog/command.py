@@ -8,7 +8,7 @@ from cli.api.client import READ_FLAGS, Api
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import resolve_text_argument
 from cli.terminal.output import echo, note, one_line, print_table
-from cli.terminal.rows import Columns, print_if_json, print_rows
+from cli.terminal.rows import Columns, or_dash, print_if_json, print_rows
 
 if TYPE_CHECKING:
     from node.api.client.results import CatalogServiceRow, ExternalCheck, ExternalNode, NodeRow
@@ -53,7 +53,7 @@ def nodes(args: Args) -> None:
     params = filter_params(args)
     if args.text("service"):
         rows = api.catalog.service(args.text("service"), params).rows()
-        by_node = {row["Node"]: cast("NodeRow", {**row, "Meta": row.get("NodeMeta")}) for row in rows}
+        by_node = {row["Node"]: cast("NodeRow", {**row, "Meta": row["NodeMeta"]}) for row in rows}
         node_rows = list(by_node.values())
     else:
         node_rows = api.catalog.nodes(params).rows()
@@ -61,17 +61,17 @@ def nodes(args: Args) -> None:
         note("No nodes match the given query - try expanding your search.")
         return
     columns: Columns[NodeRow] = {
-        "Node": "Node",
-        "ID": lambda row: (row.get("ID") or "-")[:8],
-        "Address": "Address",
-        "DC": "Datacenter",
+        "Node": lambda row: row["Node"],
+        "ID": lambda row: (row["ID"] or "-")[:8],
+        "Address": lambda row: or_dash(row["Address"]),
+        "DC": lambda row: or_dash(row["Datacenter"]),
     }
     if args.boolean("detailed"):
         columns = {
             **columns,
-            "ID": "ID",
-            "TaggedAddresses": lambda row: _pairs(row.get("TaggedAddresses")),
-            "Meta": lambda row: _pairs(row.get("Meta")),
+            "ID": lambda row: or_dash(row["ID"]),
+            "TaggedAddresses": lambda row: _pairs(row["TaggedAddresses"]),
+            "Meta": lambda row: _pairs(row["Meta"]),
         }
     print_rows(args, node_rows, columns)
 
@@ -91,10 +91,10 @@ def services(args: Args) -> None:
     api = Api.of(args)
     params = filter_params(args)
     if args.text("node"):
-        node = api.catalog.node(args.text("node"), params).fetch() or {"Services": {}}
+        node = api.catalog.node(args.text("node"), params).fetch()
         tags_by_service: dict[str, list[str]] = {}
-        for row in node["Services"].values():
-            tags_by_service.setdefault(row["Service"], []).extend(row.get("Tags") or ())
+        for row in node["Services"].values() if node else ():
+            tags_by_service.setdefault(row["Service"], []).extend(row["Tags"] or ())
     else:
         tags_by_service = api.catalog.services(params).rows()
     if print_if_json(args, tags_by_service):
@@ -117,10 +117,10 @@ def instances(args: Args) -> None:
     """List a service's instances."""
     rows = Api.of(args).catalog.service(args.positional[0], filter_params(args)).rows()
     columns: Columns[CatalogServiceRow] = {
-        "ID": "ServiceID",
-        "Node": "Node",
+        "ID": lambda row: row["ServiceID"],
+        "Node": lambda row: row["Node"],
         "Address": lambda row: row["ServiceAddress"] or row["Address"],
-        "Port": "ServicePort",
+        "Port": lambda row: row["ServicePort"],
     }
     print_rows(args, rows, columns, empty=not_registered(args.positional[0]))
 

@@ -9,7 +9,7 @@ from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo
-from cli.terminal.rows import Columns, print_rows
+from cli.terminal.rows import Columns, or_dash, print_rows
 from raftstate.model.rows.peering import ROUTING_FIELD
 
 if TYPE_CHECKING:
@@ -107,7 +107,7 @@ def _unexport(api: Api, name: str, peers: list[str]) -> bool:
 def exported_services(args: Args) -> None:
     """List the services that are exported to peers."""
     columns: Columns[ExportedServiceRow] = {
-        "Service": "Service",
+        "Service": lambda row: row["Service"],
         "Consumer Peers": lambda row: ", ".join(row["Consumers"]["Peers"]),
     }
     print_rows(args, Api.of(args).peerings.exported_services().rows(), columns, empty="No exported services found")
@@ -116,5 +116,8 @@ def exported_services(args: Args) -> None:
 @commands.add("services imported-services", *READ_FLAGS, example="-json")
 def imported_services(args: Args) -> None:
     """List the services that peers export to this cluster."""
-    columns: Columns[ImportedServiceRow] = {"Service": "Service", "Source Peer": "SourcePeer"}
+    columns: Columns[ImportedServiceRow] = {
+        "Service": lambda row: row["Service"],
+        "Source Peer": lambda row: or_dash(row.get("SourcePeer")),
+    }
     print_rows(args, Api.of(args).peerings.imported_services().rows(), columns, empty="No imported services found")

@@ -8,7 +8,7 @@ from cli.api.client import READ_FLAGS, Api
 from cli.commands.catalog.command import not_registered
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import Styled, print_table
-from cli.terminal.rows import Columns, print_if_json, print_rows
+from cli.terminal.rows import Columns, or_dash, print_if_json, print_rows
 from raftstate.model.values.address import host_port
 
 if TYPE_CHECKING:
@@ -33,9 +33,9 @@ def show(args: Args) -> None:
     api = Api.of(args)
     if not args.positional:
         columns: Columns[Check] = {
-            "Node": "Node",
-            "Check": "CheckID",
-            "Service": "ServiceName",
+            "Node": lambda row: row["Node"],
+            "Check": lambda row: row["CheckID"],
+            "Service": lambda row: or_dash(row["ServiceName"]),
             "Status": lambda check: _coloured(check["Status"]),
             "Output": lambda check: _first_line(check["Output"]),
         }
@@ -64,7 +64,7 @@ def instance_rows(
     sidecars = {}
     if entries:
         for row in api.health.proxies(name).fetch():
-            proxy = row["Service"].get("Proxy") or {}
+            proxy = row["Service"]["Proxy"]
             sidecars[row["Node"]["Node"], proxy.get("DestinationServiceID")] = row["Checks"]
     instances: list[tuple[object, ...]] = []
     for row in entries:

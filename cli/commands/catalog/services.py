@@ -170,7 +170,7 @@ def list_services(args: Args) -> None:
                 service["Port"],
                 kind,
                 state,
-                ",".join(service.get("Tags") or ()) or "-",
+                ",".join(service["Tags"] or ()) or "-",
             )
         )
     print_table(("Service", "ID", "Port", "Kind", "Health", "Tags"), rows, empty=_NO_LOCAL_SERVICES)

@@ -26,8 +26,7 @@ def roots(args: Args) -> None:
         return
     echo(f"Trust domain: {response['TrustDomain']}")
     rows = [
-        (r["ID"], r["Name"], "yes" if r["Active"] else "no", (r.get("NotAfter") or "-")[:10])
-        for r in response["Roots"]
+        (r["ID"], r["Name"], "yes" if r["Active"] else "no", (r["NotAfter"] or "-")[:10]) for r in response["Roots"]
     ]
     print_table(("ID", "Name", "Active", "Expires"), rows)
 
@@ -39,7 +38,7 @@ def rotate(args: Args) -> None:
     was_signed = any(row["Active"] and row.get("ExternalChain") for row in api.ca.roots().fetch()["Roots"])
     new_root = api.ca.rotate()
     echo(
-        f"Rotated: the active root is {new_root.get('ID', '?')}. Certificates are renewed under it; the old root"
+        f"Rotated: the active root is {new_root['ID']}. Certificates are renewed under it; the old root"
         " stays trusted until the last certificate that it has signed expires."
     )
     if was_signed and not new_root.get("ExternalChain"):

@@ -262,9 +262,7 @@ def _check_cluster(api: Api, agent_self: AgentSelf, *, is_local: bool) -> Iterat
     servers = [
         (member["Name"], member["Addr"], member["Port"])
         for member in members
-        if member["Name"] != name
-        and (member.get("Tags") or {}).get("role") == "consul"
-        and member["Status"] == cluster.ALIVE
+        if member["Name"] != name and member["Tags"].get("role") == "consul" and member["Status"] == cluster.ALIVE
     ]
     yield from host.servers(servers, may_be_down=False)
     yield from _query("sidecar ports", api.mesh.port_probes(), cluster.incoming)

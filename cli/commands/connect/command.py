@@ -30,7 +30,13 @@ from node.host.process_state.status import SHARED_PROXY, SIDECAR
 from node.processes.sidecar.app_checks import APP_CHECK, app_check, register_check
 from node.processes.sidecar.public_address import public_address
 from node.processes.sidecar.record import record_start
-from node.processes.sidecar.registered import as_proxy_service, fetch_registration, fetch_sidecar, preserved_fields
+from node.processes.sidecar.registered import (
+    as_proxy_service,
+    fetch_registration,
+    fetch_sidecar,
+    preserved_fields,
+    upstreams_of,
+)
 from node.processes.sidecar.service import ProxyService
 from node.processes.sidecar.startup import fetch_startup
 from node.processes.sidecar.unregistered import await_registration
@@ -191,8 +197,7 @@ def _registered_sidecar(args: Args, api: ApiClient) -> AgentServiceRow:
 
 def _warn_removed_upstreams(row: AgentServiceRow | None, upstreams: tuple[UpstreamSpec, ...]) -> None:
     """Warn about registered upstreams that this run removes."""
-    previous = ((row or {}).get("Proxy") or {}).get("Upstreams") or ()
-    names = {item.get("UpstreamName") or item["DestinationName"] for item in previous}
+    names = {item.get("UpstreamName") or item["DestinationName"] for item in upstreams_of(row)}
     if dropped := sorted(names - {spec.name for spec in upstreams}):
         note(f"Warning: these upstreams are removed from the sidecar's registration: {', '.join(dropped)}")
 
@@ -269,7 +274,10 @@ def _connect(args: Args) -> int:
 
     def find_service(reader: Args) -> str:
         _await_registration(reader)
-        return name or (fetch_registration(retrying_api(reader), instance) or {}).get("Service", "")
+        if name:
+            return name
+        row = fetch_registration(retrying_api(reader), instance)
+        return row["Service"] if row else ""
 
     args = with_host_token(args, instance, find_service)
     _await_registration(args)
@@ -341,7 +349,7 @@ def _plan(args: Args, api: ApiClient, *, is_shared: bool = False) -> SidecarPlan
     from node.processes.sidecar.ports import require_unclaimed, sidecar_ports, standby_ports, upstream_claim
 
     app, node_address = _fetch_instance(api, instance)
-    host = args.text("public-addr") or entry.public_address or str(app.get("Address") or "")
+    host = args.text("public-addr") or entry.public_address or app["Address"]
     public_port = args.number("public-port") or entry.public_port
     wraps_app = bool(args.rest)
     wanted: list[PortClaim] = []
@@ -369,7 +377,7 @@ def _plan(args: Args, api: ApiClient, *, is_shared: bool = False) -> SidecarPlan
         wraps_app=wraps_app,
         deregister_app=registered_here and bool(args.rest),
         has_ttl_check=needs_ttl_check,
-        namespace=namespace and replace(namespace, address=str(app.get("Address") or node_address)),
+        namespace=namespace and replace(namespace, address=app["Address"] or node_address),
     )
 
 

@@ -31,7 +31,7 @@ from raftstate.model.rows.catalog import ALL_GATEWAYS, SIDECAR_SUFFIX
 from raftstate.model.values.address import LOOPBACK, is_ip
 
 if TYPE_CHECKING:
-    from node.api.client.results import AgentServiceRow
+    from node.api.client.results import AgentServiceRow, ProxyRow
 
 
 GRPC_PORT = 8502
@@ -149,8 +149,10 @@ def _with_own_token(args: Args) -> Args:
     proxy_id, instance = _selection(args)
 
     def find_service(reader: Args) -> str:
-        row = fetch_registration(_api(reader), proxy_id or instance) or {}
-        return str((row.get("Proxy") or {}).get("DestinationServiceName") or row.get("Service", ""))
+        row = fetch_registration(_api(reader), proxy_id or instance)
+        if row is None:
+            return ""
+        return (row.get("Proxy") or {}).get("DestinationServiceName") or row["Service"]
 
     return with_host_token(args, instance or proxy_id.removesuffix(SIDECAR_SUFFIX), find_service)
 
@@ -160,8 +162,8 @@ def _api(args: Args) -> ApiClient:
     return Api.of(args) if args.boolean("bootstrap") else retrying_api(args)
 
 
-def _registered_proxy(api: ApiClient, args: Args) -> tuple[str, AgentServiceRow]:
-    """Return the instance that Envoy serves, and its sidecar's registration, which may be empty."""
+def _registered_proxy(api: ApiClient, args: Args) -> tuple[str, AgentServiceRow | None]:
+    """Return the instance that Envoy serves, and its sidecar's registration if it has one."""
     proxy_id, instance = _selection(args)
     if proxy_id:
         existing = fetch_registration(api, proxy_id)
@@ -176,7 +178,7 @@ def _registered_proxy(api: ApiClient, args: Args) -> tuple[str, AgentServiceRow]
         raise CliError(
             f"{instance} has several proxies; choose one with -proxy-id: {', '.join(item['ID'] for item in proxies)}"
         )
-    return instance, proxies[0] if proxies else {}
+    return instance, proxies[0] if proxies else None
 
 
 def sidecar_registration(api: ApiClient, args: Args) -> tuple[dict[str, Any], str, bool, Startup]:
@@ -196,30 +198,31 @@ def sidecar_registration(api: ApiClient, args: Args) -> tuple[dict[str, Any], st
         raise CliError(f"{instance} is a {app['Kind']}; -sidecar-for must name the app's own instance")
     startup = _startup(api, app["Service"], instance)
     reserved = startup.reserved_ports
-    proxy: dict[str, Any] = dict(existing.get("Proxy") or {})
+    before: ProxyRow = (existing.get("Proxy") if existing else None) or {}
+    proxy: dict[str, Any] = dict(before)
     proxy.pop("LocalServicePorts", None)  # they may be the app's, which the agent keeps current
-    config = dict(proxy.get("Config") or {})
+    config = dict(before.get("Config") or {})
     if args.given("protocol"):
         config["protocol"] = args.text("protocol")
-    host = args.text("public-addr") or existing.get("Address") or app.get("Address") or ""
+    host = args.text("public-addr") or (existing and existing["Address"]) or app["Address"]
     mesh_address = public_address(config, host, 0, response.headers.get("X-Lictor-Node-Address", ""))
     proxy |= {
         "DestinationServiceName": app["Service"],
         "DestinationServiceID": instance,
-        "LocalServiceAddress": proxy.get("LocalServiceAddress") or LOOPBACK,
-        "LocalServicePort": int(proxy.get("LocalServicePort") or app["Port"]),
+        "LocalServiceAddress": before.get("LocalServiceAddress") or LOOPBACK,
+        "LocalServicePort": int(before.get("LocalServicePort") or app["Port"]),
         "Config": config,
     }
-    if args.given("upstreams") or "Upstreams" not in proxy:
+    if args.given("upstreams") or before.get("Upstreams") is None:
         specs = merge(parse_upstreams(args.text("upstreams")))
         proxy["Upstreams"] = _upstreams(specs, int(app["Port"]), startup, existing)
     registration = {
         **preserved_fields(existing),
-        "ID": existing.get("ID") or f"{instance}-sidecar-proxy",
-        "Name": existing.get("Service") or f"{app['Service']}-sidecar-proxy",
+        "ID": existing["ID"] if existing else f"{instance}-sidecar-proxy",
+        "Name": existing["Service"] if existing else f"{app['Service']}-sidecar-proxy",
         "Kind": "connect-proxy",
         "Port": args.number("public-port")
-        or existing.get("Port")
+        or (existing and existing["Port"])
         or free_port(mesh_address.host, MESH_PORT, reserved),
         "Proxy": proxy,
     }
@@ -259,7 +262,7 @@ def central_config(
 
 
 def _upstreams(
-    specs: tuple[UpstreamSpec, ...], app_port: int, startup: Startup, existing: AgentServiceRow
+    specs: tuple[UpstreamSpec, ...], app_port: int, startup: Startup, existing: AgentServiceRow | None
 ) -> list[dict[str, Any]]:
     from node.processes.sidecar.ports import (
         UPSTREAM,  # imports the proxy, which other commands do not need
@@ -339,7 +342,8 @@ def envoy(args: Args) -> int:
     args = _with_own_token(args)
     api = _api(args)
     proxy_id = args.text("proxy-id") or os.environ.get("CONNECT_PROXY_ID", "")
-    if proxy_id and (kind := (fetch_registration(api, proxy_id) or {}).get("Kind")) in ALL_GATEWAYS:
+    registered = fetch_registration(api, proxy_id) if proxy_id else None
+    if registered and (kind := registered.get("Kind", "")) in ALL_GATEWAYS:
         from cli.commands.connect.gateway import gateway_as_consul
 
         return gateway_as_consul(args, kind)

@@ -52,9 +52,9 @@ def expose(args: Args) -> None:
         echo(f'Intention already exists for "{gateway}" -> "{service}"')
         return
     rows = api.intentions.matching("destination", service).fetch()[service]
-    matching = next((row for row in rows if _applies(row, gateway)), None) or {}
+    matching = next((row for row in rows if _applies(row, gateway)), None)
     # A new intention would override the permissions, ports or JWT requirement of a wildcard intention.
-    if (
+    if matching is not None and (
         matching.get("Permissions")
         or matching.get("Ports")
         or (matching.get("JWT") and matching["Action"] == "allow")

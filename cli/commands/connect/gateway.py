@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.connection import GATEWAY_NAME, token_file_of
@@ -41,6 +41,9 @@ from raftstate.model.rows.catalog import (
 )
 from raftstate.model.rows.mesh_gateway import HostPort
 from raftstate.model.values.address import is_ip
+
+if TYPE_CHECKING:
+    from node.api.client.results import AgentServiceRow
 
 commands = Commands()
 
@@ -166,7 +169,8 @@ def run_gateway(
         name = str(registration["Service"])
     startup = fetch_startup(api, name, instance)
     record_start(startup, GATEWAY + instance, token_file_of(args))
-    kind = kind or _resolve_kind(api, name, startup.gateway_kind or (registration or {}).get("Kind", ""))
+    registered_kind = registration.get("Kind", "") if registration else ""
+    kind = kind or _resolve_kind(api, name, startup.gateway_kind or registered_kind)
     if kind != KIND_TERMINATING_GATEWAY:
         args.reject(FORWARD_PROXY_FLAGS, f"only for terminating gateways, and {name} is of kind {kind}")
     elif (forward_proxy := forward_proxy_from_args(args)) is not None:
@@ -182,9 +186,9 @@ def run_gateway(
             for key in ("Address", "Port")
             if registration is not None and registration.get(key)
         }
-        definition = {**preserved_fields(registration or {}), **existing, **definition, **overrides}
+        definition = {**preserved_fields(registration), **existing, **definition, **overrides}
         if is_mesh:
-            definition = with_addresses(definition, registration or {}, _mesh_addresses(args, address))
+            definition = with_addresses(definition, registration, _mesh_addresses(args, address))
         api.agent.register_service(definition)
         echo(f"Registered gateway: {name} ({instance})")
     register_check(api, instance, deregister_after)
@@ -193,13 +197,13 @@ def run_gateway(
     if kind == KIND_TERMINATING_GATEWAY:  # callers' sidecars connect to it
         config |= {"bind_port": address.bind_port} if address.bind_port else {}
         row = api.agent.service(instance).send()
-        host = str(row.json().get("Address") or "")
-        number = int(row.json().get("Port") or 0)
+        host = row.json()["Address"]
+        number = row.json()["Port"]
         public = public_address(config, host, number, row.headers.get("X-Lictor-Node-Address", ""))
     elif is_mesh:
         row = api.agent.service(instance).send()
         given = MeshAddresses(binds=_mesh_addresses(args, address).binds)
-        listed = row.json() if registers else with_addresses(row.json(), row.json(), given)
+        listed = row.json() if registers else cast("AgentServiceRow", with_addresses(row.json(), row.json(), given))
         addresses = listen_addresses(listed, row.headers.get("X-Lictor-Node-Address", ""))
         serving = replace(serving, mesh_gateway_addresses=addresses)
         config = {}

@@ -65,15 +65,17 @@ def parse_binds(texts: Sequence[str]) -> dict[str, HostPort]:
     return binds
 
 
-def with_addresses(definition: Mapping[str, Any], before: AgentServiceRow, given: MeshAddresses) -> dict[str, Any]:
+def with_addresses(
+    definition: Mapping[str, Any], before: AgentServiceRow | None, given: MeshAddresses
+) -> dict[str, Any]:
     """Complete a gateway's registration. What no flag sets is kept from ``before``, the current registration."""
     port = definition.get("Port") or DEFAULT_PORT
-    wan = (before.get("TaggedAddresses") or {}).get("wan")
+    wan = (before.get("TaggedAddresses") or {}).get("wan") if before else None
     if given.wan is not None:
         if given.wan[0] in WILDCARD_ADDRESSES:
             raise UsageError(f"-wan-address {given.wan[0]} is not an address that other clusters can connect to")
         wan = {"Address": given.wan[0], "Port": given.wan[1] or port}
-    config = dict((before.get("Proxy") or {}).get("Config") or {})
+    config = dict((before.get("Proxy") or {}).get("Config") or {}) if before else {}
     if given.binds:
         binds = {name: {"Address": host, "Port": number} for name, (host, number) in given.binds.items()}
         config |= {BIND_ADDRESSES: binds, NO_DEFAULT_BIND: True}
@@ -85,14 +87,14 @@ def with_addresses(definition: Mapping[str, Any], before: AgentServiceRow, given
     }
 
 
-def listen_addresses(row: Mapping[str, Any], node_address: str) -> tuple[HostPort, ...]:
+def listen_addresses(row: AgentServiceRow, node_address: str) -> tuple[HostPort, ...]:
     """Return the addresses on which a registered gateway listens. Raises UserFacingError."""
     config = (row.get("Proxy") or {}).get("Config") or {}
-    port = int(row.get("Port") or 0)
+    port = row["Port"]
     config = {name.replace("envoy_mesh_gateway_", "envoy_gateway_"): value for name, value in config.items()}
     addresses = [(host, number or port) for host, number in configured_binds(row["ID"], config)]
     if not config.get(NO_DEFAULT_BIND):
-        default = listen_address(config, str(row.get("Address") or ""), node_address)
+        default = listen_address(config, row["Address"], node_address)
         wan = str(((row.get("TaggedAddresses") or {}).get("wan") or {}).get("Address") or "")
         needs_ipv6 = default == "0.0.0.0" and ":" in wan and not config.get("bind_address")
         addresses.append(("::" if needs_ipv6 else default, port))  # "::" includes IPv4

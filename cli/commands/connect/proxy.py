@@ -85,7 +85,7 @@ def proxy(connect: Callable[[Args], int], args: Args) -> int:
     registration = fetch_registration(RetryingApi.around(api, args.seconds("wait", math.inf)), instance)
     if registration is not None:
         entry.setdefault("port", registration["Port"])
-        if registration.get("Address") and not (entry["port"] or args.given("listen")):
+        if registration["Address"] and not (entry["port"] or args.given("listen")):
             entry["public_address"] = LOOPBACK  # it only makes calls, perhaps from another host than the instance's
     with tempfile.NamedTemporaryFile("w", prefix="lictor-proxy-", suffix=".json") as file:
         file.write(json.dumps({"services": [entry]}))

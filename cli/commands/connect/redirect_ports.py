@@ -24,7 +24,7 @@ from proxy.redirect.registration import SidecarPorts, ports_of
 from raftstate.model.rows.catalog import SIDECAR_SUFFIX
 
 if TYPE_CHECKING:
-    from node.api.client.results import AgentServiceRow, ServiceRow
+    from node.api.client.results import AgentServiceRow, NodeServiceList, ServiceRow
 
 
 WAIT_S = 60.0
@@ -86,8 +86,9 @@ class RegisteredPorts:
         node = self._node
         rows: Mapping[str, ServiceRow | AgentServiceRow]
         if node:
-            listing = api.catalog.node_services(node).fetch() or {}
-            rows = {row["ID"]: row for row in listing.get("Services") or ()}
+            listing: NodeServiceList | None = api.catalog.node_services(node).fetch()
+            services = listing["Services"] if listing else None  # Consul 1.7 returns null for an unknown node
+            rows = {row["ID"]: row for row in services or ()}
         else:
             rows = api.agent.services().fetch()
         candidates = (rows.get(proxy_id), rows.get(proxy_id + SIDECAR_SUFFIX))
@@ -101,8 +102,8 @@ class RegisteredPorts:
             )
         service = row["Proxy"]["DestinationServiceName"]
         instance = row["Proxy"].get("DestinationServiceID", "")
-        app = rows.get(instance, {})
-        app_ports = [item.get("Port", 0) for item in app.get("Ports") or (app,)]
+        app = rows.get(instance)
+        app_ports = [item.get("Port", 0) for item in app.get("Ports") or (app,)] if app else [0]
         return ports_of(row, *_defaults(api, service, instance), app_ports=app_ports)
 
 

@@ -50,7 +50,7 @@ def copy_services_back(old: Api, new: Api | None) -> tuple[list[Change], list[Sk
     response = old.catalog.nodes().send()
     nodes = response.json()
     is_filtered = response.is_filtered
-    copies = [node for node in nodes if COPY_META in (node.get("Meta") or {})]
+    copies = [node for node in nodes if COPY_META in (node["Meta"] or {})]
     existing = {row.name: row for row in _existing(old, copies)}
     taken = {node["Node"].lower() for node in nodes if node["Node"] not in existing}
     changes = []
@@ -93,7 +93,7 @@ def _desired(new: Api) -> Iterable[Row]:
                     if not check["CheckID"].startswith(NODE_WARNING)
                 ]
     for name, node in nodes.items():
-        meta = {key: value for key, value in (node.get("Meta") or {}).items() if not key.startswith(_RESERVED_META)}
+        meta = {key: value for key, value in (node["Meta"] or {}).items() if not key.startswith(_RESERVED_META)}
         meta |= {"external-node": "true", COPY_META: name}
         yield _row(node | {"Node": name + NODE_SUFFIX, "Meta": meta}, services[name], checks[name])
 
@@ -109,7 +109,8 @@ def _existing(old: Api, nodes: list[NodeRow]) -> Iterable[Row]:
     for check in old.health.checks().fetch() if nodes else ():
         checks[check["Node"]].append(check)
     for node in nodes:
-        services = (old.catalog.node(node["Node"]).fetch() or {}).get("Services") or {}
+        listing = old.catalog.node(node["Node"]).fetch()
+        services = (listing["Services"] if listing else None) or {}
         yield _row(node, services.values(), checks[node["Node"]])
 
 

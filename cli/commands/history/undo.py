@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.undo_hint import print_undo_hint, undo_command
@@ -19,7 +19,7 @@ from cli.terminal.rows import print_if_json
 from node.api.client.subjects.history import UNDO_S
 
 if TYPE_CHECKING:
-    from node.api.client.results import UndoResult
+    from node.api.client.results import Obstacle, UndoResult
 
 _ID = re.compile(r"[0-9]+-[0-9a-f]{8}", re.IGNORECASE)
 
@@ -138,7 +138,7 @@ def _count(plan: UndoResult) -> int:
     return plan["Created"] + plan["Updated"] + plan["Deleted"]
 
 
-def _print_skipped(skipped: Iterable[Mapping[str, Any]]) -> None:
+def _print_skipped(skipped: Iterable[Obstacle]) -> None:
     for item in skipped:
         echo(Styled("skip", "yellow"), one_line(f"{item['Object']}: {item['Reason']}"))
 

@@ -47,7 +47,7 @@ def plan_egress(api: Api, seen: MeshSeen, since: float, gateway: str, *, applies
         return EgressPlan()
     stored = [entry_from_api(entry) for kind in EGRESS_KINDS for entry in api.config.entries(kind).rows()]
     sidecars = api.mesh.traffic().fetch()["Sidecars"]
-    running = {row["Service"] for row in sidecars if row["Kind"] == KIND_TERMINATING_GATEWAY and row["Ready"]}
+    running = {row["Service"] for row in sidecars if row.get("Kind") == KIND_TERMINATING_GATEWAY and row["Ready"]}
     known = sorted(running | {row.name for row in stored if row.kind == KIND_TERMINATING_GATEWAY})
     name = gateway or next(iter(known), DEFAULT_GATEWAY)
     chains = [entry_from_api(entry) for kind in CHAIN_KINDS for entry in api.config.entries(kind).rows()]

@@ -163,7 +163,7 @@ def _notes(
         yield f"agents remember traffic only while they run: {nodes}. Earlier calls are not included."
     if observed["Silent"]:
         yield f"no report from the agents of {name_list(observed['Silent'])}: calls to their services may be missing."
-    if services := observed.get("Uncounted"):
+    if services := observed["Uncounted"]:
         yield (
             f"the sidecars of {name_list(services)} have not reported which calls they allowed (Envoy never does), "
             "so the intentions for these services are unchanged."

@@ -58,7 +58,7 @@ def set_up(api: Api, kubectl: Kubectl, cluster: str, own: str, choices: Choices,
     _require_free_prefix(api, cluster, is_new=name not in methods)
     rules = api.acl.binding_rules.all({"authmethod": name}).fetch() if name in methods else []
     stored = api.acl.auth_methods.by_id(name).fetch()["Config"] if name in methods else {}
-    selectors = {rule.get("Selector") for rule in rules}
+    selectors = {rule["Selector"] for rule in rules}
     by_account = [namespace for namespace in choices.namespaces if _former_selector(namespace) in selectors]
     namespaces = Namespaces(api, kubectl, cluster, stored.get("Namespaces", {}), by_account)
     routed = namespaces.decide(choices)
@@ -179,7 +179,7 @@ def _put_rules(
     stored: Sequence[BindingRuleRow],
 ) -> None:
     """Every rule names a namespace. A migrated namespace's rule is changed in place, so that no login fails."""
-    obsolete = {rule.get("Selector"): rule["ID"] for rule in stored if rule.get("Description") == _RULE}
+    obsolete = {rule["Selector"]: rule["ID"] for rule in stored if rule["Description"] == _RULE}
 
     def put(selector: str, kind: str, name: str, replaced: str = "") -> None:
         id = obsolete.pop(selector, "") or obsolete.pop(replaced, "")

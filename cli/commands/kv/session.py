@@ -8,7 +8,7 @@ from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.errors import CliError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo
-from cli.terminal.rows import Columns, print_if_json, print_rows
+from cli.terminal.rows import Columns, or_dash, print_if_json, print_rows
 
 if TYPE_CHECKING:
     from node.api.client.results import SessionRow
@@ -30,7 +30,11 @@ def list_all(args: Args) -> None:
     sessions = Api.of(args).sessions
     rows = (sessions.of_node(node) if node else sessions.all()).rows()
     columns: Columns[SessionRow] = {
-        **{name: name for name in ("ID", "Name", "Node", "TTL", "Behavior")},
+        "ID": lambda row: row["ID"],
+        "Name": lambda row: or_dash(row["Name"]),
+        "Node": lambda row: row["Node"],
+        "TTL": lambda row: or_dash(row["TTL"]),
+        "Behavior": lambda row: or_dash(row["Behavior"]),
         "Lock delay": lambda row: _seconds(row["LockDelay"]),
     }
     print_rows(args, rows, columns, empty="There are no sessions.")
@@ -51,7 +55,7 @@ def info(args: Args) -> None:
     session = _require_session(Api.of(args), args.positional[0])
     if print_if_json(args, session):
         return
-    checks = [*(session.get("NodeChecks") or ()), *(item["ID"] for item in session.get("ServiceChecks") or ())]
+    checks = [*(session["NodeChecks"] or ()), *(item["ID"] for item in session["ServiceChecks"] or ())]
     for name, value in (
         ("ID", session["ID"]), ("Name", session["Name"]), ("Node", session["Node"]), ("TTL", session["TTL"]),
         ("Behavior", session["Behavior"]), ("LockDelay", _seconds(session["LockDelay"])),

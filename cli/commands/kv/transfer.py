@@ -8,7 +8,7 @@ import sys
 import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import nullcontext
-from typing import IO, Any
+from typing import IO, TYPE_CHECKING, Any
 
 from cli.api.client import Api
 from cli.api.undo_hint import undoable
@@ -21,6 +21,9 @@ from cli.terminal.output import echo, one_line
 from node.config.input.json_text import BadText
 from proxy.logs.console import unicode_escaped
 from raftstate.model.values.input_warnings import warn
+
+if TYPE_CHECKING:
+    from node.api.client.results import KVEntry
 
 IN_MEMORY_BYTES_MAX = 16 << 20
 """More than this goes to a temporary file, which has no name and which only its owner can read."""
@@ -46,7 +49,7 @@ def export_keys(args: Args) -> None:
             raise CliError(f"the agent's response is not JSON: {error}. Is this a Lictor agent?") from None
 
 
-def _print_rows(rows: Iterable[Any]) -> None:
+def _print_rows(rows: Iterable[KVEntry]) -> None:
     separator = "[\n"
     for row in rows:
         exported = {"key": row["Key"], "flags": row["Flags"], "value": row["Value"] or ""}

@@ -59,7 +59,7 @@ def members(args: Args) -> int:
         return EXIT_USAGE  # as Consul does, for scripts
     agents.sort(key=lambda item: str(item["Name"]))
     if args.boolean("detailed"):
-        rows = [(item["Name"], _address(item), _state(item), _tags(item.get("Tags") or {})) for item in agents]
+        rows = [(item["Name"], _address(item), _state(item), _tags(item["Tags"])) for item in agents]
         print_table(("Node", "Address", "Status", "Tags"), rows)
         return 0
     columns = _COLUMNS
@@ -69,7 +69,7 @@ def members(args: Args) -> int:
         to_row = _consul_member_row
     print_table(columns, [to_row(item) for item in agents])
     for item in agents:
-        if warning := (item.get("Tags") or {}).get("warning"):
+        if warning := item["Tags"].get("warning"):
             note(f"Warning: {item['Name']}: {warning}")
     if warning := mixed_versions(agents):
         note(f"Warning: {warning}")
@@ -83,9 +83,9 @@ def _state(member: MemberRow) -> str:
 def _address(member: MemberRow) -> str:
     """Return a member's address. A client agent has no RPC port: the API reports 8301 only for Consul's clients."""
     host = str(member["Addr"])
-    tags = member.get("Tags") or {}
+    tags = member["Tags"]
     is_placeholder = tags.get("role") == "node" and "waiting" not in tags and not called_as_consul()
-    return host_port(host, member["Port"]) if member.get("Port") and not is_placeholder else host
+    return host_port(host, member["Port"]) if member["Port"] and not is_placeholder else host
 
 
 def _tags(tags: dict[str, str]) -> str:
@@ -93,7 +93,7 @@ def _tags(tags: dict[str, str]) -> str:
 
 
 def _member_row(member: MemberRow) -> tuple[str, ...]:
-    tags = member.get("Tags") or {}
+    tags = member["Tags"]
     kind = "server" if tags.get("role") in ("consul", "server") else "client"
     build = tags.get("build", "-")
     datacenter = tags.get("dc", "-")

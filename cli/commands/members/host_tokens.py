@@ -17,5 +17,5 @@ def token_owners(api: Api) -> dict[str, str]:
         if error.status != 404 and error.reason != UNSUPPORTED:
             raise
     rows = api.acl.tokens.all().fetch()  # the cluster runs 0.5.0
-    owners = {row["AccessorID"]: described_owner(row.get("Description") or "") for row in rows}
+    owners = {row["AccessorID"]: described_owner(row["Description"]) for row in rows}
     return {accessor_id: node for accessor_id, node in owners.items() if node}

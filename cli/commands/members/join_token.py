@@ -82,9 +82,9 @@ def create(args: Args) -> None:
     api = Api.of(args)
     body = _body(args, api)
     join_token = api.hosts.create_join_token(body)
-    if "Name" in body and "Name" not in join_token:
+    if "Name" in body and join_token.get("Name") is None:
         raise CliError("the agent runs a release that cannot store or limit join tokens: upgrade it")
-    if "Ephemeral" in body and "Ephemeral" not in join_token:
+    if "Ephemeral" in body and join_token.get("Ephemeral") is None:
         api.hosts.revoke_join_token(body["Name"])
         raise CliError("the agent runs a release without ephemeral hosts: upgrade it")
     if names:

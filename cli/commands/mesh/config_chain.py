@@ -54,7 +54,7 @@ class _ChainFormatter:
     def __init__(self, chain: Chain) -> None:
         self._nodes = chain["Nodes"]
         self._targets = chain["Targets"]
-        self._datacenter = chain.get("Datacenter") or ""
+        self._datacenter = chain["Datacenter"]
 
     def label(self, name: str) -> str:
         """Return a node's display name, such as ``splitter of web`` or ``subset v1 of web``."""
@@ -87,7 +87,7 @@ class _ChainFormatter:
 
     def resolver(self, node: ChainNode) -> Iterator[str]:
         resolver = node["Resolver"]
-        subset = self._targets[resolver["Target"]].get("Subset") or {}
+        subset = self._targets[resolver["Target"]]["Subset"]
         if subset.get("Filter"):
             yield subset["Filter"]
         if subset.get("OnlyPassing"):

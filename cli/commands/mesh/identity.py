@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import json
+from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note
-from cli.terminal.rows import print_rows
+from cli.terminal.rows import Columns, or_dash, print_rows
+
+if TYPE_CHECKING:
+    from node.api.client.results import Revocation
 
 MATCHED_HEADER = "X-Lictor-Matched"
 UNREGISTERED_HEADER = "X-Lictor-Unregistered"
@@ -94,7 +98,20 @@ def list_revocations(args: Args) -> None:
     if not rows and not args.boolean("json"):
         echo("Nothing is revoked.")
         return
-    columns = {name: name for name in ("Kind", "Value", "Service")}
+    columns: Columns[Revocation] = {
+        "Kind": lambda row: row["Kind"],
+        "Value": lambda row: row["Value"],
+        "Service": lambda row: or_dash(row["Service"]),
+    }
     if any(row.get("Node") for row in rows):
-        columns |= {"Instance": "ServiceID", "Node": "Node"}
-    print_rows(args, rows, {**columns, "Since": "CreatedAt", "Reason": "Reason"})
+        columns = {
+            **columns,
+            "Instance": lambda row: or_dash(row.get("ServiceID")),
+            "Node": lambda row: or_dash(row.get("Node")),
+        }
+    columns = {
+        **columns,
+        "Since": lambda row: or_dash(row["CreatedAt"]),
+        "Reason": lambda row: or_dash(row["Reason"]),
+    }
+    print_rows(args, rows, columns)

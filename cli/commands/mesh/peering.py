@@ -96,7 +96,7 @@ def _meta(row: PeeringRow) -> list[str]:
 def list_all(args: Args) -> None:
     """List the peerings."""
     columns: Columns[PeeringRow] = {
-        "Name": "Name",
+        "Name": lambda row: row["Name"],
         "State": lambda row: styled_state(row["State"]),
         "Imported Svcs": lambda row: len(_imported(row)),
         "Exported Svcs": lambda row: len(_exported(row)),

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from cli.commands.apply.route_warnings import warn_of_routing_differences
 from cli.commands.migrate.envoy_settings import entry_losses, proxy_losses
@@ -31,6 +31,9 @@ from raftstate.model.rows.catalog import ALL_GATEWAYS, GATEWAYS, SERF_HEALTH
 from raftstate.model.rows.new_defaults import ACCESS_LOGS
 from raftstate.state.kv import VALUE_MAX
 
+if TYPE_CHECKING:
+    from node.api.client.results import ProxyRow
+
 VERSION_MIN = (1, 7)
 _AT_ONCE = "a live migration does not support that; cut over with lictor import instead"
 _MIGRATED_KINDS = ("session", "CA")
@@ -53,7 +56,7 @@ ConsulConfig = Mapping[str, Any]
 
 def has_mesh(consul: ApiClient) -> bool:
     """Whether Consul's service mesh is enabled."""
-    return bool(consul.agent.info().fetch()["DebugConfig"].get("ConnectEnabled"))
+    return bool(consul.agent.info().fetch()["DebugConfig"]["ConnectEnabled"])
 
 
 def check_migration(servers: Consul, lictor: Lictor, *, after_start: bool = False) -> Findings:
@@ -104,7 +107,8 @@ def _server_blockers(servers: Consul, datacenter: str) -> Iterator[str]:
             yield f'Lictor\'s datacenter is {datacenter}: create it with datacenter = "{config["Datacenter"]}"'
         if tuple(map(int, re.findall(r"\d+", config["Version"])[:2])) < VERSION_MIN:
             yield f"{config['NodeName']} runs Consul {config['Version']}: upgrade it to 1.7 or later"
-        if "+ent" in agent["Member"]["Tags"].get("build", "") or agent["DebugConfig"].get("VersionMetadata") == "ent":
+        debug_config: ConsulConfig = agent["DebugConfig"]
+        if "+ent" in agent["Member"]["Tags"].get("build", "") or debug_config.get("VersionMetadata") == "ent":
             yield f"{config['NodeName']} runs Consul Enterprise, with namespaces and partitions: {_AT_ONCE}"
     if len(servers.api().catalog.datacenters().fetch()) > 1:
         yield f"Consul is federated with other datacenters: {_AT_ONCE}"
@@ -206,7 +210,8 @@ def _envoy_losses(consul: ApiClient, catalog: ConsulCatalog, lictor: ApiClient) 
         yield f"proxy-defaults global: {loss}"
     for row in catalog.rows:
         for service in row["Services"] or ():
-            for loss in proxy_losses(service.get("Proxy") or {}, defaults):
+            proxy = cast("ProxyRow", service.get("Proxy") or {})
+            for loss in proxy_losses(proxy, defaults):
                 yield f"service {service['ID']} on {row['Node']}: {loss}"
 
 

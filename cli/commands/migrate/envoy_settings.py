@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from raftstate.entries.kinds.proxy_defaults import GATEWAY_PREFIXES
 from raftstate.model.proxy.sidecar import settings_of
 from raftstate.model.rows.new_defaults import ACCESS_LOGS
+
+if TYPE_CHECKING:
+    from node.api.client.results import ProxyRow
 
 _USE_METRICS = "start the sidecar with -metrics-addr, and use Lictor's names for the metrics"
 _USE_OTLP = "start the sidecar with -otlp-endpoint"
@@ -37,13 +40,13 @@ def entry_losses(entry: Mapping[str, Any], *, has_access_logs: bool) -> Iterator
         yield "AccessLogs.Path must be writable for the sidecar: the packages' units may write to /var/log/lictor"
 
 
-def proxy_losses(proxy: Mapping[str, Any], defaults: Mapping[str, Any]) -> Iterator[str]:
+def proxy_losses(proxy: ProxyRow, defaults: Mapping[str, Any]) -> Iterator[str]:
     """Describe what stops working in a service's ``Proxy``, except for what it inherits from ``proxy-defaults``."""
     inherited = settings_of(defaults.get("Config"))
     own = {name: value for name, value in settings_of(proxy.get("Config")).items() if inherited.get(name) != value}
     yield from _config_losses("Proxy.Config", own)
     for upstream in proxy.get("Upstreams") or ():
-        yield from _config_losses(f"upstream {upstream.get('DestinationName')}: Config", upstream.get("Config"))
+        yield from _config_losses(f"upstream {upstream['DestinationName']}: Config", upstream.get("Config"))
 
 
 def _config_losses(where: str, config: object) -> Iterator[str]:

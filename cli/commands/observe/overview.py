@@ -56,7 +56,7 @@ def mesh_status(api: Api, *, objects: bool = False) -> Status:
     try:
         return cast("Status", get_diagnosis(api, api.mesh.status(fresh=True, objects=objects)).json())
     except UserFacingError as error:
-        return {"Error": str(error), "Healthy": False}
+        return cast("Status", {"Error": str(error), "Healthy": False})
 
 
 def is_healthy(status: Status) -> bool:
@@ -70,7 +70,7 @@ def is_healthy(status: Status) -> bool:
 
 def older_agent_warning(api: Api, status: Status) -> str:
     """Return a warning if the status is from an agent before 0.4.0, which omits ``Healthy``; otherwise empty."""
-    if "Healthy" in status:
+    if status.get("Healthy") is not None:
         return ""
     try:
         versions = by_version(api.agent.members().fetch())
@@ -157,7 +157,7 @@ def problem_lines(rows: Sequence[Problem]) -> Iterator[tuple[str, str]]:
     omitted = 0
     for row in rows:
         if not is_cluster_cause(row["Cause"]):
-            is_live = row["Level"] < WARNING_LEVEL and bool(row.get("FailingPerSecond"))
+            is_live = row["Level"] < WARNING_LEVEL and bool(row["FailingPerSecond"])
             others += 1
             with_failing_calls += is_live
             if (with_failing_calls if is_live else others) > PROBLEMS_MAX:
@@ -189,5 +189,5 @@ def _counts(status: Status) -> Iterator[str]:
         (status["Sidecars"], "sidecar"),
     ):
         yield f"{count} {item}{'' if count == 1 else 's'}"
-    if external := status.get("ExternalNodes", 0):  # agents of older releases do not count them
+    if external := status.get("ExternalNodes", 0):
         yield f"{external} external node{'' if external == 1 else 's'}"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
 from cli.api.outage import missing_leader
@@ -20,10 +20,11 @@ from cli.commands.observe.overview import (
 from cli.errors import EXIT_FAILED, EXIT_NO_LEADER
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import Styled, as_text, called_as_consul, echo, note, one_line, print_json, print_table
-from cli.terminal.rows import Columns, print_if_json, print_rows
+from cli.terminal.rows import Columns, or_dash, print_if_json, print_rows
 from raftstate.model.values.clusters import describe_cluster
 
 if TYPE_CHECKING:
+    from cli.commands.observe.overview import Status
     from node.api.client.results import ProxyState
 
 
@@ -48,7 +49,7 @@ def status(args: Args) -> int:
     if not args.boolean("json"):
         echo(f"Leader: {leader or '(none)'}")
         echo(f"Peers:  {', '.join(peers)}")
-    mesh = mesh_status(api, objects=args.boolean("all")) if wants_mesh else {}
+    mesh = mesh_status(api, objects=args.boolean("all")) if wants_mesh else cast("Status", {})
     if args.boolean("json"):
         verdict = {"Healthy": is_healthy(mesh)} if wants_mesh else {}
         print_json({"Leader": leader, "Peers": peers, **mesh, **verdict})
@@ -105,15 +106,18 @@ _CONFIGURATION_STATES = {"present": Styled("present", "green"), "old": Styled("o
 
 def _relay_problem(sidecar: ProxyState) -> str:
     """Return the clusters that a mesh gateway is cut off from."""
-    clusters = ((sidecar.get("Observations") or {}).get("Relay") or {}).get("Clusters", ())
+    relay = (sidecar.get("Observations") or {}).get("Relay")
+    clusters = relay["Clusters"] if relay else []
     return "; ".join(f"{describe_cluster(row['Cluster'])}: {row['Problem']}" for row in clusters if row["Problem"])
 
 
 _SIDECAR_COLUMNS: Columns[ProxyState] = {
-    **{name: name for name in ("Service", "Instance", "Node")},
+    "Service": lambda row: row["Service"],
+    "Instance": lambda row: or_dash(row["Instance"]),
+    "Node": lambda row: or_dash(row["Node"]),
     "State": lambda sidecar: Styled("ready", "green") if sidecar["Ready"] else Styled("down", "red"),
-    "Configuration": lambda sidecar: _CONFIGURATION_STATES.get(sidecar["Configuration"] or "", "-"),
-    "Intentions": "Intentions",
+    "Configuration": lambda sidecar: _CONFIGURATION_STATES.get(sidecar.get("Configuration") or "", "-"),
+    "Intentions": lambda row: or_dash(row["Intentions"]),
     "Certificate expires": lambda sidecar: sidecar["CertificateExpires"][:16].replace("T", " ") or "-",
     "Problem": lambda sidecar: sidecar["Trouble"] or _relay_problem(sidecar),
 }
@@ -123,7 +127,9 @@ def _mark_older_agents(api: Api, sidecars: list[ProxyState]) -> None:
     """If other clusters are linked, add a problem to the sidecars whose agent is too old to know about them."""
     # Only an older agent reports no connection state. An older server omits the field, and has no links.
     older = [item for item in sidecars if item.get("Connected", True) is None and not item["Trouble"]]
-    status = mesh_status(api) if older else {}
+    if not older:
+        return
+    status = mesh_status(api)
     if status.get("Datacenters") or status.get("Peerings"):
         for item in older:
             item["Trouble"] = "cannot make or accept calls between clusters: its agent runs an older release"
@@ -151,10 +157,10 @@ def info(args: Args) -> None:
     agent_self = Api.of(args).agent.info().fetch()
     if print_if_json(args, agent_self):
         return
-    config = agent_self.get("Config", {})
+    config = agent_self["Config"]
     for key in () if called_as_consul() else ("NodeName", "NodeID", "Datacenter", "Server", "Version"):
         echo(f"{key} = {as_text(config.get(key, '-'))}")
-    for section, values in sorted((agent_self.get("Stats") or {}).items()):
+    for section, values in sorted(agent_self["Stats"].items()):
         echo(f"{section}:")
         for key, value in sorted(values.items()):
             echo(f"\t{key} = {as_text(value)}")

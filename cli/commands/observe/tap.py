@@ -64,7 +64,7 @@ def format_call(call: TappedCall) -> list[object]:
     source = call["Source"] + (f" ({call['SourceInstance']})" if call["SourceInstance"] else "")
     target = call["Instance"]
     if "Gateway" in call:
-        via = call["Instance"] if "Host" in call else f"via {call['Instance']}"
+        via = call["Instance"] if call.get("Host") is not None else f"via {call['Instance']}"
         target = (call["Destination"] or call["Gateway"]) + (f" ({via})" if via else "")
     request = f"{call['Method']} {call.get('Host', '')}{call['Path']}" if call["Method"] else call["Protocol"]
     outcome = call["Outcome"] if call["Outcome"] != "app" or not call["Status"] else ""

@@ -165,7 +165,7 @@ def cells(service: dict[str, Any]) -> tuple[object, ...]:
 
 
 def _is_undelivered(pair: PairTraffic) -> bool:
-    return bool(pair["LastRefusal"] >= pair["LastAudited"] and pair["RefusedBy"].get("Reason") == "unavailable")
+    return bool(pair["LastRefusal"] >= pair["LastAudited"] and pair["RefusedBy"]["Reason"] == "unavailable")
 
 
 def denial_sections(pairs: Iterable[PairTraffic]) -> dict[str, list[str]]:

@@ -7,22 +7,22 @@ from typing import TYPE_CHECKING
 from cli.api.client import READ_FLAGS, Api
 from cli.terminal.flags import Args, Commands, Flag, whole_number
 from cli.terminal.output import note
-from cli.terminal.rows import Columns, print_if_json, print_rows
+from cli.terminal.rows import Columns, or_dash, print_if_json, print_rows
 
 if TYPE_CHECKING:
     from node.api.client.results import CallerLoad
 
 
 _COLUMNS: Columns[CallerLoad] = {
-    "Node": "Node",
-    "Token accessor": "AccessorID",
-    "Query": "Query",
-    "Served by": "ServedBy",
-    "Requests": "Requests",
+    "Node": lambda row: or_dash(row["Node"]),
+    "Token accessor": lambda row: or_dash(row["AccessorID"]),
+    "Query": lambda row: or_dash(row["Query"]),
+    "Served by": lambda row: or_dash(row["ServedBy"]),
+    "Requests": lambda row: row["Requests"],
     "CPU": lambda row: f"{row['CPUSeconds']:.2f} s" if row["CPUSeconds"] else "-",
     "Sent": lambda row: f"{row['SentBytes'] / 1e6:.1f} MB",
     "Mean wait": lambda row: f"{1000 * row['WaitedSeconds'] / max(1, row['Requests']):.0f} ms",
-    "Rejected": "Rejected",
+    "Rejected": lambda row: row["Rejected"],
 }
 
 commands = Commands()

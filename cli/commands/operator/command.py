@@ -15,7 +15,7 @@ from cli.commands.operator import federation as replication
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, go_bool, whole_number
 from cli.terminal.output import echo, note, one_line, print_json, print_table
-from cli.terminal.rows import Columns, print_if_json, print_rows
+from cli.terminal.rows import Columns, or_dash, print_if_json, print_rows
 from raftstate.model.values.uuids import UUID
 
 if TYPE_CHECKING:
@@ -59,10 +59,12 @@ def list_peers(args: Args) -> None:
     if print_if_json(args, response):
         return
     columns: Columns[RaftServer] = {
-        **{name: name for name in ("Node", "ID", "Address")},
+        "Node": lambda row: or_dash(row["Node"]),
+        "ID": lambda row: or_dash(row["ID"]),
+        "Address": lambda row: or_dash(row["Address"]),
         "State": _role,
         "Voter": lambda row: _lower(row["Voter"]),
-        "RaftProtocol": "ProtocolVersion",
+        "RaftProtocol": lambda row: or_dash(row["ProtocolVersion"]),
     }
     print_rows(args, response["Servers"], columns)
 
@@ -186,11 +188,11 @@ def autopilot(args: Args) -> int:
         echo(f"Healthy:           {_lower(response['Healthy'])}")
         echo(f"Failure tolerance: {response['FailureTolerance']}")
         columns: Columns[AutopilotServer] = {
-            "Node": "Name",
-            "Address": "Address",
+            "Node": lambda row: row["Name"],
+            "Address": lambda row: or_dash(row["Address"]),
             "State": _role,
             "Healthy": _healthy,
-            "LastIndex": "LastIndex",
+            "LastIndex": lambda row: row["LastIndex"],
         }
         print_rows(args, response["Servers"], columns)
     if non_voters := [server["Name"] for server in response["Servers"] or () if not server["Voter"]]:
@@ -213,14 +215,14 @@ def state(args: Args) -> None:
     echo(f"Leader:            {names.get(response['Leader'], response['Leader'])}")
     echo(f"Voters:            {', '.join(names.get(voter, voter) for voter in response['Voters'])}")
     columns: Columns[AutopilotStateServer] = {
-        "Node": "Name",
-        "Address": "Address",
-        "Status": "Status",
-        "Node Status": "NodeStatus",
+        "Node": lambda row: row["Name"],
+        "Address": lambda row: or_dash(row["Address"]),
+        "Status": lambda row: or_dash(row["Status"]),
+        "Node Status": lambda row: or_dash(row["NodeStatus"]),
+        "Healthy": _healthy,
+        "Stable Since": lambda row: or_dash(row["StableSince"]),
     }
-    print_rows(
-        args, list(response["Servers"].values()), {**columns, "Healthy": _healthy, "Stable Since": "StableSince"}
-    )
+    print_rows(args, list(response["Servers"].values()), columns)
 
 
 @commands.add("operator autopilot get-config", *READ_FLAGS, example="-json")

@@ -8,7 +8,7 @@ from cli.api.client import API_FLAGS, Api
 from cli.errors import CliError, Rejected, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.output import echo, note, one_line, print_table
-from cli.terminal.rows import Columns, print_if_json, print_rows
+from cli.terminal.rows import Columns, or_dash, print_if_json, print_rows
 from node.backend.protocol.replication_rpcs import BLOCKED, FAILING, ReplicationStatus
 from raftstate.model.reason_codes import PROMOTION_PENDING
 
@@ -37,12 +37,12 @@ def status(args: Args) -> None:
     response = Api.of(args).federation.status().fetch()
     if print_if_json(args, response):
         return
-    if (replication := response.get("Replication")) is not None:
+    if (replication := response["Replication"]) is not None:
         _print_replication(response["Datacenter"], replication)
         echo()
     columns: Columns[LinkStatus] = {
-        "Link": "Datacenter",
-        "State": "State",
+        "Link": lambda row: row["Datacenter"],
+        "State": lambda row: row["State"],
         "RTT": lambda link: f"{link['RTTMs']:.1f}ms" if link["State"] == "up" else "-",
         "Servers": lambda link: f"{sum(item['State'] == 'up' for item in link['Servers'])}/{len(link['Servers'])}",
         "Error": _link_error,
@@ -158,7 +158,11 @@ def discarded(args: Args) -> None:
         if not print_if_json(args, count):
             echo(f"Cleared {count} discarded change(s).")
         return
-    columns: Columns[DiscardedRow] = {"Object": "Object", "Change": "Change", "Discarded": "DiscardedAt"}
+    columns: Columns[DiscardedRow] = {
+        "Object": lambda row: row["Object"],
+        "Change": lambda row: row["Change"],
+        "Discarded": lambda row: or_dash(row["DiscardedAt"]),
+    }
     print_rows(args, api.federation.discarded().fetch(), columns, empty="Replication has discarded no changes.")
 
 
@@ -169,7 +173,7 @@ def replication_source(api: Api) -> str | None:
     except UserFacingError:
         pass  # ACLs are disabled, so the operator endpoint needs no token
     try:
-        status = api.federation.status().fetch().get("Replication")
+        status = api.federation.status().fetch()["Replication"]
     except UserFacingError:
         return None
     return "" if status is None or status["State"] == "primary" else str(status["PrimaryDatacenter"])

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from msgspec.structs import replace
@@ -26,6 +26,9 @@ from raftstate.model.rows.catalog import SIDECAR_SUFFIX
 from raftstate.model.rows.ports import default_port
 from raftstate.model.values.address import LOOPBACK, host_port
 from raftstate.model.values.durations import format_duration
+
+if TYPE_CHECKING:
+    from node.api.client.results import UpstreamRow
 
 CHECK_KINDS = ("http", "grpc", "tcp")
 CHECK_INTERVAL_S = 10.0
@@ -59,7 +62,7 @@ class Definition:
         """The address at which the sidecar and the checks reach the app."""
         return self.proxy.local_service_address or LOOPBACK
 
-    def upstreams(self) -> list[dict[str, Any]]:
+    def upstreams(self) -> list[UpstreamRow]:
         """Return the upstreams in the API's format."""
         return [_as_json(upstream) for upstream in self.proxy.upstreams]
 

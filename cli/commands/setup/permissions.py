@@ -56,7 +56,7 @@ def _tokens_of(api: Api, node: str, service: str) -> tuple[str, list[str]]:
     rows = [row for row in api.acl.tokens.all().fetch() if owners.get(row["AccessorID"]) == node]
     if not rows:
         raise CliError(f"no host called {node} was set up with `lictor setup`. See: lictor members")
-    matching = (row for row in rows if is_described_as(row.get("Description") or "", service_token(service)))
+    matching = (row for row in rows if is_described_as(row["Description"], service_token(service)))
     return host_id_in(rows[0]["AccessorID"]), [row["AccessorID"] for row in matching]
 
 

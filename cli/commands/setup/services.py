@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
@@ -162,21 +162,22 @@ def _is_file(directory: Path, argument: str) -> bool:
 
 
 def _add(args: Args, definition: Definition) -> None:
-    from node.processes.sidecar.registered import as_proxy_service, fetch_registration
+    from node.processes.sidecar.registered import as_proxy_service, fetch_registration, upstreams_of
     from node.processes.sidecar.upstreams import merge
 
     name = definition.app.name
     instance = definition.app.service_id()
     sidecar_id = f"{instance}-sidecar-proxy"
     directory, api = _host(args, name, instance)
-    upstreams = cast("list[UpstreamRow]", definition.upstreams())
-    merge(as_proxy_service({"ID": instance, "Proxy": {"Upstreams": upstreams}}).upstreams)  # validates
+    upstreams = definition.upstreams()
+    partial_row = cast("AgentServiceRow", {"ID": instance, "Proxy": {"Upstreams": upstreams}})
+    merge(as_proxy_service(partial_row).upstreams)  # validates
     api = api.copy_with(token=_service_token(api, directory, name))
     shared = _is_shared(args, directory, instance)
     supervisor = supervisor_of(directory)
     unit = _shared_unit(directory) if shared else _unit(directory, instance)
     before = fetch_registration(api, sidecar_id)
-    held = _listeners(before["Port"], _upstreams_of(before)) if before and not supervisor.failure(unit) else []
+    held = _listeners(before["Port"], upstreams_of(before)) if before and not supervisor.failure(unit) else []
     sidecar_port = args.number("sidecar-port") or definition.sidecar.port or (before["Port"] if before else 0)
     sidecar_port = _choose_ports(api, definition, sidecar_port, {number for _, number in held})
     # Before the registration: a running shared proxy leaves an instance alone if it has a token file.
@@ -191,7 +192,7 @@ def _add(args: Args, definition: Definition) -> None:
         supervisor.start(unit)
     await_ready(supervisor, unit, lambda: _sidecar_problem(api, sidecar_id))
     echo(f"Service {name} is registered. Its sidecar accepts calls on port {sidecar_port}")
-    for upstream in _upstreams_of(fetch_registration(api, sidecar_id)):
+    for upstream in upstreams_of(fetch_registration(api, sidecar_id)):
         _print_upstream(name, upstream)
     if supervisor.note:
         note(f"Note: {supervisor.note}")
@@ -374,11 +375,7 @@ def _service_token(api: Api, directory: Path, service: str) -> str:
         ) from None
 
 
-def _upstreams_of(sidecar: AgentServiceRow | None) -> list[UpstreamRow]:
-    return list(((sidecar or {}).get("Proxy") or {}).get("Upstreams") or ())
-
-
-def _listeners(sidecar_port: int, upstreams: Sequence[Mapping[str, Any]]) -> list[tuple[str, int]]:
+def _listeners(sidecar_port: int, upstreams: Sequence[UpstreamRow]) -> list[tuple[str, int]]:
     fixed = [item for item in upstreams if item.get("LocalBindPort")]
     return [
         ("", sidecar_port),
@@ -442,7 +439,7 @@ def _reports_failed_start(row: results.Check) -> bool:
     from raftstate.model.proxy.sidecar_facts import DownReason, facts_in
     from raftstate.model.rows.catalog import Check
 
-    check = Check(node="", check_id=row["CheckID"], output=row["Output"], definition=row.get("Definition") or {})
+    check = Check(node="", check_id=row["CheckID"], output=row["Output"], definition=row["Definition"] or {})
     facts = facts_in(check) or older.sidecar_facts(check)
     return facts.down_reason is DownReason.START_FAILED
 

@@ -84,5 +84,5 @@ def _lines(lost: dict[str, TokenRow], users: Iterable[TokenUser]) -> Iterator[st
     for accessor_id, token in unused.items():
         names = [row["ServiceName"] for row in token.get("ServiceIdentities") or ()]
         names += [row["NodeName"] for row in token.get("NodeIdentities") or ()]
-        label = ", ".join(filter(None, (token.get("Description"), *names)))
+        label = ", ".join(filter(None, (token["Description"], *names)))
         yield f"{accessor_id}: no known user" + (f" ({label})" if label else "")

@@ -57,7 +57,7 @@ def _tokens_in_cookies(inventory: Inventory) -> Iterator[Affected]:
 
 def _negated_matches(inventory: Inventory) -> Iterator[Affected]:
     for rule in inventory.read(inventory.api.acl.binding_rules.all()) or ():
-        if re.search(r"\bnot\b.*\bmatches\b", selector := rule.get("Selector") or "") and "list." in selector:
+        if re.search(r"\bnot\b.*\bmatches\b", selector := rule["Selector"]) and "list." in selector:
             change = "a negated `matches` on a list claim admits no login, instead of all"
             yield Affected("binding-rule", rule["ID"], change, "use `not in` for the list claim")
 

@@ -63,7 +63,7 @@ def list_members(api: Api) -> tuple[list[Member], list[str]]:
     leader = next((s["Node"] for s in api.raft.configuration().fetch()["Servers"] if s["Leader"]), "")
     members = []
     for row in rows:
-        tags = row.get("Tags") or {}
+        tags = row["Tags"]
         role = "server" if tags.get("role") in ("consul", "server") else "client"
         name = row["Name"]
         members.append(Member(name, row["Addr"], role, version_of(row), name == leader, tags.get("id", "")))
@@ -92,12 +92,12 @@ def health_problem(api: Api, node: str, already_failing: dict[str, str]) -> str:
     if unresponsive:
         return f"{', '.join(unresponsive)} is not responding"
     health = api.raft.health().fetch(accepted=(429,))
-    if unhealthy := [row["Name"] for row in health.get("Servers") or () if not row["Healthy"]]:
+    if unhealthy := [row["Name"] for row in health["Servers"] or () if not row["Healthy"]]:
         return f"{', '.join(unhealthy)} {'is' if len(unhealthy) == 1 else 'are'} not healthy yet"
-    if not health.get("Healthy"):
+    if not health["Healthy"]:
         return "the servers are not healthy"
     servers = sum(member.role == "server" for member in members)
-    if servers >= 3 and not health.get("FailureTolerance"):
+    if servers >= 3 and not health["FailureTolerance"]:
         return "the cluster cannot tolerate a server failure"
     for check, output in failing_checks(api, node).items():
         if check not in already_failing:

@@ -58,7 +58,7 @@ class Inventory:
     @property
     def agent(self) -> AgentSelf:
         """The agent's configuration, which every release reports."""
-        return self.read(self.api.agent.info()) or {}
+        return self.read(self.api.agent.info()) or self.api.agent.info().fetch()
 
     def entries(self, kind: str) -> Iterator[tuple[str, Mapping[str, Any]]]:
         """Yield the configuration entries of a kind, with their names."""
@@ -98,7 +98,7 @@ class Inventory:
     @property
     def traffic(self) -> MeshTraffic:
         """The proxies that are running, and their recent calls."""
-        return self.read(self.api.mesh.traffic()) or {"Sidecars": []}
+        return self.read(self.api.mesh.traffic()) or {"Pairs": [], "Sidecars": [], "Silent": []}
 
     @cached_property
     def evidence(self) -> Evidence:

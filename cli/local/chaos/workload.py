@@ -177,15 +177,15 @@ class Client:
         if result is None:
             return None
         response, text = result
-        row: KVEntry = json.loads(text)[0] if response.status == 200 else {"Value": "", "ModifyIndex": 0}
-        value = base64.b64decode(row["Value"] or "").decode() if response.status == 200 else None
+        row: KVEntry | None = json.loads(text)[0] if response.status == 200 else None
+        value = base64.b64decode(row["Value"] or "").decode() if row else None
         index = int(response.headers.get("X-Consul-Index", "0"))
         if op.is_remote and op.mode == "default" and response.headers.get("X-Consul-KnownLeader") == "false":
             op = replace(op, mode="stale")  # while a link is down, a watched key is served stale and marked so
         self.recorder.operations.append(
             replace(op, invoked_s=invoked_s, returned_s=self.recorder.now_s(), value=value, index=index)
         )
-        return value, row["ModifyIndex"]
+        return value, row["ModifyIndex"] if row else 0
 
     async def _register(self, http: aiohttp.ClientSession, call: Operation) -> bool:
         """Register a service in the catalog and an intention for it; remember both if acknowledged."""

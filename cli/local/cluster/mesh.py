@@ -185,12 +185,14 @@ class Mesh:
 
     def _upstreams(self, workload: Workload) -> dict[str, str]:
         services = self._api(workload, 0.0).agent.services().fetch()
-        proxy = services.get(f"{workload.name}-sidecar-proxy", {}).get("Proxy") or {}
+        sidecar = services.get(f"{workload.name}-sidecar-proxy")
+        if sidecar is None:
+            return {}
         return {
             upstream.get("UpstreamName") or upstream["DestinationName"]: host_port(
                 upstream.get("LocalBindAddress") or LOOPBACK, upstream["LocalBindPort"]
             )
-            for upstream in proxy.get("Upstreams") or ()
+            for upstream in (sidecar.get("Proxy") or {}).get("Upstreams") or ()
         }
 
     # -- the catalog ------------------------------------------------------------------------------------------------

@@ -349,7 +349,7 @@ class Supervisor:
             api = self.api(name, PROBE_WAIT_S)
             try:
                 leader = api.raft.leader().fetch()  # needs no token
-                raft = (api.agent.info().fetch().get("Stats") or {}).get("raft") or {}
+                raft = api.agent.info().fetch()["Stats"].get("raft") or {}
             except UserFacingError as failure:
                 error = str(failure)
                 denied = isinstance(failure, Rejected) and failure.status == 403

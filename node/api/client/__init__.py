@@ -7,6 +7,7 @@ treat a 404, results that ACLs hide, and blocking:
     api.kv.put("greeting", b"hello")
     nodes = api.catalog.nodes().fetch()
 
-Results are the decoded JSON, with the types in `results`. They are not validated, so use ``.get`` for a field that
-Consul or an older release may omit. `client.ApiClient` sends the requests, and `retries` decides when to repeat one.
+Results are the decoded JSON, with the types in `results`. They are not validated. Index a required field, and use
+``.get`` for one that Consul or an older release may omit. `client.ApiClient` sends the requests, and `retries`
+decides when to repeat one.
 """

@@ -2,48 +2,33 @@
 
 Import this module only for type checking: it loads the servers' code.
 
-A response that is made of ``TypedDict``s alone is its own type. One that has a ``msgspec.Struct`` gets
-a ``TypedDict`` with the names on the wire. All its fields are optional, because Consul and older releases omit some.
+A field is required if every release of Lictor sends it, and Consul does too where it has the route. The other fields
+are ``NotRequired``, even if this release always sends them. ``tests/data/always-sent.txt`` has the list.
+
+A route's own ``TypedDict`` is imported if it agrees with that. Any other type is copied, with the names on the wire.
 """
 
 from __future__ import annotations
 
-from typing import Any, Literal, TypedDict
+from typing import Any, Literal, NotRequired, TypedDict
 
 from node.api.http.endpoints.federation import FederationResponse as FederationResponse
 from node.api.http.endpoints.operator import AutopilotState as AutopilotState
 from node.api.http.endpoints.operator import AutopilotStateServer as AutopilotStateServer
-from node.api.http.endpoints.operator import Usage as Usage
-from node.api.http.endpoints.operator import UsageRow as UsageRow
-from node.api.http.endpoints.prepared_queries import FailoverRow as FailoverRow
 from node.api.http.endpoints.replication import DiscardedRow as DiscardedRow
 from node.api.http.responses.acl import AuthUrlRow as AuthUrlRow
-from node.api.http.responses.agent import AgentConfig as AgentConfig
-from node.api.http.responses.agent import AgentDebugConfig as AgentDebugConfig
-from node.api.http.responses.agent import AgentHost as AgentHost
-from node.api.http.responses.agent import AgentMetrics as AgentMetrics
-from node.api.http.responses.agent import AgentVersion as AgentVersion
 from node.api.http.responses.agent import GaugeRow as GaugeRow
 from node.api.http.responses.agent import HostDisk as HostDisk
-from node.api.http.responses.agent import HostMemory as HostMemory
 from node.api.http.responses.agent import HostName as HostName
 from node.api.http.responses.agent import LoggingConfig as LoggingConfig
-from node.api.http.responses.agent import SampleRow as SampleRow
 from node.api.http.responses.agent import XdsPorts as XdsPorts
-from node.api.http.responses.agent import XdsRow as XdsRow
-from node.api.http.responses.chain import ChainBalancer as ChainBalancer
-from node.api.http.responses.chain import ChainResolver as ChainResolver
 from node.api.http.responses.chain import ChainRoute as ChainRoute
-from node.api.http.responses.chain import ChainSplit as ChainSplit
-from node.api.http.responses.chain import ChainTarget as ChainTarget
 from node.api.http.responses.common import Created as Created
 from node.api.http.responses.common import Empty as Empty
-from node.api.http.responses.connect import IntentionCheck as IntentionCheck
 from node.api.http.responses.connect import IntentionOverride as IntentionOverride
 from node.api.http.responses.mesh import DifferingSetting as DifferingSetting
 from node.api.http.responses.mesh import EgressRow as EgressRow
 from node.api.http.responses.mesh import ExpiringToken as ExpiringToken
-from node.api.http.responses.mesh import MeshSeen as MeshSeen
 from node.api.http.responses.mesh import MeshTokens as MeshTokens
 from node.api.http.responses.mesh import PortProbe as PortProbe
 from node.api.http.responses.mesh import SeenPair as SeenPair
@@ -51,12 +36,6 @@ from node.api.http.responses.mesh import SeenRequest as SeenRequest
 from node.api.http.responses.mesh import ServiceLatency as ServiceLatency
 from node.api.http.responses.mesh import TokenUser as TokenUser
 from node.api.http.responses.mesh import UnappliedSetting as UnappliedSetting
-from node.api.http.responses.peering import ConsumersRow as ConsumersRow
-from node.api.http.responses.peering import ExportedServiceRow as ExportedServiceRow
-from node.api.http.responses.peering import ImportedServiceRow as ImportedServiceRow
-from node.api.http.responses.peering import PeeringRow as PeeringRow
-from node.api.http.responses.peering import RemoteInfo as RemoteInfo
-from node.api.http.responses.peering import StreamStatus as StreamStatus
 from node.backend.protocol.ca_rpcs import ExternalCaStatus as ExternalCaStatus
 from node.backend.protocol.host_rpcs import Expelled as Expelled
 from node.backend.protocol.host_rpcs import JoinTokenInfo as JoinTokenInfo
@@ -69,7 +48,6 @@ from node.backend.protocol.key_rpcs import ProtectionStatus as ProtectionStatus
 from node.backend.protocol.operator_rpcs import AcmeRenewal as AcmeRenewal
 from node.backend.protocol.operator_rpcs import AutopilotHealth as AutopilotHealth
 from node.backend.protocol.operator_rpcs import AutopilotServer as AutopilotServer
-from node.backend.protocol.operator_rpcs import AutopilotSettings as AutopilotSettings
 from node.backend.protocol.operator_rpcs import FinalizeResult as FinalizeResult
 from node.backend.protocol.operator_rpcs import HttpsCertificate as HttpsCertificate
 from node.backend.protocol.operator_rpcs import JoinTokenResponse as JoinTokenResponse
@@ -79,26 +57,25 @@ from node.backend.protocol.operator_rpcs import PendingUpgrade as PendingUpgrade
 from node.backend.protocol.operator_rpcs import RaftConfiguration as RaftConfiguration
 from node.backend.protocol.operator_rpcs import RaftServer as RaftServer
 from node.backend.protocol.operator_rpcs import RotationStatus as RotationStatus
-from node.backend.protocol.peering_rpcs import GeneratedToken as GeneratedToken
 from node.backend.protocol.peering_rpcs import PeerCopy as PeerCopy
 from node.backend.protocol.replication_rpcs import Promotion as Promotion
 from node.backend.protocol.replication_rpcs import ReplicationStatus as ReplicationStatus
 
 
-class Actor(TypedDict, total=False):
+class Actor(TypedDict):
     """`node.backend.protocol.audit_log_rpcs.Actor`."""
 
     Origin: str
-    AccessorID: str
-    Description: str
-    Node: str
-    Address: str
-    Datacenter: str
-    AuthMethod: str
-    Identity: str
+    AccessorID: NotRequired[str]
+    Description: NotRequired[str]
+    Node: NotRequired[str]
+    Address: NotRequired[str]
+    Datacenter: NotRequired[str]
+    AuthMethod: NotRequired[str]
+    Identity: NotRequired[str]
 
 
-class AddressRow(TypedDict, total=False):
+class AddressRow(TypedDict):
     """`node.api.http.endpoints.virtual_addresses.AddressRow`."""
 
     HasSidecars: bool
@@ -108,7 +85,69 @@ class AddressRow(TypedDict, total=False):
     VirtualIP: str
 
 
-class AgentSelf(TypedDict, total=False):
+class AgentConfig(TypedDict):
+    """`node.api.http.responses.agent.AgentConfig`."""
+
+    BuildDate: NotRequired[str]
+    Datacenter: str
+    NodeID: str
+    NodeName: str
+    PrimaryDatacenter: NotRequired[str]
+    Revision: str
+    Server: bool
+    Version: str
+
+
+class AgentDebugConfig(TypedDict):
+    """`node.api.http.responses.agent.AgentDebugConfig`."""
+
+    ACLsEnabled: NotRequired[bool]
+    AdvertiseAddrLAN: NotRequired[str]
+    CertificateError: NotRequired[str]
+    ConnectEnabled: bool
+    DNSAddrs: NotRequired[list[str]]
+    DNSAltDomain: NotRequired[str]
+    DNSDomain: NotRequired[str]
+    DNSPort: int
+    DNSRecursors: NotRequired[list[str]]
+    DataDir: NotRequired[str]
+    Datacenter: str
+    DefaultIntentionPolicy: NotRequired[str]
+    EnableDebug: NotRequired[bool]
+    GRPCPort: NotRequired[int]
+    GRPCTLSPort: NotRequired[int]
+    HTTPPort: int
+    LictorVersion: NotRequired[str]
+    Logging: NotRequired[LoggingConfig]
+    NodeName: str
+    OpenFilesMax: NotRequired[int]
+    SerfAdvertiseAddrLAN: NotRequired[str]
+    SerfPortLAN: NotRequired[int]
+    ServerMode: bool
+
+
+class AgentHost(TypedDict):
+    """`node.api.http.responses.agent.AgentHost`."""
+
+    CPU: list[Empty]
+    CollectionTime: NotRequired[int]
+    Disk: NotRequired[HostDisk]
+    Errors: NotRequired[None]
+    Host: HostName
+    Memory: HostMemory
+
+
+class AgentMetrics(TypedDict):
+    """`node.api.http.responses.agent.AgentMetrics`."""
+
+    Counters: list[SampleRow]
+    Gauges: list[GaugeRow]
+    Points: list[Empty]
+    Samples: list[SampleRow]
+    Timestamp: str
+
+
+class AgentSelf(TypedDict):
     """`node.api.http.responses.agent.AgentSelf`."""
 
     Config: AgentConfig
@@ -117,10 +156,10 @@ class AgentSelf(TypedDict, total=False):
     Member: MemberRow
     Meta: dict[str, str]
     Stats: dict[str, dict[str, str]]
-    xDS: XdsRow
+    xDS: NotRequired[XdsRow]
 
 
-class AgentServiceRow(TypedDict, total=False):
+class AgentServiceRow(TypedDict):
     """`node.api.http.responses.catalog.AgentServiceRow`."""
 
     ID: str
@@ -130,18 +169,28 @@ class AgentServiceRow(TypedDict, total=False):
     Port: int
     Weights: Weights
     EnableTagOverride: bool
-    TaggedAddresses: dict[str, Any]
-    Kind: str
-    Locality: dict[str, str]
-    Ports: list[ServicePort]
+    TaggedAddresses: NotRequired[dict[str, Any]]
+    Kind: NotRequired[str]
+    Locality: NotRequired[dict[str, str]]
+    Ports: NotRequired[list[ServicePort]]
     Meta: dict[str, str]
-    Datacenter: str
-    Proxy: ProxyRow
-    Connect: ConnectRow
-    ContentHash: str
+    Datacenter: NotRequired[str]
+    Proxy: NotRequired[ProxyRow]
+    Connect: NotRequired[ConnectRow]
+    ContentHash: NotRequired[str]
 
 
-class AppliedConfig(TypedDict, total=False):
+class AgentVersion(TypedDict):
+    """`node.api.http.responses.agent.AgentVersion`."""
+
+    BuildDate: str
+    FIPS: str
+    HumanVersion: str
+    Lictor: NotRequired[str]
+    SHA: str
+
+
+class AppliedConfig(TypedDict):
     """`raftstate.model.proxy.applied_config.AppliedConfig`."""
 
     Intentions: list[Intention]
@@ -149,28 +198,44 @@ class AppliedConfig(TypedDict, total=False):
     Upstreams: list[AppliedUpstream]
 
 
-class AppliedUpstream(TypedDict, total=False):
+class AppliedUpstream(TypedDict):
     """`raftstate.model.proxy.applied_config.AppliedUpstream`."""
 
     Service: str
     Healthy: list[str]
 
 
-class AuthMethodRow(TypedDict, total=False):
+class AuthMethodRow(TypedDict):
     """`node.api.http.responses.acl.AuthMethodRow`."""
 
     Name: str
     Type: str
-    DisplayName: str
-    Description: str
-    MaxTokenTTL: str
-    TokenLocality: str
+    DisplayName: NotRequired[str]
+    Description: NotRequired[str]
+    MaxTokenTTL: NotRequired[str]
+    TokenLocality: NotRequired[str]
     CreateIndex: int
     ModifyIndex: int
-    Config: dict[str, Any]
+    Config: NotRequired[dict[str, Any]]
 
 
-class BindingRuleRow(TypedDict, total=False):
+class AutopilotSettings(TypedDict):
+    """`node.backend.protocol.operator_rpcs.AutopilotSettings`."""
+
+    CleanupDeadServers: bool
+    CreateIndex: int
+    DisableUpgradeMigration: bool
+    LastContactThreshold: str
+    MaxTrailingLogs: int
+    MinQuorum: int
+    ModifyIndex: int
+    RedundancyZoneTag: str
+    RemoveServerAfter: NotRequired[str]
+    ServerStabilizationTime: str
+    UpgradeVersionTag: str
+
+
+class BindingRuleRow(TypedDict):
     """`node.api.http.responses.acl.BindingRuleRow`."""
 
     ID: str
@@ -179,12 +244,12 @@ class BindingRuleRow(TypedDict, total=False):
     BindName: str
     Selector: str
     Description: str
-    BindVars: TemplateVariables
+    BindVars: NotRequired[TemplateVariables]
     CreateIndex: int
     ModifyIndex: int
 
 
-class CAConfigRow(TypedDict, total=False):
+class CAConfigRow(TypedDict):
     """`node.api.http.responses.connect.CAConfigRow`."""
 
     Provider: str
@@ -195,7 +260,7 @@ class CAConfigRow(TypedDict, total=False):
     ModifyIndex: int
 
 
-class CARoot(TypedDict, total=False):
+class CARoot(TypedDict):
     """`raftstate.model.rows.certificates.CARoot`."""
 
     ID: str
@@ -207,14 +272,14 @@ class CARoot(TypedDict, total=False):
     Active: bool
     NotBefore: str
     NotAfter: str
-    ExternalChain: str
-    ConsulChain: list[str]
-    RenewedAt: str
+    ExternalChain: NotRequired[str]
+    ConsulChain: NotRequired[list[str]]
+    RenewedAt: NotRequired[str]
     CreateIndex: int
     ModifyIndex: int
 
 
-class CallerLoad(TypedDict, total=False):
+class CallerLoad(TypedDict):
     """`node.backend.protocol.load_rpcs.CallerLoad`."""
 
     ServedBy: str
@@ -228,7 +293,7 @@ class CallerLoad(TypedDict, total=False):
     Rejected: int
 
 
-class CanaryStatus(TypedDict, total=False):
+class CanaryStatus(TypedDict):
     """`node.backend.protocol.canary_rpcs.CanaryStatus`."""
 
     Service: str
@@ -246,14 +311,14 @@ class CanaryStatus(TypedDict, total=False):
     Sticky: dict[str, str | bool]
     Stable: VersionFigures
     Canary: VersionFigures
-    WarmUp: str
-    ErrorMargin: str
-    ClientErrorMargin: str
-    P50Margin: str
-    P95Margin: str
+    WarmUp: NotRequired[str]
+    ErrorMargin: NotRequired[str]
+    ClientErrorMargin: NotRequired[str]
+    P50Margin: NotRequired[str]
+    P95Margin: NotRequired[str]
 
 
-class CatalogServiceRow(TypedDict, total=False):
+class CatalogServiceRow(TypedDict):
     """`node.api.http.responses.catalog.CatalogServiceRow`."""
 
     ID: str
@@ -270,18 +335,18 @@ class CatalogServiceRow(TypedDict, total=False):
     ServiceWeights: Weights
     ServiceEnableTagOverride: bool
     ServiceConnect: dict[str, Any]
-    ServicePorts: list[ServicePort]
+    ServicePorts: NotRequired[list[ServicePort]]
     TaggedAddresses: dict[str, str] | None
     NodeMeta: dict[str, str] | None
-    ServiceTaggedAddresses: dict[str, Any]
+    ServiceTaggedAddresses: NotRequired[dict[str, Any]]
     ServiceProxy: ProxyRow
-    ServiceLocality: dict[str, str]
+    ServiceLocality: NotRequired[dict[str, str]]
     CreateIndex: int
     ModifyIndex: int
-    ServiceSocketPath: str
+    ServiceSocketPath: NotRequired[str]
 
 
-class CertificateFile(TypedDict, total=False):
+class CertificateFile(TypedDict):
     """`raftstate.model.proxy.observations.CertificateFile`."""
 
     Path: str
@@ -290,50 +355,94 @@ class CertificateFile(TypedDict, total=False):
     Error: str
 
 
-class Chain(TypedDict, total=False):
+class Chain(TypedDict):
     """`node.api.http.responses.chain.Chain`."""
 
-    CustomizationHash: str
+    CustomizationHash: NotRequired[str]
     Datacenter: str
-    Default: bool
-    Error: str
+    Default: NotRequired[bool]
+    Error: NotRequired[str]
     Namespace: str
     Nodes: dict[str, ChainNode]
-    Partition: str
+    Partition: NotRequired[str]
     Protocol: str
     ServiceName: str
     StartNode: str
     Targets: dict[str, ChainTarget]
 
 
-class ChainNode(TypedDict, total=False):
+class ChainBalancer(TypedDict):
+    """`node.api.http.responses.chain.ChainBalancer`."""
+
+    HashPolicies: NotRequired[list[dict[str, Any]]]
+    LeastRequestConfig: NotRequired[dict[str, int]]
+    Policy: NotRequired[str]
+    RingHashConfig: NotRequired[dict[str, int]]
+
+
+class ChainNode(TypedDict):
     """`node.api.http.responses.chain.ChainNode`."""
 
-    LoadBalancer: ChainBalancer
+    LoadBalancer: NotRequired[ChainBalancer]
     Name: str
-    Resolver: ChainResolver
-    Routes: list[ChainRoute]
-    Splits: list[ChainSplit]
-    Sticky: Sticky
+    Resolver: NotRequired[ChainResolver]
+    Routes: NotRequired[list[ChainRoute]]
+    Splits: NotRequired[list[ChainSplit]]
+    Sticky: NotRequired[Sticky]
     Type: Literal["resolver", "router", "splitter"]
 
 
-class ChainResponse(TypedDict, total=False):
+class ChainResolver(TypedDict):
+    """`node.api.http.responses.chain.ChainResolver`."""
+
+    ConnectTimeout: str
+    Default: NotRequired[bool]
+    Failover: NotRequired[dict[str, list[str]]]
+    RequestTimeout: NotRequired[str]
+    Target: str
+
+
+class ChainResponse(TypedDict):
     """`node.api.http.responses.chain.ChainResponse`."""
 
     Chain: Chain
 
 
-class Change(TypedDict, total=False):
+class ChainSplit(TypedDict):
+    """`node.api.http.responses.chain.ChainSplit`."""
+
+    Definition: NotRequired[dict[str, Any]]
+    NextNode: str
+    Weight: NotRequired[float]
+
+
+class ChainTarget(TypedDict):
+    """`node.api.http.responses.chain.ChainTarget`."""
+
+    ConnectTimeout: NotRequired[str]
+    Datacenter: NotRequired[str]
+    ID: str
+    MeshGateway: dict[str, str]
+    Name: NotRequired[str]
+    Namespace: NotRequired[str]
+    Partition: NotRequired[str]
+    Peer: NotRequired[str]
+    SNI: NotRequired[str]
+    Service: str
+    ServiceSubset: NotRequired[str]
+    Subset: dict[str, Any]
+
+
+class Change(TypedDict):
     """`node.backend.protocol.audit_log_rpcs.Change`."""
 
     Object: str
-    Before: dict[str, Any] | None
-    After: dict[str, Any] | None
-    Instance: str
+    Before: NotRequired[dict[str, Any] | None]
+    After: NotRequired[dict[str, Any] | None]
+    Instance: NotRequired[str]
 
 
-class Check(TypedDict, total=False):
+class Check(TypedDict):
     """`raftstate.model.rows.catalog.Check`."""
 
     Node: str
@@ -346,15 +455,15 @@ class Check(TypedDict, total=False):
     ServiceName: str
     ServiceTags: list[str]
     Type: str
-    Interval: str
-    Timeout: str
-    ExposedPort: int
+    Interval: NotRequired[str]
+    Timeout: NotRequired[str]
+    ExposedPort: NotRequired[int]
     Definition: dict[str, Any]
-    CreateIndex: int
-    ModifyIndex: int
+    CreateIndex: NotRequired[int]
+    ModifyIndex: NotRequired[int]
 
 
-class ClosedPort(TypedDict, total=False):
+class ClosedPort(TypedDict):
     """`raftstate.model.proxy.observations.ClosedPort`."""
 
     Listener: str
@@ -362,24 +471,24 @@ class ClosedPort(TypedDict, total=False):
     NewPort: int
     HadTraffic: bool
     NewPortUsed: bool
-    IsPast: bool
+    IsPast: NotRequired[bool]
 
 
-class ClusterIpRoute(TypedDict, total=False):
+class ClusterIpRoute(TypedDict):
     """`raftstate.model.proxy.transparent.ClusterIpRoute`."""
 
     Cluster: str
     Address: str
     Port: int
-    PortName: str
-    Instances: list[str]
-    Namespace: str
-    IsPod: bool
-    MeshName: str
-    ChainPort: str | None
+    PortName: NotRequired[str]
+    Instances: NotRequired[list[str]]
+    Namespace: NotRequired[str]
+    IsPod: NotRequired[bool]
+    MeshName: NotRequired[str]
+    ChainPort: NotRequired[str | None]
 
 
-class ClusterRelay(TypedDict, total=False):
+class ClusterRelay(TypedDict):
     """`raftstate.model.proxy.observations.ClusterRelay`."""
 
     Cluster: str
@@ -391,7 +500,7 @@ class ClusterRelay(TypedDict, total=False):
     Problem: str
 
 
-class ConfigError(TypedDict, total=False):
+class ConfigError(TypedDict):
     """`raftstate.model.proxy.observations.ConfigError`."""
 
     Text: str
@@ -399,22 +508,22 @@ class ConfigError(TypedDict, total=False):
     Source: str
 
 
-class ConnectRow(TypedDict, total=False):
+class ConnectRow(TypedDict):
     """`node.api.http.responses.catalog.ConnectRow`."""
 
-    Native: bool
+    Native: NotRequired[bool]
 
 
-class ConnectionFault(TypedDict, total=False):
+class ConnectionFault(TypedDict):
     """`raftstate.model.proxy.request_tests.ConnectionFault`."""
 
-    DelayS: float
-    Action: str
-    Callers: list[str]
-    Instances: list[str]
+    DelayS: NotRequired[float]
+    Action: NotRequired[str]
+    Callers: NotRequired[list[str]]
+    Instances: NotRequired[list[str]]
 
 
-class ConsulServers(TypedDict, total=False):
+class ConsulServers(TypedDict):
     """`raftstate.model.rows.migration.ConsulServers`."""
 
     Urls: list[str]
@@ -422,7 +531,13 @@ class ConsulServers(TypedDict, total=False):
     ServerName: str
 
 
-class Coordinate(TypedDict, total=False):
+class ConsumersRow(TypedDict):
+    """`node.api.http.responses.peering.ConsumersRow`."""
+
+    Peers: NotRequired[list[str]]
+
+
+class Coordinate(TypedDict):
     """`node.api.http.responses.agent.Coordinate`."""
 
     Vec: list[float]
@@ -431,7 +546,7 @@ class Coordinate(TypedDict, total=False):
     Height: float
 
 
-class DatacenterCoords(TypedDict, total=False):
+class DatacenterCoords(TypedDict):
     """`node.api.http.responses.agent.DatacenterCoords`."""
 
     AreaID: str
@@ -439,7 +554,7 @@ class DatacenterCoords(TypedDict, total=False):
     Datacenter: str
 
 
-class DatacenterRow(TypedDict, total=False):
+class DatacenterRow(TypedDict):
     """`node.observability.diagnosis.clusters.DatacenterRow`."""
 
     Name: str
@@ -453,14 +568,14 @@ class DatacenterRow(TypedDict, total=False):
     LagMs: int | None
 
 
-class DeniedLookup(TypedDict, total=False):
+class DeniedLookup(TypedDict):
     """`node.api.http.responses.mesh.DeniedLookup`."""
 
     Node: str
     Streak: FailureStreak
 
 
-class Dependencies(TypedDict, total=False):
+class Dependencies(TypedDict):
     """`raftstate.model.proxy.observations.Dependencies`."""
 
     Upstreams: list[UpstreamState]
@@ -469,13 +584,13 @@ class Dependencies(TypedDict, total=False):
     Unreadable: list[str]
     NarrowToken: bool
     LocalOnly: bool
-    ConfigErrors: list[ConfigError]
-    DefaultPort: str
-    AppPort: int
-    SupportsAuthz: bool
+    ConfigErrors: NotRequired[list[ConfigError]]
+    DefaultPort: NotRequired[str]
+    AppPort: NotRequired[int]
+    SupportsAuthz: NotRequired[bool]
 
 
-class DialedPort(TypedDict, total=False):
+class DialedPort(TypedDict):
     """`raftstate.model.proxy.observations.DialedPort`."""
 
     Service: str
@@ -485,13 +600,13 @@ class DialedPort(TypedDict, total=False):
     Host: str
 
 
-class DnsRow(TypedDict, total=False):
+class DnsRow(TypedDict):
     """`node.api.http.endpoints.prepared_queries.DnsRow`."""
 
     TTL: str
 
 
-class Effect(TypedDict, total=False):
+class Effect(TypedDict):
     """`node.observability.traffic.simulate.Effect`."""
 
     Source: str
@@ -502,11 +617,11 @@ class Effect(TypedDict, total=False):
     Calls: int
     LastCall: str
     Reason: str
-    Datacenter: str
-    Unchecked: bool
+    Datacenter: NotRequired[str]
+    Unchecked: NotRequired[bool]
 
 
-class EffectiveSetting(TypedDict, total=False):
+class EffectiveSetting(TypedDict):
     """`node.config.explain.EffectiveSetting`."""
 
     Name: str
@@ -517,18 +632,18 @@ class EffectiveSetting(TypedDict, total=False):
     ClusterValue: str
 
 
-class Ejection(TypedDict, total=False):
+class Ejection(TypedDict):
     """`node.observability.traffic.snapshot.Ejection`."""
 
     Service: str
     Instance: str
     Reason: str
     Until: str
-    Cause: str
-    Node: str
+    Cause: NotRequired[str]
+    Node: NotRequired[str]
 
 
-class Event(TypedDict, total=False):
+class Event(TypedDict):
     """`node.api.http.endpoints.event.Event`."""
 
     ID: str
@@ -541,37 +656,44 @@ class Event(TypedDict, total=False):
     LTime: int
 
 
-class ExplainedRow(TypedDict, total=False):
+class ExplainedRow(TypedDict):
     """`node.api.http.endpoints.prepared_queries.ExplainedRow`."""
 
-    Backend: int
-    ConsistencyLevel: str
+    Backend: NotRequired[int]
+    ConsistencyLevel: NotRequired[str]
     Index: int
     KnownLeader: bool
     LastContact: int
-    NotModified: bool
+    NotModified: NotRequired[bool]
     Query: PreparedQueryRow
-    ResultsFilteredByACLs: bool
+    ResultsFilteredByACLs: NotRequired[bool]
 
 
-class ExposeRow(TypedDict, total=False):
+class ExportedServiceRow(TypedDict):
+    """`node.api.http.responses.peering.ExportedServiceRow`."""
+
+    Consumers: ConsumersRow
+    Service: str
+
+
+class ExposeRow(TypedDict):
     """`node.api.http.responses.catalog.ExposeRow`."""
 
-    Checks: bool
-    Paths: list[ExposedPath]
+    Checks: NotRequired[bool]
+    Paths: NotRequired[list[ExposedPath]]
 
 
-class ExposedPath(TypedDict, total=False):
+class ExposedPath(TypedDict):
     """`raftstate.model.proxy.expose.ExposedPath`."""
 
-    Path: str
-    ListenerPort: int
-    LocalPathPort: int
-    Protocol: str
-    ParsedFromCheck: bool
+    Path: NotRequired[str]
+    ListenerPort: NotRequired[int]
+    LocalPathPort: NotRequired[int]
+    Protocol: NotRequired[str]
+    ParsedFromCheck: NotRequired[bool]
 
 
-class ExternalCheck(TypedDict, total=False):
+class ExternalCheck(TypedDict):
     """`node.backend.protocol.external_rpcs.ExternalCheck`."""
 
     CheckID: str
@@ -584,7 +706,7 @@ class ExternalCheck(TypedDict, total=False):
     Why: str
 
 
-class ExternalNode(TypedDict, total=False):
+class ExternalNode(TypedDict):
     """`node.backend.protocol.external_rpcs.ExternalNode`."""
 
     Node: str
@@ -592,7 +714,7 @@ class ExternalNode(TypedDict, total=False):
     Checks: list[ExternalCheck]
 
 
-class ExternalService(TypedDict, total=False):
+class ExternalService(TypedDict):
     """`node.observability.traffic.snapshot.ExternalService`."""
 
     Service: str
@@ -603,7 +725,7 @@ class ExternalService(TypedDict, total=False):
     Trouble: str
 
 
-class FailingCalls(TypedDict, total=False):
+class FailingCalls(TypedDict):
     """`node.observability.diagnosis.findings.FailingCalls`."""
 
     Source: str
@@ -612,14 +734,22 @@ class FailingCalls(TypedDict, total=False):
     Hop: str
 
 
-class FailingJob(TypedDict, total=False):
+class FailingJob(TypedDict):
     """`node.api.http.responses.mesh.FailingJob`."""
 
     Job: JobStatus
     Node: str
 
 
-class FailureStreak(TypedDict, total=False):
+class FailoverRow(TypedDict):
+    """`node.api.http.endpoints.prepared_queries.FailoverRow`."""
+
+    Datacenters: list[str] | None
+    NearestN: int
+    Targets: NotRequired[list[dict[str, str]] | None]
+
+
+class FailureStreak(TypedDict):
     """`raftstate.model.proxy.observations.FailureStreak`."""
 
     Reason: str
@@ -637,22 +767,22 @@ class FailureStreak(TypedDict, total=False):
     Entry: list[str]
     SucceededBefore: bool
     Requests: list[list[Any]]
-    Port: str
-    IsUnusual: bool
-    RefusalKind: str
+    Port: NotRequired[str]
+    IsUnusual: NotRequired[bool]
+    RefusalKind: NotRequired[str]
 
 
-class Fault(TypedDict, total=False):
+class Fault(TypedDict):
     """`raftstate.model.proxy.request_tests.Fault`."""
 
     Percent: float
-    DelayS: float
-    Status: int
-    Callers: list[str]
-    Match: Match
+    DelayS: NotRequired[float]
+    Status: NotRequired[int]
+    Callers: NotRequired[list[str]]
+    Match: NotRequired[Match]
 
 
-class Figures(TypedDict, total=False):
+class Figures(TypedDict):
     """`node.observability.traffic.breakdown.Figures`."""
 
     Name: str
@@ -663,7 +793,7 @@ class Figures(TypedDict, total=False):
     P99Ms: float
 
 
-class FindingEvent(TypedDict, total=False):
+class FindingEvent(TypedDict):
     """`node.observability.diagnosis.findings.FindingEvent`."""
 
     Finding: Problem
@@ -673,7 +803,14 @@ class FindingEvent(TypedDict, total=False):
     Ended: str
 
 
-class HTTPMatch(TypedDict, total=False):
+class GeneratedToken(TypedDict):
+    """`node.backend.protocol.peering_rpcs.GeneratedToken`."""
+
+    ExpirationTime: NotRequired[str]
+    PeeringToken: str
+
+
+class HTTPMatch(TypedDict):
     """`raftstate.model.rows.intention.HTTPMatch`."""
 
     PathExact: str
@@ -683,7 +820,7 @@ class HTTPMatch(TypedDict, total=False):
     Header: list[HeaderMatch]
 
 
-class Handover(TypedDict, total=False):
+class Handover(TypedDict):
     """`raftstate.model.rows.migration.Handover`."""
 
     Attempt: str
@@ -695,7 +832,7 @@ class Handover(TypedDict, total=False):
     Peers: int
 
 
-class HeaderMatch(TypedDict, total=False):
+class HeaderMatch(TypedDict):
     """`raftstate.model.rows.intention.HeaderMatch`."""
 
     Name: str
@@ -709,21 +846,21 @@ class HeaderMatch(TypedDict, total=False):
     IgnoreCase: bool
 
 
-class HeaderMatchRow(TypedDict, total=False):
+class HeaderMatchRow(TypedDict):
     """`node.api.http.responses.connect.HeaderMatchRow`."""
 
     Name: str
-    Present: bool
-    Exact: str
-    Prefix: str
-    Suffix: str
-    Contains: str
-    Regex: str
-    Invert: bool
-    IgnoreCase: bool
+    Present: NotRequired[bool]
+    Exact: NotRequired[str]
+    Prefix: NotRequired[str]
+    Suffix: NotRequired[str]
+    Contains: NotRequired[str]
+    Regex: NotRequired[str]
+    Invert: NotRequired[bool]
+    IgnoreCase: NotRequired[bool]
 
 
-class HealthRow(TypedDict, total=False):
+class HealthRow(TypedDict):
     """`node.api.http.responses.catalog.HealthRow`."""
 
     Checks: list[Check]
@@ -731,7 +868,7 @@ class HealthRow(TypedDict, total=False):
     Service: ServiceRow
 
 
-class HistoryChange(TypedDict, total=False):
+class HistoryChange(TypedDict):
     """`node.api.http.responses.history.HistoryChange`."""
 
     Object: str
@@ -743,12 +880,12 @@ class HistoryChange(TypedDict, total=False):
     Node: str
     Instance: str
     Detail: str
-    Note: str
-    CanUndo: bool
-    ID: str
+    Note: NotRequired[str]
+    CanUndo: NotRequired[bool]
+    ID: NotRequired[str]
 
 
-class HistoryEntry(TypedDict, total=False):
+class HistoryEntry(TypedDict):
     """`node.api.http.responses.history.HistoryEntry`."""
 
     Index: int
@@ -757,13 +894,13 @@ class HistoryEntry(TypedDict, total=False):
     Changes: list[HistoryChange]
     Omitted: int
     CanUndo: bool
-    ID: str
-    HasOthers: bool
-    Lost: Obstacle | None
-    LostCount: int
+    ID: NotRequired[str]
+    HasOthers: NotRequired[bool]
+    Lost: NotRequired[Obstacle | None]
+    LostCount: NotRequired[int]
 
 
-class HistoryGap(TypedDict, total=False):
+class HistoryGap(TypedDict):
     """`node.api.http.responses.history.HistoryGap`."""
 
     Since: str
@@ -771,7 +908,7 @@ class HistoryGap(TypedDict, total=False):
     Reason: str
 
 
-class HistoryListing(TypedDict, total=False):
+class HistoryListing(TypedDict):
     """`node.api.http.responses.history.HistoryListing`."""
 
     Entries: list[HistoryEntry]
@@ -779,20 +916,33 @@ class HistoryListing(TypedDict, total=False):
     Gaps: list[HistoryGap]
     KeepsValues: bool
     Restricted: bool
-    NextBefore: int
+    NextBefore: NotRequired[int]
 
 
-class HttpMatchRow(TypedDict, total=False):
+class HostMemory(TypedDict):
+    """`node.api.http.responses.agent.HostMemory`."""
+
+    rssMax: NotRequired[int]
+
+
+class HttpMatchRow(TypedDict):
     """`node.api.http.responses.connect.HttpMatchRow`."""
 
-    PathExact: str
-    PathPrefix: str
-    PathRegex: str
-    Methods: list[str]
-    Header: list[HeaderMatchRow]
+    PathExact: NotRequired[str]
+    PathPrefix: NotRequired[str]
+    PathRegex: NotRequired[str]
+    Methods: NotRequired[list[str]]
+    Header: NotRequired[list[HeaderMatchRow]]
 
 
-class IngressRouteStatus(TypedDict, total=False):
+class ImportedServiceRow(TypedDict):
+    """`node.api.http.responses.peering.ImportedServiceRow`."""
+
+    Service: str
+    SourcePeer: NotRequired[str]
+
+
+class IngressRouteStatus(TypedDict):
     """`node.api.http.responses.mesh.IngressRouteStatus`."""
 
     Gateway: str
@@ -805,20 +955,20 @@ class IngressRouteStatus(TypedDict, total=False):
     Path: str
     Only: str
     Missing: list[str]
-    AuthService: str
-    ServicePort: str
+    AuthService: NotRequired[str]
+    ServicePort: NotRequired[str]
     Cause: str
     Text: str
     Remedy: str
     Status: int
-    Gates: list[str]
-    Changes: list[str]
-    UndoIndex: int
-    UndoID: str
-    UndoObject: str
+    Gates: NotRequired[list[str]]
+    Changes: NotRequired[list[str]]
+    UndoIndex: NotRequired[int]
+    UndoID: NotRequired[str]
+    UndoObject: NotRequired[str]
 
 
-class InstanceCalls(TypedDict, total=False):
+class InstanceCalls(TypedDict):
     """`raftstate.model.proxy.draining.InstanceCalls`."""
 
     ID: str
@@ -829,18 +979,18 @@ class InstanceCalls(TypedDict, total=False):
     CriticalChecks: list[str]
 
 
-class InstanceProbe(TypedDict, total=False):
+class InstanceProbe(TypedDict):
     """`node.api.http.responses.mesh.InstanceProbe`."""
 
     Cause: str
     Text: str
     Address: str
-    PathProblem: str
+    PathProblem: NotRequired[str]
     Instance: str
     Node: str
 
 
-class Intention(TypedDict, total=False):
+class Intention(TypedDict):
     """`raftstate.model.rows.intention.Intention`."""
 
     SourceName: str
@@ -863,36 +1013,45 @@ class Intention(TypedDict, total=False):
     ModifyIndex: int
     JWT: JwtRequirement | None
     SourcePeer: str
-    Ports: list[str]
-    PortAction: str
+    Ports: NotRequired[list[str]]
+    PortAction: NotRequired[str]
 
 
-class IntentionRow(TypedDict, total=False):
+class IntentionCheck(TypedDict):
+    """`node.api.http.responses.connect.IntentionCheck`."""
+
+    Allowed: bool
+    ByRequest: NotRequired[bool]
+    Overrides: NotRequired[list[IntentionOverride]]
+    Reason: NotRequired[str]
+
+
+class IntentionRow(TypedDict):
     """`node.api.http.responses.connect.IntentionRow`."""
 
     SourceName: str
     DestinationName: str
-    ID: str
-    Description: str
+    ID: NotRequired[str]
+    Description: NotRequired[str]
     SourceNS: str
-    SourceService: str
-    SourcePeer: str
-    Ports: list[str]
+    SourceService: NotRequired[str]
+    SourcePeer: NotRequired[str]
+    Ports: NotRequired[list[str]]
     DestinationNS: str
-    DestinationService: str
+    DestinationService: NotRequired[str]
     SourceType: str
-    Action: str
-    Permissions: list[PermissionRow]
-    Meta: dict[str, str]
+    Action: NotRequired[str]
+    Permissions: NotRequired[list[PermissionRow]]
+    Meta: NotRequired[dict[str, str]]
     Precedence: int
-    CreatedAt: str
-    UpdatedAt: str
+    CreatedAt: NotRequired[str]
+    UpdatedAt: NotRequired[str]
     CreateIndex: int
     ModifyIndex: int
-    JWT: JwtRequirement
+    JWT: NotRequired[JwtRequirement]
 
 
-class JobStatus(TypedDict, total=False):
+class JobStatus(TypedDict):
     """`raftstate.model.proxy.jobs.JobStatus`."""
 
     Name: str
@@ -905,50 +1064,50 @@ class JobStatus(TypedDict, total=False):
     LastError: str
 
 
-class JwtRequirement(TypedDict, total=False):
+class JwtRequirement(TypedDict):
     """`raftstate.model.rows.jwt.JwtRequirement`."""
 
-    Providers: list[ProviderRef]
-    AllowMissing: bool
+    Providers: NotRequired[list[ProviderRef]]
+    AllowMissing: NotRequired[bool]
 
 
-class KVEntry(TypedDict, total=False):
+class KVEntry(TypedDict):
     """`raftstate.model.rows.kv.KVEntry`."""
 
     LockIndex: int
     Key: str
     Flags: int
     Value: str | None
-    Session: str
+    Session: NotRequired[str]
     CreateIndex: int
     ModifyIndex: int
 
 
-class KubernetesCluster(TypedDict, total=False):
+class KubernetesCluster(TypedDict):
     """`raftstate.model.rows.kubernetes.KubernetesCluster`."""
 
     Name: str
     Namespaces: dict[str, dict[str, str]]
 
 
-class KubernetesService(TypedDict, total=False):
+class KubernetesService(TypedDict):
     """`raftstate.model.rows.kubernetes.KubernetesService`."""
 
     Cluster: str
     Namespace: str
     Name: str
-    Addresses: list[str]
-    Ports: list[PortMapping]
-    Selector: dict[str, str]
-    Endpoints: list[str]
-    HasPlainPods: bool
-    PublishesUnready: bool
-    AffinityS: int
-    CreateIndex: int
-    ModifyIndex: int
+    Addresses: NotRequired[list[str]]
+    Ports: NotRequired[list[PortMapping]]
+    Selector: NotRequired[dict[str, str]]
+    Endpoints: NotRequired[list[str]]
+    HasPlainPods: NotRequired[bool]
+    PublishesUnready: NotRequired[bool]
+    AffinityS: NotRequired[int]
+    CreateIndex: NotRequired[int]
+    ModifyIndex: NotRequired[int]
 
 
-class Leaf(TypedDict, total=False):
+class Leaf(TypedDict):
     """`raftstate.model.rows.certificates.Leaf`."""
 
     SerialNumber: str
@@ -962,7 +1121,7 @@ class Leaf(TypedDict, total=False):
     ModifyIndex: int
 
 
-class LinkLoss(TypedDict, total=False):
+class LinkLoss(TypedDict):
     """`node.observability.traffic.snapshot.LinkLoss`."""
 
     Node: str
@@ -970,14 +1129,14 @@ class LinkLoss(TypedDict, total=False):
     Loss: float
 
 
-class LinkRow(TypedDict, total=False):
+class LinkRow(TypedDict):
     """`node.api.http.responses.acl.LinkRow`."""
 
     ID: str
     Name: str
 
 
-class Listing(TypedDict, total=False):
+class Listing(TypedDict):
     """`node.backend.protocol.audit_log_rpcs.Listing`."""
 
     Records: list[Record]
@@ -985,14 +1144,14 @@ class Listing(TypedDict, total=False):
     Servers: list[ServerStatus]
 
 
-class Load(TypedDict, total=False):
+class Load(TypedDict):
     """`node.backend.protocol.load_rpcs.Load`."""
 
     Callers: list[CallerLoad]
     Servers: list[ServerLoad]
 
 
-class LocalSidecar(TypedDict, total=False):
+class LocalSidecar(TypedDict):
     """`raftstate.model.proxy.local_sidecars.LocalSidecar`."""
 
     Instance: str
@@ -1002,7 +1161,7 @@ class LocalSidecar(TypedDict, total=False):
     Pid: str
 
 
-class Match(TypedDict, total=False):
+class Match(TypedDict):
     """`raftstate.model.proxy.plan.Match`."""
 
     PathExact: str
@@ -1014,7 +1173,7 @@ class Match(TypedDict, total=False):
     Methods: list[str]
 
 
-class MemberRow(TypedDict, total=False):
+class MemberRow(TypedDict):
     """`node.api.http.responses.agent.MemberRow`."""
 
     Name: str
@@ -1030,56 +1189,67 @@ class MemberRow(TypedDict, total=False):
     DelegateCur: int
 
 
-class MeshGatewayConfig(TypedDict, total=False):
+class MeshGatewayConfig(TypedDict):
     """`raftstate.model.rows.mesh_gateway.MeshGatewayConfig`."""
 
-    Mode: str
+    Mode: NotRequired[str]
 
 
-class MeshStatus(TypedDict, total=False):
+class MeshSeen(TypedDict):
+    """`node.api.http.responses.mesh.MeshSeen`."""
+
+    Egress: NotRequired[list[EgressRow]]
+    Pairs: list[SeenPair]
+    Silent: list[str]
+    Since: dict[str, str]
+    Unchecked: NotRequired[dict[str, str]]
+    Uncounted: list[str]
+
+
+class MeshStatus(TypedDict):
     """`node.api.http.responses.mesh.MeshStatus`."""
 
     Agents: int
-    Datacenters: list[DatacenterRow]
-    DefaultIntentionPolicy: str
-    Events: list[FindingEvent]
+    Datacenters: NotRequired[list[DatacenterRow]]
+    DefaultIntentionPolicy: NotRequired[str]
+    Events: NotRequired[list[FindingEvent]]
     ExternalNodes: int
-    Healthy: bool
-    Migration: MigrationStatus
-    Notes: list[str]
-    Objects: list[ObjectState]
-    Peerings: list[PeeringSummary]
-    ProbedServers: list[ProbedServer]
-    Restricted: bool
+    Healthy: NotRequired[bool]
+    Migration: NotRequired[MigrationStatus]
+    Notes: NotRequired[list[str]]
+    Objects: NotRequired[list[ObjectState]]
+    Peerings: NotRequired[list[PeeringSummary]]
+    ProbedServers: NotRequired[list[ProbedServer]]
+    Restricted: NotRequired[bool]
     Servers: int
     Services: int
     Sidecars: int
     Troubles: list[Problem]
-    Unverified: str
-    UnverifiedCalls: list[str]
-    Upgrade: PendingUpgrade
+    Unverified: NotRequired[str]
+    UnverifiedCalls: NotRequired[list[str]]
+    Upgrade: NotRequired[PendingUpgrade]
 
 
-class MeshTraffic(TypedDict, total=False):
+class MeshTraffic(TypedDict):
     """`node.api.http.responses.mesh.MeshTraffic`."""
 
-    DeniedLookups: list[DeniedLookup]
-    DifferingSettings: list[DifferingSetting]
-    Egress: list[EgressRow]
-    ExpiringTokens: list[ExpiringToken]
-    FailingJobs: list[FailingJob]
-    KubernetesServices: list[Figures]
-    Latencies: list[ServiceLatency]
-    LossyLinks: list[LinkLoss]
+    DeniedLookups: NotRequired[list[DeniedLookup]]
+    DifferingSettings: NotRequired[list[DifferingSetting]]
+    Egress: NotRequired[list[EgressRow]]
+    ExpiringTokens: NotRequired[list[ExpiringToken]]
+    FailingJobs: NotRequired[list[FailingJob]]
+    KubernetesServices: NotRequired[list[Figures]]
+    Latencies: NotRequired[list[ServiceLatency]]
+    LossyLinks: NotRequired[list[LinkLoss]]
     Pairs: list[PairTraffic]
-    Processes: list[NodeProcessStatus]
+    Processes: NotRequired[list[NodeProcessStatus]]
     Sidecars: list[ProxyState]
     Silent: list[str]
-    TrustingNodes: list[str]
-    UnappliedSettings: list[UnappliedSetting]
+    TrustingNodes: NotRequired[list[str]]
+    UnappliedSettings: NotRequired[list[UnappliedSetting]]
 
 
-class Migration(TypedDict, total=False):
+class Migration(TypedDict):
     """`raftstate.model.rows.migration.Migration`."""
 
     Consul: ConsulServers
@@ -1091,7 +1261,7 @@ class Migration(TypedDict, total=False):
     ModifyIndex: int
 
 
-class MigrationStatus(TypedDict, total=False):
+class MigrationStatus(TypedDict):
     """`node.backend.protocol.migration_rpcs.MigrationStatus`."""
 
     Migration: Migration | None
@@ -1099,35 +1269,35 @@ class MigrationStatus(TypedDict, total=False):
     LictorHosts: list[str]
     AclDefaultPolicy: str
     DefaultIntentionPolicy: str
-    CanDelegate: bool
-    IsDelegated: bool
-    Handover: Handover | None
-    IsHandedOver: bool
-    AwaitedServers: list[str]
+    CanDelegate: NotRequired[bool]
+    IsDelegated: NotRequired[bool]
+    Handover: NotRequired[Handover | None]
+    IsHandedOver: NotRequired[bool]
+    AwaitedServers: NotRequired[list[str]]
 
 
-class Mirror(TypedDict, total=False):
+class Mirror(TypedDict):
     """`raftstate.model.proxy.request_tests.Mirror`."""
 
     Service: str
     Percent: float
-    Match: Match
+    Match: NotRequired[Match]
 
 
-class MirrorCounts(TypedDict, total=False):
+class MirrorCounts(TypedDict):
     """`raftstate.model.proxy.request_tests.MirrorCounts`."""
 
     Service: str
-    Same: int
-    Other: int
-    Differed: str
-    Lost: int
-    LeftOut: int
-    RequestS: float
-    CopyS: float
+    Same: NotRequired[int]
+    Other: NotRequired[int]
+    Differed: NotRequired[str]
+    Lost: NotRequired[int]
+    LeftOut: NotRequired[int]
+    RequestS: NotRequired[float]
+    CopyS: NotRequired[float]
 
 
-class MirrorReport(TypedDict, total=False):
+class MirrorReport(TypedDict):
     """`node.backend.protocol.migration_rpcs.MirrorReport`."""
 
     MirrorID: str
@@ -1137,10 +1307,10 @@ class MirrorReport(TypedDict, total=False):
     ConsulServers: list[str]
     ConsulHosts: list[str]
     CopiedHosts: list[str]
-    IncompleteHosts: list[str]
+    IncompleteHosts: NotRequired[list[str]]
 
 
-class Node(TypedDict, total=False):
+class Node(TypedDict):
     """`raftstate.model.rows.catalog.Node`."""
 
     Node: str
@@ -1153,7 +1323,7 @@ class Node(TypedDict, total=False):
     ModifyIndex: int
 
 
-class NodeCoord(TypedDict, total=False):
+class NodeCoord(TypedDict):
     """`node.api.http.responses.agent.NodeCoord`."""
 
     Coord: Coordinate
@@ -1161,21 +1331,21 @@ class NodeCoord(TypedDict, total=False):
     Segment: str
 
 
-class NodeIdentity(TypedDict, total=False):
+class NodeIdentity(TypedDict):
     """`raftstate.model.rows.acl.NodeIdentity`."""
 
     NodeName: str
     Datacenter: str
 
 
-class NodeProcessStatus(TypedDict, total=False):
+class NodeProcessStatus(TypedDict):
     """`node.observability.traffic.snapshot.NodeProcessStatus`."""
 
     Node: str
     Process: ProcessStatus
 
 
-class NodeRow(TypedDict, total=False):
+class NodeRow(TypedDict):
     """`node.api.http.responses.catalog.NodeRow`."""
 
     Node: str
@@ -1185,24 +1355,24 @@ class NodeRow(TypedDict, total=False):
     TaggedAddresses: dict[str, str] | None
     Meta: dict[str, str] | None
     CreateIndex: int
-    ModifyIndex: int
+    ModifyIndex: NotRequired[int]
 
 
-class NodeServiceList(TypedDict, total=False):
+class NodeServiceList(TypedDict):
     """`node.api.http.responses.catalog.NodeServiceList`."""
 
     Node: NodeRow | None
     Services: list[ServiceRow] | None
 
 
-class NodeServices(TypedDict, total=False):
+class NodeServices(TypedDict):
     """`node.api.http.responses.catalog.NodeServices`."""
 
     Node: NodeRow
     Services: dict[str, ServiceRow]
 
 
-class ObjectState(TypedDict, total=False):
+class ObjectState(TypedDict):
     """`node.observability.diagnosis.findings.ObjectState`."""
 
     ID: str
@@ -1218,14 +1388,14 @@ class ObjectState(TypedDict, total=False):
     Details: dict[str, Any]
 
 
-class Obstacle(TypedDict, total=False):
+class Obstacle(TypedDict):
     """`node.backend.protocol.history_rpcs.Obstacle`."""
 
     Object: str
     Reason: str
 
 
-class OpenCalls(TypedDict, total=False):
+class OpenCalls(TypedDict):
     """`raftstate.model.proxy.draining.OpenCalls`."""
 
     Connections: dict[str, int]
@@ -1233,7 +1403,7 @@ class OpenCalls(TypedDict, total=False):
     Activity: int
 
 
-class PairTraffic(TypedDict, total=False):
+class PairTraffic(TypedDict):
     """`node.api.http.responses.mesh.PairTraffic`."""
 
     Active: int
@@ -1244,27 +1414,44 @@ class PairTraffic(TypedDict, total=False):
     Destination: str
     Errors: int
     ErrorsPerSecond: float
-    FailedBy: str
-    FailedOn: str
-    FailureReason: str
+    FailedBy: NotRequired[str]
+    FailedOn: NotRequired[str]
+    FailureReason: NotRequired[str]
     LastAudited: str
     LastCall: str
-    LastError: str
+    LastError: NotRequired[str]
     LastRefusal: str
     P50Ms: float
     P99Ms: float
     Protocol: str
-    RecentCalls: int
-    RecentErrors: int
-    RefusalCause: RefusalCause
+    RecentCalls: NotRequired[int]
+    RecentErrors: NotRequired[int]
+    RefusalCause: NotRequired[RefusalCause]
     Refusals: int
     RefusalsPerSecond: float
     RefusedBy: Refusal
     Source: str
-    TCPBytesPerSecond: int
+    TCPBytesPerSecond: NotRequired[int]
 
 
-class PeeringSummary(TypedDict, total=False):
+class PeeringRow(TypedDict):
+    """`node.api.http.responses.peering.PeeringRow`."""
+
+    CreateIndex: int
+    ID: str
+    Meta: NotRequired[dict[str, str] | None]
+    ModifyIndex: int
+    Name: str
+    PeerCAPems: NotRequired[list[str] | None]
+    PeerID: NotRequired[str]
+    PeerServerAddresses: NotRequired[list[str] | None]
+    PeerServerName: NotRequired[str]
+    Remote: NotRequired[RemoteInfo]
+    State: str
+    StreamStatus: NotRequired[StreamStatus]
+
+
+class PeeringSummary(TypedDict):
     """`node.observability.diagnosis.clusters.PeeringSummary`."""
 
     Name: str
@@ -1275,7 +1462,7 @@ class PeeringSummary(TypedDict, total=False):
     Exported: list[str]
 
 
-class Permission(TypedDict, total=False):
+class Permission(TypedDict):
     """`raftstate.model.rows.intention.Permission`."""
 
     Action: str
@@ -1283,15 +1470,15 @@ class Permission(TypedDict, total=False):
     JWT: JwtRequirement | None
 
 
-class PermissionRow(TypedDict, total=False):
+class PermissionRow(TypedDict):
     """`node.api.http.responses.connect.PermissionRow`."""
 
     Action: str
-    HTTP: HttpMatchRow
-    JWT: JwtRequirement
+    HTTP: NotRequired[HttpMatchRow]
+    JWT: NotRequired[JwtRequirement]
 
 
-class PlaintextCaller(TypedDict, total=False):
+class PlaintextCaller(TypedDict):
     """`raftstate.model.proxy.permissive.PlaintextCaller`."""
 
     Address: str
@@ -1300,7 +1487,7 @@ class PlaintextCaller(TypedDict, total=False):
     LastSeen: float
 
 
-class PlaintextReport(TypedDict, total=False):
+class PlaintextReport(TypedDict):
     """`raftstate.model.proxy.permissive.PlaintextReport`."""
 
     Port: int
@@ -1308,7 +1495,7 @@ class PlaintextReport(TypedDict, total=False):
     Note: str
 
 
-class PodSummary(TypedDict, total=False):
+class PodSummary(TypedDict):
     """`raftstate.model.rows.kubernetes.PodSummary`."""
 
     Service: str
@@ -1317,29 +1504,29 @@ class PodSummary(TypedDict, total=False):
     FurtherPorts: list[int]
 
 
-class PolicyRow(TypedDict, total=False):
+class PolicyRow(TypedDict):
     """`node.api.http.responses.acl.PolicyRow`."""
 
     ID: str
     Name: str
     Description: str
-    Rules: str
-    Datacenters: list[str]
+    Rules: NotRequired[str]
+    Datacenters: NotRequired[list[str]]
     Hash: str
     CreateIndex: int
     ModifyIndex: int
 
 
-class PolicyTemplateRow(TypedDict, total=False):
+class PolicyTemplateRow(TypedDict):
     """`node.api.http.responses.acl.PolicyTemplateRow`."""
 
     TemplateName: str
     Schema: str
     Template: str
-    Description: str
+    Description: NotRequired[str]
 
 
-class PortClaim(TypedDict, total=False):
+class PortClaim(TypedDict):
     """`raftstate.model.proxy.local_sidecars.PortClaim`."""
 
     Address: str
@@ -1347,20 +1534,20 @@ class PortClaim(TypedDict, total=False):
     Instance: str
     Service: str
     Upstream: str
-    Destination: list[str]
-    IsJob: bool
+    Destination: NotRequired[list[str]]
+    IsJob: NotRequired[bool]
 
 
-class PortMapping(TypedDict, total=False):
+class PortMapping(TypedDict):
     """`raftstate.model.rows.kubernetes.PortMapping`."""
 
     Name: str
     Port: int
     Target: int | str
-    EndpointTargets: list[list[Any]]
+    EndpointTargets: NotRequired[list[list[Any]]]
 
 
-class PreparedQueryRow(TypedDict, total=False):
+class PreparedQueryRow(TypedDict):
     """`node.api.http.endpoints.prepared_queries.PreparedQueryRow`."""
 
     ID: str
@@ -1374,7 +1561,7 @@ class PreparedQueryRow(TypedDict, total=False):
     ModifyIndex: int
 
 
-class ProbedServer(TypedDict, total=False):
+class ProbedServer(TypedDict):
     """`node.backend.protocol.consensus_rpcs.ProbedServer`."""
 
     Node: str
@@ -1383,7 +1570,7 @@ class ProbedServer(TypedDict, total=False):
     Error: str
 
 
-class Problem(TypedDict, total=False):
+class Problem(TypedDict):
     """`node.observability.diagnosis.findings.Problem`."""
 
     Cause: str
@@ -1395,13 +1582,13 @@ class Problem(TypedDict, total=False):
     Node: str
     Callers: list[str]
     FailingPerSecond: float
-    Object: str
-    Code: str
-    Severity: str
-    FailingCalls: list[FailingCalls]
+    Object: NotRequired[str]
+    Code: NotRequired[str]
+    Severity: NotRequired[str]
+    FailingCalls: NotRequired[list[FailingCalls]]
 
 
-class ProcessStatus(TypedDict, total=False):
+class ProcessStatus(TypedDict):
     """`node.host.process_state.status.ProcessStatus`."""
 
     Name: str
@@ -1419,48 +1606,48 @@ class ProcessStatus(TypedDict, total=False):
     LostSocket: str
 
 
-class ProviderRef(TypedDict, total=False):
+class ProviderRef(TypedDict):
     """`raftstate.model.rows.jwt.ProviderRef`."""
 
     Name: str
-    VerifyClaims: list[VerifyClaim]
+    VerifyClaims: NotRequired[list[VerifyClaim]]
 
 
-class ProxyObservations(TypedDict, total=False):
+class ProxyObservations(TypedDict):
     """`raftstate.model.proxy.observations.ProxyObservations`."""
 
-    Failures: list[FailureStreak]
-    Unbound: dict[str, str]
-    Files: list[CertificateFile]
-    ClosedPorts: list[ClosedPort]
-    ResourceError: str
-    OpenFilesMax: int
-    Relay: RelayState | None
-    FailingTargets: list[FailureStreak]
-    AddressError: str
-    DialedPorts: list[DialedPort]
-    UnprotectedPorts: list[int]
-    FailingJobs: list[JobStatus]
-    RejectedCallers: list[RejectedCaller]
+    Failures: NotRequired[list[FailureStreak]]
+    Unbound: NotRequired[dict[str, str]]
+    Files: NotRequired[list[CertificateFile]]
+    ClosedPorts: NotRequired[list[ClosedPort]]
+    ResourceError: NotRequired[str]
+    OpenFilesMax: NotRequired[int]
+    Relay: NotRequired[RelayState | None]
+    FailingTargets: NotRequired[list[FailureStreak]]
+    AddressError: NotRequired[str]
+    DialedPorts: NotRequired[list[DialedPort]]
+    UnprotectedPorts: NotRequired[list[int]]
+    FailingJobs: NotRequired[list[JobStatus]]
+    RejectedCallers: NotRequired[list[RejectedCaller]]
 
 
-class ProxyRow(TypedDict, total=False):
+class ProxyRow(TypedDict):
     """`node.api.http.responses.catalog.ProxyRow`."""
 
-    Mode: str
-    MeshGateway: MeshGatewayConfig
-    Expose: ExposeRow
-    DestinationServiceName: str
-    DestinationServiceID: str
-    LocalServiceAddress: str
-    LocalServicePort: int
-    Config: dict[str, Any]
-    Upstreams: list[UpstreamRow]
-    TransparentProxy: TransparentProxy
-    LocalServicePorts: list[ServicePort]
+    Mode: NotRequired[str]
+    MeshGateway: NotRequired[MeshGatewayConfig]
+    Expose: NotRequired[ExposeRow]
+    DestinationServiceName: NotRequired[str]
+    DestinationServiceID: NotRequired[str]
+    LocalServiceAddress: NotRequired[str]
+    LocalServicePort: NotRequired[int]
+    Config: NotRequired[dict[str, Any]]
+    Upstreams: NotRequired[list[UpstreamRow]]
+    TransparentProxy: NotRequired[TransparentProxy]
+    LocalServicePorts: NotRequired[list[ServicePort]]
 
 
-class ProxyState(TypedDict, total=False):
+class ProxyState(TypedDict):
     """`node.observability.traffic.snapshot.ProxyState`."""
 
     Service: str
@@ -1468,34 +1655,34 @@ class ProxyState(TypedDict, total=False):
     Node: str
     Ready: bool
     Intentions: str
-    Kind: str
-    Observations: ProxyObservations | None
-    Dependencies: Dependencies | None
-    ReportsCalls: bool
+    Kind: NotRequired[str]
+    Observations: NotRequired[ProxyObservations | None]
+    Dependencies: NotRequired[Dependencies | None]
+    ReportsCalls: NotRequired[bool]
     CertificateExpires: str
-    Connected: bool | None
-    Redirection: str
-    ReportPending: bool
-    Starting: bool
-    Transparent: bool
-    Configuration: str | None
-    Plaintext: PlaintextReport | None
+    Connected: NotRequired[bool | None]
+    Redirection: NotRequired[str]
+    ReportPending: NotRequired[bool]
+    Starting: NotRequired[bool]
+    Transparent: NotRequired[bool]
+    Configuration: NotRequired[str | None]
+    Plaintext: NotRequired[PlaintextReport | None]
     Trouble: str
-    LeftOut: list[Ejection]
-    Outside: list[ExternalService]
-    Tested: str
-    TestedBy: str
-    Copied: list[MirrorCounts]
+    LeftOut: NotRequired[list[Ejection]]
+    Outside: NotRequired[list[ExternalService]]
+    Tested: NotRequired[str]
+    TestedBy: NotRequired[str]
+    Copied: NotRequired[list[MirrorCounts]]
 
 
-class Purged(TypedDict, total=False):
+class Purged(TypedDict):
     """`node.backend.protocol.history_rpcs.Purged`."""
 
     Servers: list[str]
     Pending: list[str]
 
 
-class QueryCondition(TypedDict, total=False):
+class QueryCondition(TypedDict):
     """`raftstate.model.proxy.plan.QueryCondition`."""
 
     Name: str
@@ -1504,7 +1691,7 @@ class QueryCondition(TypedDict, total=False):
     Regex: str
 
 
-class QueryTemplate(TypedDict, total=False):
+class QueryTemplate(TypedDict):
     """`raftstate.model.rows.prepared_query.QueryTemplate`."""
 
     Type: str
@@ -1512,26 +1699,26 @@ class QueryTemplate(TypedDict, total=False):
     RemoveEmptyTags: bool
 
 
-class Record(TypedDict, total=False):
+class Record(TypedDict):
     """`node.backend.protocol.audit_log_rpcs.Record`."""
 
     Index: int
     Time: str
     Type: str
-    Actor: Actor | None
-    Action: str
-    Outcome: str
-    Changes: list[Change]
-    Objects: list[str]
-    Reason: str
-    Details: dict[str, Any]
-    Omitted: int
-    FirstIndex: int
-    Server: str
-    Previous: str
+    Actor: NotRequired[Actor | None]
+    Action: NotRequired[str]
+    Outcome: NotRequired[str]
+    Changes: NotRequired[list[Change]]
+    Objects: NotRequired[list[str]]
+    Reason: NotRequired[str]
+    Details: NotRequired[dict[str, Any]]
+    Omitted: NotRequired[int]
+    FirstIndex: NotRequired[int]
+    Server: NotRequired[str]
+    Previous: NotRequired[str]
 
 
-class Refusal(TypedDict, total=False):
+class Refusal(TypedDict):
     """`raftstate.model.proxy.traffic.Refusal`."""
 
     Reason: str
@@ -1539,16 +1726,16 @@ class Refusal(TypedDict, total=False):
     Text: str
 
 
-class RefusalCause(TypedDict, total=False):
+class RefusalCause(TypedDict):
     """`raftstate.model.proxy.traffic.RefusalCause`."""
 
     Detail: str
     Entry: list[str]
-    Port: str
-    Kind: str
+    Port: NotRequired[str]
+    Kind: NotRequired[str]
 
 
-class RejectedCaller(TypedDict, total=False):
+class RejectedCaller(TypedDict):
     """`raftstate.model.proxy.rejected_callers.RejectedCaller`."""
 
     Address: str
@@ -1558,40 +1745,48 @@ class RejectedCaller(TypedDict, total=False):
     Pod: str
 
 
-class RelayState(TypedDict, total=False):
+class RelayState(TypedDict):
     """`raftstate.model.proxy.observations.RelayState`."""
 
     Connections: int
     Clusters: list[ClusterRelay]
 
 
-class Replication(TypedDict, total=False):
+class RemoteInfo(TypedDict):
+    """`node.api.http.responses.peering.RemoteInfo`."""
+
+    Datacenter: str
+    Partition: str
+    TrustDomain: NotRequired[str]
+
+
+class Replication(TypedDict):
     """`node.api.http.responses.acl.Replication`."""
 
     Enabled: bool
     Running: bool
     SourceDatacenter: str
-    ReplicationType: str
-    ReplicatedIndex: int
-    ReplicatedRoleIndex: int
-    ReplicatedTokenIndex: int
-    LastSuccess: str
-    LastError: str
-    LastErrorMessage: str
+    ReplicationType: NotRequired[str]
+    ReplicatedIndex: NotRequired[int]
+    ReplicatedRoleIndex: NotRequired[int]
+    ReplicatedTokenIndex: NotRequired[int]
+    LastSuccess: NotRequired[str]
+    LastError: NotRequired[str]
+    LastErrorMessage: NotRequired[str]
 
 
-class RequestTests(TypedDict, total=False):
+class RequestTests(TypedDict):
     """`raftstate.model.proxy.request_tests.RequestTests`."""
 
     Named: str
     Until: float
-    Faults: list[Fault]
-    Mirrors: list[Mirror]
-    Name: str
-    Connections: list[ConnectionFault]
+    Faults: NotRequired[list[Fault]]
+    Mirrors: NotRequired[list[Mirror]]
+    Name: NotRequired[str]
+    Connections: NotRequired[list[ConnectionFault]]
 
 
-class Revocation(TypedDict, total=False):
+class Revocation(TypedDict):
     """`raftstate.model.rows.certificates.Revocation`."""
 
     Kind: str
@@ -1599,28 +1794,28 @@ class Revocation(TypedDict, total=False):
     Service: str
     Reason: str
     CreatedAt: str
-    Node: str
-    ServiceID: str
+    Node: NotRequired[str]
+    ServiceID: NotRequired[str]
     CreateIndex: int
     ModifyIndex: int
 
 
-class RoleRow(TypedDict, total=False):
+class RoleRow(TypedDict):
     """`node.api.http.responses.acl.RoleRow`."""
 
     ID: str
     Name: str
     Description: str
-    Policies: list[LinkRow]
-    ServiceIdentities: list[ServiceIdentityRow]
-    NodeIdentities: list[NodeIdentity]
-    TemplatedPolicies: list[TemplatedPolicyRow]
+    Policies: NotRequired[list[LinkRow]]
+    ServiceIdentities: NotRequired[list[ServiceIdentityRow]]
+    NodeIdentities: NotRequired[list[NodeIdentity]]
+    TemplatedPolicies: NotRequired[list[TemplatedPolicyRow]]
     Hash: str
     CreateIndex: int
     ModifyIndex: int
 
 
-class RootRow(TypedDict, total=False):
+class RootRow(TypedDict):
     """`node.api.http.responses.connect.RootRow`."""
 
     ID: str
@@ -1631,9 +1826,9 @@ class RootRow(TypedDict, total=False):
     Active: bool
     NotBefore: str
     NotAfter: str
-    ExternalChain: str
-    ConsulChain: list[str]
-    RenewedAt: str
+    ExternalChain: NotRequired[str]
+    ConsulChain: NotRequired[list[str]]
+    RenewedAt: NotRequired[str]
     IntermediateCerts: list[str] | None
     CreateIndex: int
     ModifyIndex: int
@@ -1642,7 +1837,7 @@ class RootRow(TypedDict, total=False):
     PrivateKeyBits: int
 
 
-class Roots(TypedDict, total=False):
+class Roots(TypedDict):
     """`node.api.http.responses.connect.Roots`."""
 
     ActiveRootID: str
@@ -1650,7 +1845,21 @@ class Roots(TypedDict, total=False):
     Roots: list[RootRow]
 
 
-class Scan(TypedDict, total=False):
+class SampleRow(TypedDict):
+    """`node.api.http.responses.agent.SampleRow`."""
+
+    Count: NotRequired[int]
+    Labels: NotRequired[dict[str, str]]
+    Max: NotRequired[float]
+    Mean: NotRequired[float]
+    Min: NotRequired[float]
+    Name: NotRequired[str]
+    Rate: NotRequired[float]
+    Stddev: NotRequired[float]
+    Sum: NotRequired[float]
+
+
+class Scan(TypedDict):
     """`node.backend.protocol.audit_log_rpcs.Scan`."""
 
     Status: ServerStatus
@@ -1663,7 +1872,7 @@ class Scan(TypedDict, total=False):
     EventGaps: list[Record]
 
 
-class ServerLoad(TypedDict, total=False):
+class ServerLoad(TypedDict):
     """`node.backend.protocol.load_rpcs.ServerLoad`."""
 
     Node: str
@@ -1674,7 +1883,7 @@ class ServerLoad(TypedDict, total=False):
     Error: str
 
 
-class ServerStatus(TypedDict, total=False):
+class ServerStatus(TypedDict):
     """`node.backend.protocol.audit_log_rpcs.ServerStatus`."""
 
     Server: str
@@ -1684,7 +1893,7 @@ class ServerStatus(TypedDict, total=False):
     Unreachable: str
 
 
-class ServiceBreakdown(TypedDict, total=False):
+class ServiceBreakdown(TypedDict):
     """`node.observability.traffic.breakdown.ServiceBreakdown`."""
 
     Subsets: list[Figures]
@@ -1695,21 +1904,21 @@ class ServiceBreakdown(TypedDict, total=False):
     Pending: bool
 
 
-class ServiceCheck(TypedDict, total=False):
+class ServiceCheck(TypedDict):
     """`raftstate.model.rows.kv.ServiceCheck`."""
 
     ID: str
-    Namespace: str
+    Namespace: NotRequired[str]
 
 
-class ServiceIdentityRow(TypedDict, total=False):
+class ServiceIdentityRow(TypedDict):
     """`node.api.http.responses.acl.ServiceIdentityRow`."""
 
     ServiceName: str
-    Datacenters: list[str]
+    Datacenters: NotRequired[list[str]]
 
 
-class ServiceInstance(TypedDict, total=False):
+class ServiceInstance(TypedDict):
     """`raftstate.model.rows.catalog.ServiceInstance`."""
 
     Node: str
@@ -1726,21 +1935,21 @@ class ServiceInstance(TypedDict, total=False):
     Proxy: ServiceProxy | None
     ConnectNative: bool
     Locality: dict[str, str]
-    Ports: list[ServicePort]
+    Ports: NotRequired[list[ServicePort]]
     CreateIndex: int
     ModifyIndex: int
 
 
-class ServicePort(TypedDict, total=False):
+class ServicePort(TypedDict):
     """`raftstate.model.rows.ports.ServicePort`."""
 
     Name: str
     Port: int
-    Default: bool
-    VirtualPort: int
+    Default: NotRequired[bool]
+    VirtualPort: NotRequired[int]
 
 
-class ServiceProxy(TypedDict, total=False):
+class ServiceProxy(TypedDict):
     """`raftstate.model.rows.catalog.ServiceProxy`."""
 
     DestinationServiceName: str
@@ -1750,11 +1959,11 @@ class ServiceProxy(TypedDict, total=False):
     Mode: str
     Config: dict[str, Any]
     Upstreams: list[Upstream]
-    TransparentProxy: TransparentProxy
-    LocalServicePorts: list[ServicePort]
+    TransparentProxy: NotRequired[TransparentProxy]
+    LocalServicePorts: NotRequired[list[ServicePort]]
 
 
-class ServiceQueryRow(TypedDict, total=False):
+class ServiceQueryRow(TypedDict):
     """`node.api.http.endpoints.prepared_queries.ServiceQueryRow`."""
 
     Service: str
@@ -1766,32 +1975,32 @@ class ServiceQueryRow(TypedDict, total=False):
     NodeMeta: dict[str, str] | None
     ServiceMeta: dict[str, str] | None
     Connect: bool
-    Peer: str
+    Peer: NotRequired[str]
 
 
-class ServiceRow(TypedDict, total=False):
+class ServiceRow(TypedDict):
     """`node.api.http.responses.catalog.ServiceRow`."""
 
     ID: str
     Service: str
     Tags: list[str]
     Address: str
-    Port: int
+    Port: NotRequired[int]
     Weights: Weights
     EnableTagOverride: bool
-    TaggedAddresses: dict[str, Any]
-    Kind: str
-    Locality: dict[str, str]
-    Ports: list[ServicePort]
+    TaggedAddresses: NotRequired[dict[str, Any]]
+    Kind: NotRequired[str]
+    Locality: NotRequired[dict[str, str]]
+    Ports: NotRequired[list[ServicePort]]
     Meta: dict[str, str] | None
     Proxy: ProxyRow
     Connect: ConnectRow
-    PeerName: str
+    PeerName: NotRequired[str]
     CreateIndex: int
     ModifyIndex: int
 
 
-class ServiceSummary(TypedDict, total=False):
+class ServiceSummary(TypedDict):
     """`raftstate.model.rows.kubernetes.ServiceSummary`."""
 
     Name: str
@@ -1800,7 +2009,7 @@ class ServiceSummary(TypedDict, total=False):
     Clash: str
 
 
-class SessionRow(TypedDict, total=False):
+class SessionRow(TypedDict):
     """`node.api.http.endpoints.session.SessionRow`."""
 
     ID: str
@@ -1815,23 +2024,23 @@ class SessionRow(TypedDict, total=False):
     ModifyIndex: int
 
 
-class SidecarStartup(TypedDict, total=False):
+class SidecarStartup(TypedDict):
     """`node.api.http.responses.connect.SidecarStartup`."""
 
     ReservedPorts: list[int]
     UpstreamPorts: dict[str, int]
     Declared: bool
-    ClaimedPorts: list[PortClaim]
-    SiblingPorts: list[PortClaim]
-    IsLocal: bool
+    ClaimedPorts: NotRequired[list[PortClaim]]
+    SiblingPorts: NotRequired[list[PortClaim]]
+    IsLocal: NotRequired[bool]
     GatewayKind: str
     ProxyDefaults: dict[str, Any] | None
     SupportsNamespaces: bool
-    DefaultEntries: list[dict[str, Any]] | None
-    ProcessRecords: str
+    DefaultEntries: NotRequired[list[dict[str, Any]] | None]
+    ProcessRecords: NotRequired[str]
 
 
-class StartedCanary(TypedDict, total=False):
+class StartedCanary(TypedDict):
     """`node.backend.protocol.canary_rpcs.StartedCanary`."""
 
     Status: CanaryStatus
@@ -1839,22 +2048,22 @@ class StartedCanary(TypedDict, total=False):
     Warnings: list[str]
 
 
-class Step(TypedDict, total=False):
+class Step(TypedDict):
     """`node.observability.diagnosis.findings.Step`."""
 
     Name: str
     Text: str
 
 
-class Sticky(TypedDict, total=False):
+class Sticky(TypedDict):
     """`raftstate.model.proxy.plan.Sticky`."""
 
-    Cookie: str
-    Header: str
-    SourceIP: bool
+    Cookie: NotRequired[str]
+    Header: NotRequired[str]
+    SourceIP: NotRequired[bool]
 
 
-class StoredSetting(TypedDict, total=False):
+class StoredSetting(TypedDict):
     """`node.api.http.endpoints.settings.StoredSetting`."""
 
     Name: str
@@ -1863,7 +2072,21 @@ class StoredSetting(TypedDict, total=False):
     NeedsRestart: bool
 
 
-class TappedCall(TypedDict, total=False):
+class StreamStatus(TypedDict):
+    """`node.api.http.responses.peering.StreamStatus`."""
+
+    Copies: NotRequired[list[PeerCopy] | None]
+    DownForMs: NotRequired[int]
+    ExportedServices: list[str] | None
+    ImportedServices: list[str] | None
+    LastError: NotRequired[str]
+    LastHeartbeat: str | None
+    LastReceive: str | None
+    LastSend: str | None
+    RTTMs: NotRequired[float]
+
+
+class TappedCall(TypedDict):
     """`raftstate.model.proxy.traffic.TappedCall`."""
 
     Time: str
@@ -1878,58 +2101,58 @@ class TappedCall(TypedDict, total=False):
     Outcome: str
     DurationMs: float
     Missed: int
-    Gateway: str
-    Host: str
-    GRPCStatus: str
+    Gateway: NotRequired[str]
+    Host: NotRequired[str]
+    GRPCStatus: NotRequired[str]
 
 
-class TemplateVariables(TypedDict, total=False):
+class TemplateVariables(TypedDict):
     """`raftstate.model.rows.acl.TemplateVariables`."""
 
-    name: str
+    name: NotRequired[str]
 
 
-class TemplatedPolicyRow(TypedDict, total=False):
+class TemplatedPolicyRow(TypedDict):
     """`node.api.http.responses.acl.TemplatedPolicyRow`."""
 
     TemplateName: str
-    TemplateVariables: TemplateVariables | None
-    Datacenters: list[str]
+    TemplateVariables: NotRequired[TemplateVariables | None]
+    Datacenters: NotRequired[list[str]]
 
 
-class TokenRow(TypedDict, total=False):
+class TokenRow(TypedDict):
     """`node.api.http.responses.acl.TokenRow`."""
 
     AccessorID: str
-    SecretID: str
+    SecretID: NotRequired[str]
     Description: str
-    Policies: list[LinkRow]
-    Roles: list[LinkRow]
-    ServiceIdentities: list[ServiceIdentityRow]
-    NodeIdentities: list[NodeIdentity]
-    TemplatedPolicies: list[TemplatedPolicyRow]
+    Policies: NotRequired[list[LinkRow]]
+    Roles: NotRequired[list[LinkRow]]
+    ServiceIdentities: NotRequired[list[ServiceIdentityRow]]
+    NodeIdentities: NotRequired[list[NodeIdentity]]
+    TemplatedPolicies: NotRequired[list[TemplatedPolicyRow]]
     Local: bool
     CreateTime: str
-    AuthMethod: str
-    ExpirationTime: str
+    AuthMethod: NotRequired[str]
+    ExpirationTime: NotRequired[str]
     Hash: str
     CreateIndex: int
     ModifyIndex: int
-    ExpandedPolicies: list[PolicyRow]
-    ExpandedRoles: list[RoleRow]
-    AgentACLDefaultPolicy: str
-    AgentACLDownPolicy: str
-    ResolvedByAgent: str
+    ExpandedPolicies: NotRequired[list[PolicyRow]]
+    ExpandedRoles: NotRequired[list[RoleRow]]
+    AgentACLDefaultPolicy: NotRequired[str]
+    AgentACLDownPolicy: NotRequired[str]
+    ResolvedByAgent: NotRequired[str]
 
 
-class TransparentProxy(TypedDict, total=False):
+class TransparentProxy(TypedDict):
     """`raftstate.model.rows.catalog.TransparentProxy`."""
 
-    OutboundListenerPort: int
-    DialedDirectly: bool
+    OutboundListenerPort: NotRequired[int]
+    DialedDirectly: NotRequired[bool]
 
 
-class UncountedCaller(TypedDict, total=False):
+class UncountedCaller(TypedDict):
     """`node.observability.traffic.uncounted.UncountedCaller`."""
 
     Service: str
@@ -1937,7 +2160,7 @@ class UncountedCaller(TypedDict, total=False):
     Text: str
 
 
-class UndoResult(TypedDict, total=False):
+class UndoResult(TypedDict):
     """`node.api.http.responses.history.UndoResult`."""
 
     Changes: list[HistoryChange]
@@ -1948,12 +2171,12 @@ class UndoResult(TypedDict, total=False):
     ObstacleCount: int
     Restricted: bool
     Operation: str
-    Reviewed: int
-    Skipped: list[Obstacle]
-    SkippedCount: int
+    Reviewed: NotRequired[int]
+    Skipped: NotRequired[list[Obstacle]]
+    SkippedCount: NotRequired[int]
 
 
-class Upstream(TypedDict, total=False):
+class Upstream(TypedDict):
     """`raftstate.model.rows.catalog.Upstream`."""
 
     DestinationName: str
@@ -1965,35 +2188,58 @@ class Upstream(TypedDict, total=False):
     Config: dict[str, Any]
     Datacenter: str
     DestinationPeer: str
-    DestinationPortName: str
+    DestinationPortName: NotRequired[str]
 
 
-class UpstreamRow(TypedDict, total=False):
+class UpstreamRow(TypedDict):
     """`node.api.http.responses.catalog.UpstreamRow`."""
 
-    DestinationType: str
-    Datacenter: str
-    DestinationPeer: str
+    DestinationType: NotRequired[str]
+    Datacenter: NotRequired[str]
+    DestinationPeer: NotRequired[str]
     DestinationName: str
-    LocalBindAddress: str
-    LocalBindPort: int
-    Config: dict[str, Any]
-    MeshGateway: MeshGatewayConfig
-    UpstreamName: str
-    DestinationPort: int | str
+    LocalBindAddress: NotRequired[str]
+    LocalBindPort: NotRequired[int]
+    Config: NotRequired[dict[str, Any]]
+    MeshGateway: NotRequired[MeshGatewayConfig]
+    UpstreamName: NotRequired[str]
+    DestinationPort: NotRequired[int | str]
 
 
-class UpstreamState(TypedDict, total=False):
+class UpstreamState(TypedDict):
     """`raftstate.model.proxy.observations.UpstreamState`."""
 
     Name: str
     Service: str
     Error: str
     OnDemand: bool
-    Port: str
+    Port: NotRequired[str]
 
 
-class Verification(TypedDict, total=False):
+class Usage(TypedDict):
+    """`node.api.http.endpoints.operator.Usage`."""
+
+    Backend: NotRequired[int]
+    ConsistencyLevel: NotRequired[str]
+    Index: int
+    KnownLeader: NotRequired[bool]
+    LastContact: NotRequired[int]
+    NotModified: NotRequired[bool]
+    ResultsFilteredByACLs: NotRequired[bool]
+    Usage: dict[str, UsageRow]
+
+
+class UsageRow(TypedDict):
+    """`node.api.http.endpoints.operator.UsageRow`."""
+
+    BillableServiceInstances: NotRequired[int]
+    ConnectServiceInstances: NotRequired[dict[str, int]]
+    Nodes: int
+    ServiceInstances: NotRequired[int]
+    Services: int
+
+
+class Verification(TypedDict):
     """`node.backend.protocol.audit_log_rpcs.Verification`."""
 
     Verified: bool
@@ -2001,14 +2247,14 @@ class Verification(TypedDict, total=False):
     Servers: list[Scan]
 
 
-class VerifyClaim(TypedDict, total=False):
+class VerifyClaim(TypedDict):
     """`raftstate.model.rows.jwt.VerifyClaim`."""
 
-    Path: list[str]
-    Value: str
+    Path: NotRequired[list[str]]
+    Value: NotRequired[str]
 
 
-class VersionFigures(TypedDict, total=False):
+class VersionFigures(TypedDict):
     """`node.backend.protocol.canary_rpcs.VersionFigures`."""
 
     HealthyInstances: int
@@ -2016,17 +2262,17 @@ class VersionFigures(TypedDict, total=False):
     Errors: int
     P50Ms: float
     P95Ms: float
-    ClientErrors: int
+    ClientErrors: NotRequired[int]
 
 
-class Weights(TypedDict, total=False):
+class Weights(TypedDict):
     """`raftstate.model.rows.catalog.Weights`."""
 
     Passing: int
     Warning: int
 
 
-class WholeNode(TypedDict, total=False):
+class WholeNode(TypedDict):
     """`raftstate.model.rows.migration.WholeNode`."""
 
     Node: Node
@@ -2034,19 +2280,27 @@ class WholeNode(TypedDict, total=False):
     Checks: list[Check]
 
 
-class Why(TypedDict, total=False):
+class Why(TypedDict):
     """`node.api.http.responses.mesh.Why`."""
 
     Cause: str
     Text: str
     Remedy: str
-    Code: str
-    Objects: list[str]
+    Code: NotRequired[str]
+    Objects: NotRequired[list[str]]
     Status: int
     Tried: list[InstanceProbe]
     Troubles: list[str]
-    Steps: list[Step]
-    Changes: list[str]
-    UndoIndex: int
-    UndoID: str
-    UndoObject: str
+    Steps: NotRequired[list[Step]]
+    Changes: NotRequired[list[str]]
+    UndoIndex: NotRequired[int]
+    UndoID: NotRequired[str]
+    UndoObject: NotRequired[str]
+
+
+class XdsRow(TypedDict):
+    """`node.api.http.responses.agent.XdsRow`."""
+
+    Port: NotRequired[int]
+    Ports: NotRequired[XdsPorts]
+    SupportedProxies: dict[str, list[str]]

@@ -314,11 +314,14 @@ class RotateRoot(OperatorRpc[dict[str, Any]], frozen=True):
 
 
 class JoinTokenResponse(TypedDict):
-    """A join token; it is not stored, so this is the only time that it is shown."""
+    """A join token. Its secret is not stored, so this is the only time that it is shown."""
 
     Token: str
     Role: str
     ExpirationTime: str
+    Name: NotRequired[str]
+    Ephemeral: NotRequired[bool]
+    """Only a stored token has these two."""
 
 
 class CreateJoinToken(OperatorRpc[JoinTokenResponse], frozen=True):

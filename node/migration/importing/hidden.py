@@ -106,7 +106,9 @@ class Visibility:
             response = self._api.acl.own_token().send(accepted=(404,))
         except Rejected as error:
             return _OwnToken(error.status)
-        token = response.json() if response.status == 200 else {}
+        if response.status != 200:
+            return _OwnToken(response.status)
+        token = response.json()
         policies = [policy["ID"] for policy in token.get("Policies") or ()]
         return _OwnToken(response.status, policies == [MANAGEMENT_ID] and not token.get("Roles"))
 

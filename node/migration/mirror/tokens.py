@@ -38,7 +38,7 @@ def copy_tokens(consul: ApiClient, lictor: Lictor) -> list[str]:
         lictor.write(MirrorToken(accessor_id))
     problems = []
     for accessor_id, row in rows.items():
-        if row.get("Legacy"):
+        if dict(row).get("Legacy"):  # only Consul has this field
             problems.append(f"token {accessor_id}: {_LEGACY}")
             continue
         try:

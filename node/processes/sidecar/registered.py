@@ -57,8 +57,16 @@ def _with_distinct_name(spec: UpstreamSpec, names: Counter[str]) -> UpstreamSpec
     return replace(spec, name=f"{spec.name}-{peer_of(spec.cluster) or spec.cluster}")
 
 
-def preserved_fields(row: AgentServiceRow) -> dict[str, Any]:
+def upstreams_of(sidecar: AgentServiceRow | None) -> list[UpstreamRow]:
+    """Return a sidecar's upstreams; none if it is not registered."""
+    proxy = sidecar.get("Proxy") if sidecar else None
+    return (proxy.get("Upstreams") if proxy else None) or []
+
+
+def preserved_fields(row: AgentServiceRow | None) -> dict[str, Any]:
     """Return the fields that the sidecar's own registration keeps."""
+    if row is None:
+        return {}
     proxy = row.get("Proxy") or {}
     fields: dict[str, Any] = {key: row.get(key) for key in PRESERVED_FIELDS}
     fields["TaggedAddresses"] = _own_tags(row)

@@ -78,5 +78,5 @@ def test_unusable_forward_proxy_flags_are_rejected(flags: dict[str, str], error:
 
 @pytest.mark.parametrize(("wan", "host"), [("203.0.113.5", "0.0.0.0"), ("2001:db8::5", "::")])
 def test_a_mesh_gateway_listens_in_the_family_of_its_wan_address(wan: str, host: str) -> None:
-    row = {"ID": "gw", "Port": 8443, "TaggedAddresses": {"wan": {"Address": wan, "Port": 8443}}}
+    row = {"Address": "", "ID": "gw", "Port": 8443, "TaggedAddresses": {"wan": {"Address": wan, "Port": 8443}}}
     assert listen_addresses(row, "10.0.0.1") == ((host, 8443),)
