@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from cli.api.changes import AlreadyAbsent
 from cli.api.client import API_FLAGS
@@ -20,7 +20,14 @@ from cli.terminal.output import as_text, called_as_consul, echo, one_line
 from raftstate.model.values.input_warnings import warn
 
 if TYPE_CHECKING:
-    from node.api.client.results import LinkRow, RoleRow, TokenRow
+    from node.api.client.results import (
+        LinkRow,
+        NodeIdentity,
+        RoleRow,
+        ServiceIdentityRow,
+        TemplatedPolicyRow,
+        TokenRow,
+    )
 
 
 def print_row(row: Mapping[str, Any], args: Args) -> None:
@@ -83,12 +90,16 @@ def link_text(link: Any) -> str:
     if not isinstance(link, dict):
         return str(link)
     if "ServiceName" in link:
-        return ":".join([link["ServiceName"], ",".join(link.get("Datacenters", []))]).rstrip(":")
+        service = cast("ServiceIdentityRow", link)
+        return ":".join([service["ServiceName"], ",".join(service.get("Datacenters", []))]).rstrip(":")
     if "NodeName" in link:
-        return f"{link['NodeName']}:{link['Datacenter']}"
+        node = cast("NodeIdentity", link)
+        return f"{node['NodeName']}:{node['Datacenter']}"
     if "TemplateName" in link:
-        return ":".join([link["TemplateName"], link.get("TemplateVariables", {}).get("name", "")]).rstrip(":")
-    return f"{link['Name']} ({link['ID']})"
+        policy = cast("TemplatedPolicyRow", link)
+        return ":".join([policy["TemplateName"], (policy.get("TemplateVariables") or {}).get("name", "")]).rstrip(":")
+    named = cast("LinkRow", link)
+    return f"{named['Name']} ({named['ID']})"
 
 
 def names(linked: list[LinkRow] | None) -> str:

@@ -23,7 +23,7 @@ from raftstate.model.values.pod_identity import display_name, with_display_names
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-    from node.api.client.results import EgressRow, Figures, MeshTraffic, PairTraffic
+    from node.api.client.results import EgressRow, Figures, MeshTraffic, PairTraffic, PlaintextCaller
 
 REPORT_WAIT_S = 3.0
 """How long to wait for fresh reports. Sidecars report every 2 s while traffic is being watched."""
@@ -197,7 +197,8 @@ def denial_line(pair: PairTraffic) -> str:
 def plaintext_lines(permissive: Iterable[dict[str, Any]]) -> Iterator[str]:
     """Yield a line for each plaintext caller of a permissive service."""
     for row in permissive:
-        for caller in row["Callers"]:
+        callers: list[PlaintextCaller] = row["Callers"]
+        for caller in callers:
             count = caller["Connections"]
             last = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(caller["LastSeen"]))
             counts = f"{count} connection{'' if count == 1 else 's'}, {caller['Active']} open"
