@@ -15,6 +15,7 @@ from pathlib import Path
 import aiohttp
 import psutil
 
+from benchmarks.support import results
 from benchmarks.support.cpu_time import cpu_s
 from tests.e2e.support_e2e import mesh
 
@@ -42,7 +43,7 @@ def questions(services: int, instances: int) -> str:
 def ask(port: int, file: Path, seconds: int, agent: psutil.Process) -> tuple[float, float]:
     """Send an agent the queries in a file; return responses per second and CPU microseconds per response."""
     before = cpu_s([agent.pid])
-    command = ["dnsperf", "-s", "127.0.0.1", "-p", str(port), "-d", file, "-l", str(seconds), "-e"]
+    command = ["dnsperf", "-s", "127.0.0.1", "-p", str(port), "-d", str(file), "-l", str(seconds), "-e"]
     said = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     (rate,) = re.findall(r"Queries per second:\s+([\d.]+)", said)
     (done,) = re.findall(r"Queries completed:\s+(\d+)", said)
@@ -55,6 +56,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=5)
     parser.add_argument("--services", type=int, default=200)
     parser.add_argument("--instances", type=int, default=10)
+    results.add_option(parser)
     args = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder, mesh(Path(folder)) as cluster:
         asyncio.run(register(cluster.hosts[0].removeprefix("http://"), args.services, args.instances))
@@ -62,9 +64,12 @@ def main() -> None:
         file.write_text(questions(args.services, args.instances))
         port = cluster.layout.load().node("client-1").dns_port
         agent = psutil.Process(cluster.status()["client-1"].pid)
+        figures = {}
         for run in ("first", "again"):
             rate, cpu_us = ask(port, file, args.seconds, agent)
             print(f"{run}: {rate:,.0f} answers/s, {cpu_us:.0f} CPU-µs each, {agent.memory_info().rss >> 20} MiB")
+            figures[f"{run}, CPU µs"] = cpu_us
+    results.save(args.result, results.of_lictor(figures))
 
 
 if __name__ == "__main__":

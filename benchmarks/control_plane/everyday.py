@@ -8,6 +8,8 @@ medians of the rounds. CPU time is that of all four nodes. ``CONSUL_PROGRAM`` na
 
 A row such as ``read:1`` has its own number of clients. Concurrent requests share batches, which hides what a lone one
 costs. Each write changes a value, and the run fails unless Lictor's history records these values.
+
+Batches keep reads on one core. Limiting a batch to six requests gave 17% more reads, but cost writes 30% more CPU.
 """
 
 from __future__ import annotations
@@ -26,7 +28,8 @@ from typing import NamedTuple
 
 import uvloop
 
-from benchmarks.control_plane.overload_site import Site, find_program, new_token
+from benchmarks.control_plane.overload_site import Site, new_token
+from benchmarks.support import results
 from benchmarks.support.cpu_time import cpu_s, time_slices
 from benchmarks.support.http_load import run_load
 
@@ -152,8 +155,8 @@ class Application:
         ).encode() + body
 
 
-def compare(applications: dict[str, Application], row: str, options: argparse.Namespace) -> None:
-    """Print a line for each system, with its ratios to the last one."""
+def compare(applications: dict[str, Application], row: str, options: argparse.Namespace) -> dict[str, float]:
+    """Print and return the figures of each system, with its ratios to the last one."""
     kind, _, own_clients = row.partition(":")
     clients = int(own_clients or options.clients)
     for application in applications.values():
@@ -162,12 +165,16 @@ def compare(applications: dict[str, Application], row: str, options: argparse.Na
         [application.measure(kind, clients, options.seconds) for application in applications.values()]
         for _ in range(options.rounds)
     ]
+    figures: dict[str, float] = {}
     for place, name in enumerate(applications):
         cost = Cost(*map(median, zip(*(costs[place] for costs in rounds), strict=True)))
         cpu_ratio = median(costs[place].cpu_us / costs[-1].cpu_us for costs in rounds)
         rate_ratio = median(costs[place].per_s / costs[-1].per_s for costs in rounds)
         ratios = (f"{ratio:.2f}" for ratio in (cpu_ratio, rate_ratio))
         _print_row(row, name, *map(round, cost[:-1]), f"{cost.wake_ups:.1f}", *ratios)
+        values = {"per s": cost.per_s, "CPU µs": cost.cpu_us, "CPU ratio": cpu_ratio, "rate ratio": rate_ratio}
+        figures |= {f"{name} {unit}": value for unit, value in values.items()}
+    return figures
 
 
 def _print_row(row: str, *cells: object) -> None:
@@ -190,7 +197,8 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--requests", type=_rows, default=ROWS, help=", ".join(ROWS))
     parser.add_argument("--via", choices=("follower", "leader"), default="follower", help="the agent's server")
     parser.add_argument("--baseline", help="the program of another Lictor release")
-    parser.add_argument("--consul", default=find_program("consul"), help="empty to omit it")
+    parser.add_argument("--consul", default=results.find_program("consul"), help="empty to omit it")
+    results.add_option(parser)
     return parser.parse_args()
 
 
@@ -199,6 +207,7 @@ def main() -> None:
     lictor = str(Path(sys.executable).with_name("lictor"))
     programs = {"Lictor": lictor, "baseline": options.baseline, "Consul": options.consul}
     sites = {}
+    figures = {}
     with ExitStack() as stack:
         for name in filter(programs.get, programs):
             print(f"starting {name} …", flush=True)
@@ -213,7 +222,8 @@ def main() -> None:
         for row in options.requests:
             for name, site in sites.items():  # agents move every few minutes
                 site.attach_agent(programs[name], to_leader=options.via == "leader", calls_leader=name != "Consul")
-            compare(applications, row, options)
+            figures[row] = compare(applications, row, options)
+    results.save(options.result, figures, Consul=options.consul)
 
 
 if __name__ == "__main__":

@@ -17,6 +17,7 @@ from pathlib import Path
 from statistics import median
 
 from benchmarks.control_plane.hand_over import SERVERS, Loop, gap_s
+from benchmarks.support import results
 from cli.local.cluster.layout import Layout, Plan, write_plan
 from cli.local.cluster.ports import free_offset
 from cli.local.cluster.supervisor import Supervisor
@@ -35,10 +36,11 @@ FAULTS: dict[str, tuple[Action, Action]] = {
 
 
 @contextmanager
-def _cluster(program: str) -> Iterator[Supervisor]:
+def running_cluster(program: str, clients: int = 0) -> Iterator[Supervisor]:
+    """Run three servers, and some client agents."""
     with tempfile.TemporaryDirectory() as root:
         layout = Layout(Path(root) / "cluster")
-        write_plan(layout, Plan(SERVERS, 0, free_offset(SERVERS, 0)))
+        write_plan(layout, Plan(SERVERS, clients, free_offset(SERVERS, clients)))
         cluster = Supervisor(layout, [program])
         try:
             cluster.start(cluster.names)
@@ -82,14 +84,18 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--baseline", help="the program of another Lictor release")
+    results.add_option(parser)
     options = parser.parse_args()
     programs = {"Lictor": str(Path(sys.executable).with_name("lictor")), "baseline": options.baseline}
+    figures: results.Figures = {}
     with ExitStack() as stack:
-        clusters = {name: stack.enter_context(_cluster(program)) for name, program in programs.items() if program}
+        clusters = {name: stack.enter_context(running_cluster(path)) for name, path in programs.items() if path}
         for fault in FAULTS:
             rounds = [[outage_s(cluster, fault) for cluster in clusters.values()] for _ in range(options.rounds)]
             for name, times in zip(clusters, zip(*rounds, strict=True), strict=True):
                 print(f"{fault:10} {name:9} {median(times):.2f} s ({min(times):.2f} to {max(times):.2f})", flush=True)
+                figures.setdefault(f"{fault}, s", {}).update(results.with_range(name, times))
+    results.save(options.result, figures)
 
 
 if __name__ == "__main__":

@@ -15,7 +15,6 @@ import asyncio
 import http.client
 import multiprocessing
 import os
-import shutil
 import socket
 import statistics
 import subprocess
@@ -31,6 +30,7 @@ from pathlib import Path
 
 import psutil
 
+from benchmarks.support import results
 from benchmarks.support.cpu_time import cpu_s
 from benchmarks.support.http_load import Result, run_load
 from cli.api.client import Api
@@ -175,7 +175,7 @@ class Setup:
             self._register(app, app, check_interval="1s")
             stack.enter_context(self._running(*self._sidecar(service), stop=subprocess.Popen.kill))
             self._wait_for(partial(_responds, self._ports[service][1]), poll_s=0.2)
-            timed = {
+            timed: dict[str, Callable[[], float]] = {
                 KV_GET: partial(self._command_s, "kv", "get", "key"),
                 CATALOG: partial(self._command_s, "catalog", "services"),
                 SIDECAR_START: self._sidecar_start_s,
@@ -278,7 +278,7 @@ def table(figures: dict[str, dict[str, list[float]]]) -> Iterator[str]:
 
 def compare(
     programs: dict[str, Sequence[str]], services: int, rounds: int, measure: Callable[[Setup], dict[str, float]]
-) -> None:
+) -> results.Figures:
     """Measure each setup in turn, and print the table."""
     figures: dict[str, dict[str, list[float]]] = {name: defaultdict(list) for name in programs}
     for number in range(rounds):
@@ -289,6 +289,10 @@ def compare(
                     figures[name][row].append(value)
     if rounds:
         echo("\n".join(table(figures)))
+    medians = results.medians(figures)
+    if FAILED in medians:
+        medians[FAILED] = {name: sum(rows[FAILED]) for name, rows in figures.items()}
+    return medians
 
 
 def main() -> None:
@@ -299,19 +303,21 @@ def main() -> None:
     parser.add_argument("--start-rounds", type=int, default=20, help="rounds of commands and starts")
     parser.add_argument("--idle-seconds", type=float, default=30.0)
     parser.add_argument("--load-seconds", type=float, default=10.0)
+    results.add_option(parser)
     options = parser.parse_args()
     if options.services < 4:
         parser.error("--services must be at least 4")
     script = Path(sys.executable).with_name("lictor")
     lictor = (str(script),) if script.exists() else LICTOR
     peer = {}
-    if consul := shutil.which(os.environ.get("CONSUL_PROGRAM", "consul")):
+    if consul := results.find_program("consul"):
         peer[CONSUL] = (consul,)
     else:
         echo("Consul was not found, so it is left out. Set CONSUL_PROGRAM")
     measure = partial(Setup.measure, idle_s=options.idle_seconds, load_s=options.load_seconds)
-    compare({SHARED: lictor, SEPARATE: lictor, **peer}, options.services, options.rounds, measure)
-    compare({SINGLE: lictor, **peer}, 1, options.start_rounds, Setup.measure_starts)
+    figures = compare({SHARED: lictor, SEPARATE: lictor, **peer}, options.services, options.rounds, measure)
+    figures |= compare({SINGLE: lictor, **peer}, 1, options.start_rounds, Setup.measure_starts)
+    results.save(options.result, figures, Consul=consul)
 
 
 if __name__ == "__main__":

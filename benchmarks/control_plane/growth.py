@@ -1,6 +1,6 @@
 """Measure how costs scale: each case at a typical size and at ten times that, under a memory limit.
 
-    python -m benchmarks.control_plane.growth [-only WORD] [-mib 2048] [-json] [-picture docs/growth.svg]
+    python -m benchmarks.control_plane.growth [-only WORD] [-mib 2048] [-json]
 
 Each size is measured in its own process. The limit (RLIMIT_DATA, which needs no privileges) applies per process,
 including cluster processes. A nearly constant cost depends only on the size of the change, and growth of up to ten
@@ -14,20 +14,19 @@ import argparse
 import asyncio
 import gc
 import json
-import math
 import resource
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Awaitable, Callable
-from html import escape
+from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import NamedTuple
 
 from dnslib import DNSRecord
 
 from benchmarks.control_plane import http_api, state_snapshot, wide_service
+from benchmarks.support import results
 from node.api.dns.server import DnsServer
 from proxy.authz import Policy, Request, compile_policy
 from raftstate.freed_memory import release_freed_memory
@@ -52,7 +51,7 @@ class Case(NamedTuple):
 
     usual: int
     of: str
-    measure: Callable[[int], Awaitable[Figures]]
+    measure: Callable[[int], Coroutine[object, object, Figures]]
 
 
 class Cpu:
@@ -313,38 +312,14 @@ def measured(name: str, size: int, mib: int) -> Figures:
     return found
 
 
-def picture(found: list[Growth]) -> str:
-    """Return an SVG document with a bar for each cost's growth factor, on a logarithmic scale from 1 to 100."""
-    left, unit, row = 430, 200, 22
-    height = 60 + row * len(found)
-    parts = ['<text x="10" y="20">Cost at ten times the size, where the cost at the usual size is 1</text>']
-    for power, text in enumerate(("1: follows the change", "10: linear", "100")):
-        x = left + power * unit
-        parts.append(f'<line x1="{x}" x2="{x}" y1="48" y2="{height}" stroke="#85929e"/>')
-        parts.append(f'<text x="{x}" y="42" text-anchor="middle" fill="#566573">{text}</text>')
-    for place, one in enumerate(found):
-        y, length = 54 + place * row, unit * max(0.0, min(2.0, math.log10(one.times)))
-        colour = "#c0392b" if one.times > LINEAR else "#1f618d"
-        parts.append(
-            f'<text x="{left - 8}" y="{y + 12}" text-anchor="end">{escape(f"{one.size}: {one.figure}")}</text>'
-        )
-        parts.append(f'<rect x="{left}" y="{y}" width="{max(length, 2):.0f}" height="14" fill="{colour}"/>')
-        parts.append(f'<text x="{left + max(length, 2) + 5:.0f}" y="{y + 12}">{one.times:.1f}</text>')
-    return (
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 900 {height}" width="900" height="{height}" '
-        f'font-family="sans-serif" font-size="12"><rect width="100%" height="100%" fill="white"/>'
-        f"{''.join(parts)}</svg>\n"
-    )
-
-
 def main() -> None:
     """Measure, and print a table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("-only", default="", help=f"one of {', '.join(CASES)}")
     parser.add_argument("-mib", type=int, default=2048, help="memory that each process may have")
     parser.add_argument("-json", action="store_true")
-    parser.add_argument("-picture", type=Path)
     parser.add_argument("-run", nargs=2, help=argparse.SUPPRESS)
+    results.add_option(parser)
     options = parser.parse_args()
     if options.run:
         name, size = options.run
@@ -369,8 +344,8 @@ def main() -> None:
                 )
     if options.json:
         print(json.dumps([one._asdict() | {"times": round(one.times, 2), "verdict": one.verdict} for one in found]))
-    if options.picture:
-        options.picture.write_text(picture(found))
+    if not missing:
+        results.save(options.result, {f"{one.size}: {one.figure}": {"times": one.times} for one in found})
     sys.exit(bool(missing) or any(one.times > LINEAR for one in found))
 
 

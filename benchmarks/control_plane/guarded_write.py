@@ -14,6 +14,7 @@ import tempfile
 import time
 from pathlib import Path
 
+from benchmarks.support import results
 from tests.support.acl import guarded, token_with
 from tests.support.http_api import serving
 from tests.support.raw_http import RawClient
@@ -51,8 +52,13 @@ def main() -> None:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("-writes", type=int, default=1000)
-    for name, least in asyncio.run(measure(parser.parse_args().writes)).items():
+    results.add_option(parser)
+    options = parser.parse_args()
+    times_us = asyncio.run(measure(options.writes))
+    for name, least in times_us.items():
         print(f"{name:28} {least:6.0f} µs")
+    plain_us, guarded_us = times_us.values()
+    results.save(options.result, results.of_lictor({"added CPU µs": guarded_us - plain_us}))
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ import threading
 import time
 from pathlib import Path
 
+from benchmarks.support import results
 from cli.api.client import Api
 from cli.local.cluster.layout import Layout, Plan, write_plan
 from cli.local.cluster.ports import free_offset
@@ -116,6 +117,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("-rounds", type=int, default=12)
     parser.add_argument("-leave", action="store_true", help="by `lictor leave` instead of SIGTERM")
+    results.add_option(parser)
     options = parser.parse_args()
     gaps, quiet, failures = measure(options.rounds, leave=options.leave)
     for name, values in (("leader stopped", gaps), ("nothing stopped", quiet)):
@@ -125,6 +127,8 @@ def main() -> None:
             f"{statistics.median(values) * 1e3:.0f} ms, worst {max(values) * 1e3:.0f} ms ({each})"
         )
     print(f"failed writes: {len(failures)} {failures[:3]}")
+    figures = {"longest pause, ms": max(gaps) * 1e3, "failed writes": len(failures)}
+    results.save(options.result, results.of_lictor(figures))
 
 
 if __name__ == "__main__":

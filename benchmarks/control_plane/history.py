@@ -8,6 +8,7 @@ measures whole clusters, it hardly depends on the machine's other work.
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import gc
 import os
@@ -17,6 +18,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from benchmarks.support import results
 from node.config.settings import HistorySettings
 from node.observability.history.archive import Archive
 from node.observability.history.recorder import Recorder
@@ -55,8 +57,8 @@ def apply_s(machine: StateMachine, commands: list[Command], actor: str) -> float
     return time.process_time() - started
 
 
-async def measure(make: Callable[[int], Command], directory: Path) -> None:
-    """Print the medians for one kind of write."""
+async def measure(make: Callable[[int], Command], directory: Path) -> float:
+    """Print the medians for one kind of write, and return the microseconds that the history adds."""
     recorder = Recorder(directory, KeyRing(os.urandom(32)), HistorySettings(), lambda: recorded.store)
     recorded: StateMachine = StateMachine(recorder)
     plain = StateMachine()
@@ -73,15 +75,21 @@ async def measure(make: Callable[[int], Command], directory: Path) -> None:
     print(
         f"{make.__name__}: {apply_us:.1f} us to apply, plus {capture_us:.1f} to capture and {store_us:.1f} to store"
     )
+    return float(capture_us + store_us)
 
 
 def main() -> None:
     """Run with a server's settings for the garbage collector."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    results.add_option(parser)
+    options = parser.parse_args()
     gc.freeze()
     gc.set_threshold(5_000, 10, 1_000_000)
+    figures = {}
     for make in (put, register):
         with tempfile.TemporaryDirectory(prefix="lictor-bench-") as directory:
-            asyncio.run(measure(make, Path(directory)))
+            figures[f"{make.__name__}, added CPU µs"] = asyncio.run(measure(make, Path(directory)))
+    results.save(options.result, results.of_lictor(figures))
 
 
 if __name__ == "__main__":

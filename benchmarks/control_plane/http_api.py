@@ -5,6 +5,9 @@
 Starts a server and a client agent (and two more servers with --writes), then stops them and prints a table. It shows
 the process's user and system CPU time per 10,000 responses as well as the rate, because the load generator shares the
 machine.
+
+The agent's memory is measured before it has a sidecar. The first certificate adds about 7 MiB, the first regular
+expression 3 MiB, and the first Envoy 17 MiB.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ from pathlib import Path
 
 import psutil
 
+from benchmarks.support import results
 from benchmarks.support.cpu_time import cpu_s
 from benchmarks.support.http_load import Result, put_request, run_load
 
@@ -68,7 +72,7 @@ class Cluster:
 
     def leader(self) -> str:
         nodes = json.loads(self.run("cluster", "status", "--json"))
-        return next(node["name"] for node in nodes if node.get("raft") == "leader")
+        return next(str(node["name"]) for node in nodes if node.get("raft") == "leader")
 
     def put(self, name: str, path: str, body: object) -> None:
         host, port = self.address(name)
@@ -115,15 +119,18 @@ def register(cluster: Cluster) -> None:
         body = {"Node": node, "Address": f"10.0.0.{number}", "Service": service | {"Tags": ["v1"]}, "Check": check}
         cluster.put("client-1", "/v1/catalog/register", body)
     for number in range(SERVICES):
-        body = {"Name": f"local-{number}", "Port": 9000 + number, "Check": {"TTL": "1h", "Status": "passing"}}
-        cluster.put("client-1", "/v1/agent/service/register", body)
+        local = {"Name": f"local-{number}", "Port": 9000 + number, "Check": {"TTL": "1h", "Status": "passing"}}
+        cluster.put("client-1", "/v1/agent/service/register", local)
 
 
-def reads(cluster: Cluster, connections: int, seconds: float) -> None:
-    """Stale reads of the ten-instance service from the client agent."""
-    for path in READS:
+def reads(cluster: Cluster, connections: int, seconds: float) -> dict[str, float]:
+    """Read the ten-instance service from the client agent, and return the rate of each path."""
+
+    def rate(path: str) -> float:
         request = get_request(path)
-        load(cluster, "client-1", f"GET {path}", lambda _, request=request: request, connections, seconds)  # type: ignore[misc]
+        return load(cluster, "client-1", f"GET {path}", lambda _: request, connections, seconds).rate
+
+    return {f"{path}, responses/s": rate(path) for path in READS}
 
 
 def registration(number: int) -> bytes:
@@ -177,7 +184,7 @@ print(longest)
 """Another client, in a process of its own: how long the agent kept it waiting."""
 
 
-async def _park(cluster: Cluster, count: int, seconds: float) -> None:
+async def _park(cluster: Cluster, count: int, seconds: float) -> dict[str, float]:
     host, port = cluster.address("client-1")
     process = cluster.process("client-1")
     with urllib.request.urlopen(f"http://{host}:{port}/v1/health/service/web?stale", timeout=10) as answer:  # noqa: ASYNC210
@@ -229,6 +236,7 @@ async def _park(cluster: Cluster, count: int, seconds: float) -> None:
     print(f", {used:.2f} CPU-s of the agent; another client meanwhile waited {longest * 1000:.0f} ms at most")
     for transport, _ in made:
         transport.close()
+    return {"KiB per query": grown / count / 1024, "change to all, s": took, "longest wait, ms": longest * 1000}
 
 
 def main() -> None:
@@ -240,6 +248,7 @@ def main() -> None:
     parser.add_argument("--writes", action="store_true")
     parser.add_argument("--no-reads", action="store_true")
     parser.add_argument("--port-offset", type=int, default=21000)
+    results.add_option(parser)
     given = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
         cluster = Cluster(Path(directory), 3 if given.writes else 1, given.port_offset)
@@ -248,14 +257,16 @@ def main() -> None:
             time.sleep(1)
             rss = cluster.process("client-1").memory_info().rss
             print(f"client agent with {SERVICES} services: RSS {rss / 2**20:.1f} MiB")
+            figures = {"agent MiB": rss / 2**20}
             if not given.no_reads:
-                reads(cluster, given.clients, given.seconds)
+                figures |= reads(cluster, given.clients, given.seconds)
             if given.writes:
                 writes(cluster, 64, given.seconds)
             if given.parked:
-                asyncio.run(_park(cluster, given.parked, given.seconds))
+                figures |= asyncio.run(_park(cluster, given.parked, given.seconds))
         finally:
             cluster.stop()
+    results.save(given.result, results.of_lictor(figures))
 
 
 if __name__ == "__main__":

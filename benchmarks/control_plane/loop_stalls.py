@@ -25,6 +25,7 @@ import uvloop
 
 from benchmarks.control_plane.replication import free_ports
 from benchmarks.control_plane.state_snapshot import filled
+from benchmarks.support import results
 from node.config.file import load_config
 from node.config.settings import ClusterConfig
 from node.processes.startup.main import configure_garbage_collection
@@ -106,7 +107,7 @@ async def serve(config: ClusterConfig, name: str) -> None:
             while not server.replica.started:  # noqa: ASYNC110 - it first asks the other server for the cluster
                 await asyncio.sleep(0.01)
             await server.replica.membership.wait_until_voter(300)
-        rows = len(server.replica.machine.store.kv.rows)  # type: ignore[attr-defined]
+        rows = len(server.replica.machine.store.kv.rows)
         print(json.dumps({"rows": rows, "written": written[0], **watch.take()}), flush=True)
     for task in tasks:
         task.cancel()
@@ -173,20 +174,24 @@ def toml(ports: list[int]) -> str:
     )
 
 
-def told(what: str, answer: dict[str, Any]) -> None:
+def report(what: str, answer: dict[str, Any]) -> float:
+    """Print the stalls of one activity, and return the longest."""
     print(
         f"{what:<44} longest stall {answer['wall']:6.1f} ms (99.9 %: {answer['wall999']:5.1f}), of the loop's own CPU"
         f" {answer['cpu']:6.1f} ms (99.9 %: {answer['cpu999']:5.1f}; the collector's {answer['gc']:.1f})"
     )
+    return float(answer["wall"])
 
 
-async def measure(config_path: Path, seconds: float) -> None:
+async def measure(config_path: Path, seconds: float) -> dict[str, float]:
+    """Return the longest stall of each activity."""
+    stalls = {}
     one = await Child.start(config_path, "server-1")
     children = [one]
     try:
         answer = await one.ask("load")
         print(f"server-1 has {answer['rows']} rows")
-        for what in ("writes alone", "a snapshot, and the log compacted"):
+        for row, what in (("writes", "writes alone"), ("snapshot", "a snapshot, and the log compacted")):
             await one.ask("begin")
             before = (await one.ask("begin"))["written"]
             began = time.perf_counter()
@@ -196,18 +201,22 @@ async def measure(config_path: Path, seconds: float) -> None:
             else:
                 answer = await one.ask("snapshot")
             took = time.perf_counter() - began
-            told(f"{what} ({took:.0f} s, {(answer['written'] - before) / took:.0f} writes/s)", answer)
+            rate = (answer["written"] - before) / took
+            stalls[f"{row}, ms"] = report(f"{what} ({took:.0f} s, {rate:.0f} writes/s)", answer)
         two = await Child.start(config_path, "server-2")
         children.append(two)
         began = time.perf_counter()
         answer = await two.ask("caught up")
         took = time.perf_counter() - began
-        told(f"fed an empty server ({took:.0f} s): the one that feeds", await one.ask("end"))
-        told("  … and the one that is fed", answer)
+        stalls["sending, ms"] = report(
+            f"fed an empty server ({took:.0f} s): the one that feeds", await one.ask("end")
+        )
+        stalls["receiving, ms"] = report("  … and the one that is fed", answer)
         print(f"server-2 has {answer['rows']} rows")
     finally:
         for child in reversed(children):
             await child.stop()
+    return stalls
 
 
 def main() -> None:
@@ -216,6 +225,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=5.0)
     parser.add_argument("--serve", default="")
     parser.add_argument("--config", type=Path)
+    results.add_option(parser)
     options = parser.parse_args()
     if options.serve:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
@@ -227,7 +237,8 @@ def main() -> None:
         config = load_config(path)
         ensure_local_pki(config)
         seed(config, options.rows)
-        asyncio.run(measure(path, options.seconds))
+        stalls = asyncio.run(measure(path, options.seconds))
+    results.save(options.result, results.of_lictor(stalls))
 
 
 if __name__ == "__main__":

@@ -18,23 +18,24 @@ import os
 import sys
 import tempfile
 import time
+from collections import Counter, defaultdict
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 from pathlib import Path
 
 from benchmarks.control_plane.overload_bystander import Bystander
 from benchmarks.control_plane.overload_clients import WORKLOADS, Workload, run_clients
-from benchmarks.control_plane.overload_site import Site, find_program
+from benchmarks.control_plane.overload_site import Site
+from benchmarks.support import results
 from benchmarks.support.cpu_time import cpu_s
 
 IDLE_S = 2.0
+DAMAGE = ("elections", "lost locks", "lost nodes")
 COLUMNS = (
     "at",
     "served",
     "failed",
-    "elections",
-    "lost locks",
-    "lost nodes",
+    *DAMAGE,
     "p99 ms",
     "Vault p99",
     "errors",
@@ -48,11 +49,12 @@ def print_row(name: str, *cells: object) -> None:
     )
 
 
-def disturb(site: Site, options: argparse.Namespace, *, is_lictor: bool) -> bool:
-    """Run each workload beside the bystander; return whether the cluster stayed intact."""
+def disturb(site: Site, options: argparse.Namespace, system: str, figures: results.Figures) -> bool:
+    """Run each workload beside the bystander, and add to the figures. Return whether the cluster stayed intact."""
+    is_lictor = system == "Lictor"
     vault = site.start_vault(options.vault) if options.vault else None
     bystander = Bystander(site.application("bystander"), site.dns_port, vault, site.pids if is_lictor else {})
-    is_intact = True
+    totals: Counter[str] = Counter()
     print_row("workload", *COLUMNS)
     with ProcessPoolExecutor(1, get_context("spawn"), os.setsid) as process:
         process.submit(os.getpid).result()
@@ -71,11 +73,23 @@ def disturb(site: Site, options: argparse.Namespace, *, is_lictor: bool) -> bool
                 damage = (site.term() - term, len(locks - site.locks()), len(health - site.node_health()))
                 bystander.agent.insist(f"session/destroy/{session}", {})
                 print_row(name, place, statuses[200], statuses.total() - statuses[200], *damage, *experience)
-                is_intact &= not any(damage)
-    return is_intact
+                totals.update(dict(zip((*DAMAGE, "errors"), (*damage, experience.errors), strict=True)))
+                values = {f"{system} p99 ms, {place}": experience.p99_ms}
+                if is_lictor:  # Consul may run fewer workloads, so its worst would not be comparable
+                    values["Lictor stall ms"] = experience.stall_ms
+                    _keep_highest(figures["worst"], values)
+                _keep_highest(figures[name], values)
+    for what, count in totals.items():
+        figures[what][system] = count
+    return not any(totals[what] for what in DAMAGE)
 
 
-def print_costs(site: Site, options: argparse.Namespace) -> None:
+def _keep_highest(row: dict[str, float], values: dict[str, float]) -> None:
+    for column, value in values.items():
+        row[column] = max(value, row.get(column, value))
+
+
+def print_costs(site: Site, options: argparse.Namespace, system: str, figures: results.Figures) -> None:
     """Print each workload's CPU time per response, without what the idle cluster uses."""
     pids = site.pids.values()
     idle_share = min(_idle_share(site) for _ in range(3))
@@ -85,7 +99,9 @@ def print_costs(site: Site, options: argparse.Namespace) -> None:
         started_at = time.monotonic()
         statuses = asyncio.run(run_clients(site, workload, site.agents[:1], options.seconds, finish=True))
         used_s = cpu_s(pids) - before_s - idle_share * (time.monotonic() - started_at)
-        print_row(name, statuses[200], statuses.total() - statuses[200], 1e6 * used_s / max(1, statuses[200]))
+        cost_s = used_s / max(1, statuses[200])
+        print_row(name, statuses[200], statuses.total() - statuses[200], 1e6 * cost_s)
+        figures[name][f"{system} CPU ms"] = 1e3 * cost_s
 
 
 def _idle_share(site: Site) -> float:
@@ -116,8 +132,9 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--costs", action="store_true")
     parser.add_argument("--lictor", default=str(Path(sys.executable).with_name("lictor")), help="empty to omit it")
     parser.add_argument("--lictor-agent", help="another release for the client agents")
-    parser.add_argument("--consul", default=find_program("consul"), help="empty to omit it")
-    parser.add_argument("--vault", default=find_program("vault"), help="empty to omit it")
+    parser.add_argument("--consul", default=results.find_program("consul"), help="empty to omit it")
+    parser.add_argument("--vault", default=results.find_program("vault"), help="empty to omit it")
+    results.add_option(parser)
     options = parser.parse_args()
     if options.clients:
         options.workloads = {name: item._replace(clients=options.clients) for name, item in options.workloads.items()}
@@ -127,6 +144,7 @@ def _options() -> argparse.Namespace:
 def main() -> int:
     options = _options()
     code = 0
+    figures: results.Figures = defaultdict(dict)
     if not options.vault and not options.costs:
         print("Vault is omitted.")
     for name, program, agent in (("Lictor", options.lictor, options.lictor_agent), ("Consul", options.consul, None)):
@@ -138,9 +156,10 @@ def main() -> int:
             site.start(program, agent or program)
             site.fill(options.scale, options.keys)
             if options.costs:
-                print_costs(site, options)
-            elif not disturb(site, options, is_lictor=name == "Lictor") and name == "Lictor":
+                print_costs(site, options, name, figures)
+            elif not disturb(site, options, name, figures) and name == "Lictor":
                 code = 1
+    results.save(options.result, figures, Consul=options.consul, Vault="" if options.costs else options.vault)
     return code
 
 

@@ -7,7 +7,6 @@ import base64
 import http.client
 import json
 import os
-import shutil
 import subprocess
 import time
 import uuid
@@ -221,11 +220,6 @@ class Site(ExitStack):
         operations = [{"KV": {"Verb": "get-tree", "Key": key}} for key in ("bystander/lock", "vault/core/lock")]
         rows = [result["KV"] for result in self.servers[0].insist("txn", operations)["Results"] or ()]
         return {(row["Key"], row["Session"]) for row in rows if row.get("Session")}
-
-
-def find_program(name: str) -> str:
-    """Return the path in ``NAME_PROGRAM``, or on the PATH; empty if there is none."""
-    return os.environ.get(f"{name.upper()}_PROGRAM") or shutil.which(name) or ""
 
 
 def new_token(api: Api, policy: str) -> str:

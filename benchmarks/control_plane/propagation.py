@@ -18,6 +18,7 @@ from typing import Any
 
 import aiohttp
 
+from benchmarks.support import results
 from tests.e2e.support_e2e import Mesh, mesh
 
 FIRST_PORT = 20000
@@ -75,20 +76,26 @@ async def measure(stage: Mesh, changes: int) -> tuple[list[float], list[float]]:
     return requests, arrivals
 
 
-def told(what: str, seconds: list[float]) -> str:
+def report(what: str, seconds: list[float]) -> dict[str, float]:
+    """Print and return the percentiles."""
     ordered = sorted(seconds)
     p50, p99 = (ordered[int(len(ordered) * share)] * 1000 for share in (0.50, 0.99))
-    return f"{what}: p50 {p50:.1f} ms, p99 {p99:.1f} ms, worst {ordered[-1] * 1000:.1f} ms ({len(ordered)} changes)"
+    print(f"{what}: p50 {p50:.1f} ms, p99 {p99:.1f} ms, worst {ordered[-1] * 1000:.1f} ms ({len(ordered)} changes)")
+    return {"p50 ms": p50, "p99 ms": p99}
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("-changes", type=int, default=200)
+    results.add_option(parser)
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory, mesh(Path(directory)) as stage:
         requests, arrivals = asyncio.run(measure(stage, arguments.changes))
-    print(told("acknowledged to the one who changed it", requests))
-    print(told("seen by a sidecar on another node     ", arrivals))
+    figures = {
+        "write": report("acknowledged to the one who changed it", requests),
+        "sidecar": report("seen by a sidecar on another node     ", arrivals),
+    }
+    results.save(arguments.result, figures)
 
 
 if __name__ == "__main__":

@@ -70,7 +70,7 @@ class _NoSnapshots:
     def latest(self, min_index: int = 0) -> Any:
         return None
 
-    def begin(self, index: int, term: int, members: dict[str, Any]) -> Any:
+    def begin(self, index: int, term: int, members: dict[str, Any], cluster_id: str = "") -> Any:
         raise NotImplementedError
 
     def open(self, meta: Any) -> Any:

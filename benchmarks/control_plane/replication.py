@@ -33,12 +33,14 @@ import tempfile
 import time
 import urllib.request
 import uuid
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 from unittest import mock
 
+from benchmarks.support import results
 from benchmarks.support.cpu_time import cpu_s, time_slices
 from benchmarks.support.http_load import Result, put_request, run_load
 
@@ -442,35 +444,39 @@ def loads(
             for what, member, clients in puts
         ),
         (
-            f"{count:,} registrations, 64 in flight",
+            "registrations, 64 in flight",
             functools.partial(turn, leader, register, clients=64, seconds=120, requests=count),
         ),
     ]
 
 
-async def measure(systems: list[System], options: argparse.Namespace) -> None:
+async def measure(systems: list[System], options: argparse.Namespace) -> results.Figures:
     """Run all measurements and print the table; its ratios are medians of the rounds' ratios."""
     rounds: dict[str, list[list[Turn]]] = {}
     for round_ in range(options.rounds):
         for both in zip(*(loads(system, round_, options) for system in systems), strict=True):
             # The first of two is not always the same one.
             order = (0, 1) if round_ % 2 == 0 else (1, 0)
-            found = {place: await both[place][1]() for place in order}
-            rounds.setdefault(both[0][0], []).append([found[0], found[1]])
+            taken = {place: await both[place][1]() for place in order}
+            rounds.setdefault(both[0][0], []).append([taken[0], taken[1]])
     print(f"{'':38}{systems[0].name:>60}{systems[1].name:>60}{'rate':>22}{'CPU':>7}")
+    figures: results.Figures = defaultdict(dict)
     for what, turns in rounds.items():
         cells = []
-        for found in zip(*turns, strict=True):
+        for system, found in zip(systems, zip(*turns, strict=True), strict=True):
             rate, cpu_us = statistics.median(t.result.rate for t in found), statistics.median(t.cpu_us for t in found)
             p50, p99 = (statistics.median(t.result.percentile_ms(share) for t in found) for share in (0.5, 0.99))
             wake_ups = statistics.median(t.wake_ups for t in found)
             cells.append(
                 f"{rate:,.0f}/s p50 {p50:.1f} p99 {p99:.1f} ms, {cpu_us:,.0f} us CPU, {wake_ups:.0f} wake-ups"
             )
+            values = {"writes/s": rate, "p99 ms": p99, "CPU µs": cpu_us, "wake-ups": wake_ups}
+            figures[what] |= {f"{system.name} {unit}": value for unit, value in values.items()}
         rates = [second.result.rate / first.result.rate for first, second in turns]
         ratio = f"{statistics.median(rates):.2f} ({min(rates):.2f} to {max(rates):.2f})"
         cpu = statistics.median(second.cpu_us / first.cpu_us for first, second in turns)
         print(f"{what:38}{cells[0]:>60}{cells[1]:>60}{ratio:>22}{cpu:>7.2f}", flush=True)
+        figures[what] |= results.with_range("rate ratio", rates) | {"CPU ratio": cpu}
     if options.kills:
         for system in systems:
             gaps = [await write_gap_s(system) for _ in range(options.kills)]
@@ -478,6 +484,8 @@ async def measure(systems: list[System], options: argparse.Namespace) -> None:
                 f"{system.name}: write gap at kill -9 of the leader, {options.kills} times: "
                 f"median {statistics.median(gaps):.2f} s, worst {max(gaps):.2f} s"
             )
+            figures["kill, s"] |= results.with_range(system.name, gaps)
+    return figures
 
 
 def main() -> None:
@@ -491,11 +499,13 @@ def main() -> None:
     parser.add_argument("--access-control", action="store_true", help="compare Lictor with and without it")
     parser.add_argument("--audit-log", action="store_true", help="compare Lictor with and without it")
     parser.add_argument("--history", action="store_true", help="compare Lictor with and without it")
+    results.add_option(parser)
     options = parser.parse_args()
     variant = WithAuditLog if options.audit_log else Guarded if options.access_control else None
     baseline = WithoutHistory if options.history else Etcd
     with running(*((Lictor, variant) if variant else (baseline, Lictor))) as systems, busy_cores(options.busy):
-        asyncio.run(measure(systems, options))
+        figures = asyncio.run(measure(systems, options))
+    results.save(options.result, figures, etcd="etcd" if isinstance(systems[0], Etcd) else "")
 
 
 if __name__ == "__main__":

@@ -18,6 +18,7 @@ import asyncio
 import functools
 import gc
 import json
+import os
 import random
 import resource
 import statistics
@@ -31,6 +32,7 @@ from typing import Any
 import psutil
 import uvloop
 
+from benchmarks.support import results
 from node.agent.servers import server_link
 from node.agent.servers.backend import RpcBackend
 from node.agent.servers.known_servers import KnownServers
@@ -259,6 +261,38 @@ def extrapolation(found: dict[str, Any]) -> dict[str, Any]:
     }
 
 
+def figures_of(found: dict[str, Any]) -> results.Figures:
+    """Return the figures of a result file. ``found`` includes the extrapolation."""
+    phases = [found[name] for name in ("connect", "register", "rest", "changes", "heal")]
+    measured = {
+        "agents": found["agents"],
+        "instances": found["instances"],
+        "MiB": max(found["rest"]["rss_mib_servers"]),
+        "idle CPU %": max(found["cpu_percent_at_rest"]),
+        "registration, CPU s": max(found["register"]["cpu_s_servers"]),
+        "reconnection, CPU s": max(found["heal"]["cpu_s_servers"]),
+        "change, s": found["change_to_all_ms"]["p50"] / 1000,
+        "registration, s": found["register"]["s"],
+        "reconnection, s": found["heal"]["s"],
+        "leader's death, s": found["leader_death_s"],
+        "elections": sum(phase.get("terms_lost", 0) for phase in phases),
+        "failed nodes": found["dead_ever"],
+    }
+    prediction = found[f"predicted_for_{PREDICTED_AGENTS}_agents"]
+    predicted = {
+        "agents": PREDICTED_AGENTS,
+        "instances": PREDICTED_AGENTS * found["instances"] / found["agents"],
+        "MiB": prediction["rss_mib"],
+        "idle CPU %": prediction["cpu_percent_at_rest"],
+        "registration, CPU s": prediction["cpu_s_to_register"],
+        "reconnection, CPU s": prediction["cpu_s_to_reconnect"],
+    }
+    figures = {row: {"measured": value} for row, value in measured.items()}
+    for row, value in predicted.items():
+        figures[row]["predicted"] = value
+    return figures
+
+
 async def measure(stage: Mesh, options: argparse.Namespace) -> dict[str, Any]:
     config = stage.supervisor.config
     servers = [
@@ -339,6 +373,7 @@ def main() -> None:
     parser.add_argument("--changes", type=int, default=10)
     parser.add_argument("--dials-at-once", type=int, default=200, help="of all that were lost at once")
     parser.add_argument("--heal-timeout", type=float, default=180.0)
+    results.add_option(parser)
     options = parser.parse_args()
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     needed = max(hard, options.agents + 1000)
@@ -352,10 +387,12 @@ def main() -> None:
     server_link.RACE_HANDSHAKE_AFTER_S *= Link.patience
     # Thousands of certificates of one CA, which nobody will need after a crash.
     pki._load_ca = functools.cache(pki._load_ca)
-    pki.os.fsync = lambda fd: None
+    os.fsync = lambda fd: None
     with tempfile.TemporaryDirectory() as directory, mesh(Path(directory)) as stage:
         found = uvloop.run(measure(stage, options))
-    print(json.dumps(found | extrapolation(found), indent=1))
+    found |= extrapolation(found)
+    print(json.dumps(found, indent=1))
+    results.save(options.result, figures_of(found))
 
 
 if __name__ == "__main__":

@@ -77,7 +77,7 @@ async def sidecar(api: Api, number: int) -> None:
         "Proxy": {"DestinationServiceName": name, "DestinationServiceID": name, "LocalServicePort": 40_000 + number},
     }
     await asyncio.to_thread(api.put, "/v1/agent/service/register", {"Name": name, "Port": 40_000 + number})
-    traffic = TrafficReports(Counts(), time.time())
+    traffic = TrafficReports(Counts(), time.time())  # type: ignore[arg-type]  # it stands in for a proxy
     trials = Mock(close=AsyncMock(), outcomes=tuple)
     stream = UpdateStream(
         agent_endpoint(api), f"{name}-proxy", definition, traffic, trials, log=print, on_applied=lambda: None

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from unittest.mock import Mock
 
+from benchmarks.support import results
 from node.agent.agent import LocalAgent
 from node.agent.proxy_config.builder import ProxyState
 from node.agent.proxy_config.feed import SidecarFeed
@@ -129,7 +130,7 @@ async def measure(instances: int, changes: int, *, whole: bool = False) -> Costs
             assert expected <= ports, "the sidecar has not followed"
         finally:
             await updates.aclose()
-            await seen.aclose()
+            await seen.aclose()  # type: ignore[attr-defined]  # it is a generator
             await sidecar.close()
             await agent.stop()
             await backend.close()
@@ -142,12 +143,20 @@ def main() -> None:
     parser.add_argument("-instances", type=int, default=3000)
     parser.add_argument("-changes", type=int, default=50)
     parser.add_argument("-whole", action="store_true", help="for sidecars of older releases")
+    results.add_option(parser)
     arguments = parser.parse_args()
     costs = asyncio.run(measure(arguments.instances, arguments.changes, whole=arguments.whole))
     print(
         f"{arguments.instances} instances, CPU-ms per change: server {costs.server:.2f}, agent {costs.agent:.2f}, "
         f"sidecar {costs.sidecar:.2f}; {costs.line_bytes:,} bytes to the sidecar"
     )
+    figures = {
+        "KB": costs.line_bytes / 1000,
+        "server CPU ms": costs.server,
+        "agent CPU ms": costs.agent,
+        "sidecar CPU ms": costs.sidecar,
+    }
+    results.save(arguments.result, results.of_lictor(figures))
 
 
 if __name__ == "__main__":

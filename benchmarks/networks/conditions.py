@@ -26,6 +26,8 @@ from benchmarks.networks import mesh_gateways
 from benchmarks.networks.apps import GRPC_PORT, HTTP_PORT, Figures
 from benchmarks.proxy import data_plane_envoy as envoys
 from benchmarks.proxy import data_plane_lictor as sidecars
+from benchmarks.proxy.data_plane import peers
+from benchmarks.support import results
 from benchmarks.support.checkouts import benchmark_module
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.rows.intention import Intention
@@ -171,19 +173,24 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--caller", type=Path, default=sidecars.ROOT)
     parser.add_argument("--server", type=Path, default=sidecars.ROOT)
+    results.add_option(parser)
     options = parser.parse_args()
     names, targets = options.cases.split(","), options.only.split(",")
     if unknown := (set(names) - set(CASES)) | (set(targets) - set(TARGETS)):
         parser.error(f"unknown: {', '.join(sorted(unknown))}; see --help")
     print(f"| Case | {' | '.join(targets)} |\n|---|{'---|' * len(targets)}", flush=True)
+    figures: results.Figures = {}
     for name in names:
         rows: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
         for target in targets * options.rounds:
             for figure, value in measure(name, target, options).items():
                 rows[figure][target].append(value)
         for figure, by_target in rows.items():
-            medians = " | ".join(f"{round(statistics.median(values), 1):g}" for values in by_target.values())
-            print(f"| {CASES[name].title}: {figure} | {medians} |", flush=True)
+            medians = {target: statistics.median(values) for target, values in by_target.items()}
+            figures[f"{name}: {figure}"] = medians
+            cells = " | ".join(f"{round(value, 1):g}" for value in medians.values())
+            print(f"| {CASES[name].title}: {figure} | {cells} |", flush=True)
+    results.save(options.result, figures, **peers(targets))
 
 
 if __name__ == "__main__":

@@ -11,7 +11,7 @@ Reads alternate between the products in runs of ten, and with two probes of the 
 packet, and the other as many bytes as a read does, over a bare TCP connection. Reads and exchanges are timed from
 sending the request's bytes until the response arrives.
 
-Needs root, and what ``tests/hosts`` needs. Consul runs only if ``CONSUL_PROGRAM`` names its executable.
+Needs root, and what ``tests/hosts`` needs. ``CONSUL_PROGRAM`` names Consul, unless it is on the PATH.
 """
 
 from __future__ import annotations
@@ -28,11 +28,13 @@ import socket
 import statistics
 import threading
 import time
+from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
 import psutil
 
+from benchmarks.support import results
 from benchmarks.support.cpu_time import cpu_s
 from proxy.net.descriptors import raise_limit
 from tests.hosts.cluster import LICTOR, STARTS_S, wait_until
@@ -195,7 +197,7 @@ def prioritize_the_network() -> None:
             os.sched_setscheduler(process.pid, os.SCHED_FIFO, os.sched_param(1))
 
 
-def measure_reads(pairs: list[Pair], count: int) -> None:
+def measure_reads(pairs: list[Pair], count: int) -> results.Figures:
     """Print the time that a read takes beyond one round trip, and the CPU time of both servers."""
     cpu_ms, runs = dict.fromkeys(pairs, 0.0), max(1, count // READS_PER_RUN)
     connections = {pair: pair.connect() for pair in pairs}
@@ -223,17 +225,23 @@ def measure_reads(pairs: list[Pair], count: int) -> None:
                 relayed_ms[pair] += [pair.read(agents[pair], f"{path}&run={run_number}")[0] for path in paths]
     added = f"{'added: polled URL':>19}{'new URL':>9}{'via agent':>11}"
     print(f"{'':14}{'bytes':>7}{'packet':>8}{'bare TCP':>10}{added}{'CPU':>7}")
+    figures: results.Figures = defaultdict(dict)
     for pair in pairs:
         samples = pair.probes_ms, pair.exchanges_ms, polled_ms[pair], new_ms[pair], relayed_ms[pair]
         packet, bare_ms, polled, new, relayed = map(statistics.median, samples)
+        read_cpu_ms = cpu_ms[pair] / (2 * runs * READS_PER_RUN)
         print(
             f"{pair.label:14}{sizes[pair]:7}{packet:8.2f}{bare_ms:10.2f}{polled - bare_ms:19.2f}{new - bare_ms:9.2f}"
-            f"{relayed - bare_ms:11.2f}{cpu_ms[pair] / (2 * runs * READS_PER_RUN):7.2f}",
+            f"{relayed - bare_ms:11.2f}{read_cpu_ms:7.2f}",
             flush=True,
         )
+        for kind, latency_ms in (("polled", polled), ("new", new), ("via an agent", relayed)):
+            figures[f"{kind}, added ms"][pair.label] = latency_ms - bare_ms
+        figures["CPU ms"][pair.label] = read_cpu_ms
+    return figures
 
 
-def measure_watchers(pair: Pair, count: int, options: str) -> None:
+def measure_watchers(pair: Pair, count: int, options: str) -> dict[str, float]:
     """Print the cost of starting blocking queries and delivering one change, including the link's idle traffic."""
     with contextlib.closing(pair.connect()) as connection:
         path = path_of(SERVICES[0])
@@ -255,11 +263,14 @@ def measure_watchers(pair: Pair, count: int, options: str) -> None:
     calls = "" if calls_before is None else (pair.remote_calls() or 0) - calls_before
     label = pair.label + options.replace("&", " ?")
     print(f"{label:26}{count:9}{calls:>11}{kib:13.0f}{local_ms:12.0f}{remote_ms:12.0f}", flush=True)
+    return {"KiB": kib, "local CPU ms": local_ms, "remote CPU ms": remote_ms}
 
 
-def run(round_trip_ms: float, reads: int, watchers: int) -> None:
+def run(round_trip_ms: float, reads: int, watchers: int) -> results.Figures:
     """Start all pairs with this distance between their datacenters, and measure them."""
-    programs = {"Lictor": LICTOR} | ({"Consul": (path,)} if (path := os.environ.get("CONSUL_PROGRAM")) else {})
+    programs: dict[str, tuple[str, ...]] = {"Lictor": LICTOR}
+    if consul := results.find_program("consul"):
+        programs["Consul"] = (consul,)
     with contextlib.ExitStack() as stack:
         pairs = []
         for acl in (False, True):
@@ -268,12 +279,15 @@ def run(round_trip_ms: float, reads: int, watchers: int) -> None:
                 pairs.append(Pair(f"{name}, ACLs" if acl else name, *stack.enter_context(running), acl=acl))
         prioritize_the_network()
         print(f"\nDatacenters {round_trip_ms:g} ms apart (medians in ms)")
-        measure_reads(pairs, reads)
+        figures = {f"{round_trip_ms:g} ms: {row}": values for row, values in measure_reads(pairs, reads).items()}
         if watchers:
             print(f"{'':26}{'watchers':>9}{'new calls':>11}{'KiB on link':>13}{'CPU-ms dc1':>12}{'CPU-ms dc2':>12}")
             for pair in pairs:
                 for count, options in ((watchers, ""), (watchers, "&cached"), (1, "")):
-                    measure_watchers(pair, count, options)
+                    for what, value in measure_watchers(pair, count, options).items():
+                        row = f"{'many' if count > 1 else 'one'} blocking{options}: {what}"
+                        figures.setdefault(row, {})[pair.label] = value
+    return figures
 
 
 def main() -> None:
@@ -282,10 +296,13 @@ def main() -> None:
     parser.add_argument("--round-trips-ms", default="0,40", help="the watchers are measured at the first")
     parser.add_argument("--reads", type=int, default=300)
     parser.add_argument("--watchers", type=int, default=1000)
+    results.add_option(parser)
     options = parser.parse_args()
     raise_limit()
+    figures: results.Figures = {}
     for number, round_trip_ms in enumerate(options.round_trips_ms.split(",")):
-        run(float(round_trip_ms), options.reads, 0 if number else options.watchers)
+        figures |= run(float(round_trip_ms), options.reads, 0 if number else options.watchers)
+    results.save(options.result, figures, Consul=results.find_program("consul"))
 
 
 if __name__ == "__main__":

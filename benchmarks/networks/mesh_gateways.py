@@ -26,8 +26,8 @@ from msgspec.structs import replace
 
 from benchmarks.proxy import data_plane_envoy as envoys
 from benchmarks.proxy import data_plane_lictor as sidecars
-from benchmarks.proxy.data_plane import HTTP, TCP, Target, caption, free_port, running, wait_for_response
-from benchmarks.support import data_plane_report, traffic
+from benchmarks.proxy.data_plane import HTTP, TCP, Target, caption, free_port, peers, running, wait_for_response
+from benchmarks.support import data_plane_report, results, traffic
 from benchmarks.support.cpu_time import cpu_s
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpdate, SidecarUpstream
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
@@ -163,14 +163,12 @@ MAKERS: dict[str, Callable[..., Target]] = {
 def measure(target: GatewayTarget, seconds: float) -> tuple[dict[str, float], int]:
     """Return the figures for kept-alive requests and for new connections, and the number of those connections."""
     figures = {}
-    for unit, close in (("requests", False), ("connections", True)):
+    for unit, close in (("request", False), ("connection", True)):
         total_s, gateways_s = target.cpu_s(), target.gateways_cpu_s()
         done = traffic.wrk(f"http://{LOOPBACK}:{target.port}/", seconds, close=close)
-        figures[f"{unit}/s"] = done.rate
-        figures[f"CPU-s per 10k {unit}"] = (target.cpu_s() - total_s) / done.requests * 10_000
-        figures[f"CPU-s per 10k {unit}, gateways only"] = (
-            (target.gateways_cpu_s() - gateways_s) / done.requests * 10_000
-        )
+        figures[f"{unit}s/s"] = done.rate
+        figures[f"CPU µs per {unit}"] = (target.cpu_s() - total_s) / done.requests * 1e6
+        figures[f"CPU µs per {unit}, gateways only"] = (target.gateways_cpu_s() - gateways_s) / done.requests * 1e6
     return figures, done.requests
 
 
@@ -179,6 +177,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=2)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--only", default=",".join(MAKERS))
+    results.add_option(parser)
     options = parser.parse_args()
     options.apart = False
     rounds: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
@@ -201,6 +200,7 @@ def main() -> None:
     for name, count in handshakes.items():
         print(f"{name}: TLS handshakes across the link: {count}, for {connections[name]:,} app connections")
     print(caption(options))
+    results.save(options.result, results.medians(rounds), **peers(list(rounds)))
 
 
 if __name__ == "__main__":

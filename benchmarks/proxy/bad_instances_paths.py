@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import itertools
 import json
+import os
 import subprocess
 import sys
 import time
@@ -82,6 +83,7 @@ class Lab:
         self.directory = directory
         self.stack = stack
         self.ca = TestCA()
+        (self._api_port,) = free_ports(1)
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         """By the port on which they listen."""
         connector = aiohttp.TCPConnector(limit=0, force_close=setup.protocol == "tcp")
@@ -89,20 +91,27 @@ class Lab:
         stack.push_async_callback(self.http.close)
 
     async def start(self) -> None:
-        if await is_listening(8500):
-            raise SystemExit("port 8500 is in use; stop that agent, or run this in a network namespace")
-        await self.lictor(8500, "agent", "-dev")
+        server, grpc = free_ports(2)
+        ports = f"ports {{ http = {self._api_port} server = {server} grpc = {grpc} dns = -1 }}"
+        await self.lictor(self._api_port, "agent", "-dev", "-hcl", ports)
         config = {"protocol": self.setup.protocol}
         await self.put("config", {"Kind": "proxy-defaults", "Name": "global", "Config": config})
         await self.put("connect/intentions/exact?source=*&destination=*", {"Action": "allow"})
 
     async def put(self, path: str, body: Any = None) -> None:
-        async with self.http.put(f"http://127.0.0.1:8500/v1/{path}", json=body) as response:
+        async with self.http.put(f"http://127.0.0.1:{self._api_port}/v1/{path}", json=body) as response:
             if response.status != 200:
                 raise SystemExit(f"{path}: {await response.text()}")
 
     async def lictor(self, port: int, *arguments: str) -> None:
-        await self._adopt(_start_lictor(self.checkout, arguments, self.directory / f"{port}.log"), port)
+        await self._adopt(self._start_lictor(arguments, self.directory / f"{port}.log"), port)
+
+    def _start_lictor(self, arguments: tuple[str, ...], log: Path) -> subprocess.Popen[bytes]:
+        command = [sys.executable, "-m", "cli", *arguments]
+        environment = {**os.environ, "LICTOR_HTTP_ADDR": f"127.0.0.1:{self._api_port}"}
+        environment["PYTHONPATH"] = str(self.checkout.resolve())
+        with log.open("wb") as output:
+            return subprocess.Popen(command, cwd=self.checkout, env=environment, stdout=output, stderr=output)
 
     async def envoy(self, port: int, config: dict[str, Any]) -> None:
         await self._adopt(envoy.start(self.directory, str(port), config), port)
@@ -114,7 +123,7 @@ class Lab:
         async with asyncio.timeout(120):
             while not await is_listening(port):
                 if process.poll() is not None:
-                    raise SystemExit(f"{process.args} exited with {process.returncode}")
+                    raise SystemExit(f"{process.args!r} exited with {process.returncode}")
                 await asyncio.sleep(0.1)
 
 
@@ -125,11 +134,6 @@ async def is_listening(port: int) -> bool:
         return False
     writer.close()
     return True
-
-
-def _start_lictor(checkout: Path, arguments: tuple[str, ...], log: Path) -> subprocess.Popen[bytes]:
-    with log.open("wb") as output:
-        return subprocess.Popen([sys.executable, "-m", "cli", *arguments], cwd=checkout, stdout=output, stderr=output)
 
 
 def _kill(process: subprocess.Popen[bytes]) -> None:

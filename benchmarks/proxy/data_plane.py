@@ -22,7 +22,11 @@ OpenSSL runs with an empty configuration. The system's may select key exchanges 
 and Envoy and Consul ignore it.
 
 In ``perf`` of a bulk transfer, the kernel takes 38% of the Lictor pair's time, OpenSSL 36%, libc 16% and Python 10%.
-The first two alone cost as much as Envoy does in total.
+The first two alone cost as much as Envoy does in total. On an AMD EPYC, Envoy's BoringSSL encrypts twice as fast as
+OpenSSL 3.0. Neither AES-128 nor OpenSSL 3.6 closes that gap.
+
+A Python without profile-guided optimization, which is pyenv's default, takes about 10% more CPU. On two cores, a
+second worker adds almost no throughput, and takes 20 to 30% more CPU.
 """
 
 from __future__ import annotations
@@ -54,14 +58,17 @@ from benchmarks.proxy import data_plane_consul as consul_proxies
 from benchmarks.proxy import data_plane_envoy as envoys
 from benchmarks.proxy import data_plane_haproxy as haproxies
 from benchmarks.proxy import data_plane_lictor as sidecars
-from benchmarks.support import data_plane_report, traffic, traffic_http2
+from benchmarks.support import data_plane_report, results, traffic, traffic_http2
 from benchmarks.support.cpu_time import cpu_s
+from cli.commands.connect.envoy import find_binary
 from cli.compiled import is_compiled
 from tests.support.certs import TestCA
 
 TCP, HTTP, HTTP2 = "tcp", "http", "http2"
 """What a pair speaks."""
 BULK_MB = 1024
+SIDECAR_START_S = 900
+"""Enough for a start under Valgrind on a busy machine."""
 
 
 def free_port() -> int:
@@ -70,9 +77,10 @@ def free_port() -> int:
         return int(sock.getsockname()[1])
 
 
-def wait_for(port: int) -> None:
-    deadline = time.monotonic() + 60
-    while time.monotonic() < deadline:
+def wait_for(port: int, processes: Sequence[subprocess.Popen[bytes]] = (), timeout_s: float = 60) -> None:
+    """Wait until something listens on a port. Exits early if one of the processes ends."""
+    deadline = time.monotonic() + timeout_s
+    while time.monotonic() < deadline and all(process.poll() is None for process in processes):
         with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), 1):
             return
         time.sleep(0.05)
@@ -142,8 +150,8 @@ def lictor(
         processes.append(envoys.start(directory, f"{name}-server", config))
     ports = (public, upstream, own_public)
     processes += sidecars.start(directory, ca, app_port, ports, name, common, only_caller=envoy_peer, root=root)
-    wait_for(upstream)
-    wait_for(public)
+    for port in (upstream, public):
+        wait_for(port, processes, SIDECAR_START_S)
     time.sleep(1)
     return Target(name, upstream, processes, common.protocol)
 
@@ -221,12 +229,12 @@ def measure(target: Target, seconds: float, loads: set[str]) -> dict[str, float]
         before = target.cpu_s()
         done = traffic_http2.load(url, seconds) if http2 else traffic.wrk(url, seconds)
         result["requests/s"] = done.rate
-        result["CPU-s per 10k requests"] = (target.cpu_s() - before) / done.requests * 10_000
+        result["CPU µs per request"] = (target.cpu_s() - before) / done.requests * 1e6
     if "connections" in loads:
         before = target.cpu_s()
         done = traffic.wrk(url, seconds, close=True)
         result["connections/s"] = done.rate
-        result["CPU-s per 10k connections"] = (target.cpu_s() - before) / done.requests * 10_000
+        result["CPU µs per connection"] = (target.cpu_s() - before) / done.requests * 1e6
     if "latency" in loads:
         result["p50 µs, one at a time"] = traffic.wrk(url, seconds, connections=1).p50_us
     if "bulk" in loads:
@@ -334,7 +342,7 @@ def main() -> None:
     parser.add_argument("--loads", default="requests,connections,bulk", help="also: latency")
     parser.add_argument("--idle", type=int, default=1000, help="idle connections to hold, 0: none")
     parser.add_argument("--apart", action="store_true", help="give the proxies half of the cores to themselves")
-    parser.add_argument("--report", type=Path, help="a Markdown file to put table and picture into")
+    results.add_option(parser)
     options = parser.parse_args()
     rounds: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
     names = options.only.split(",")
@@ -349,8 +357,17 @@ def main() -> None:
                 costs = idle_cost(target, options.idle)
                 rounds[target.name]["KiB per idle connection"] = [max(costs)]
     print(data_plane_report.table(rounds), end="")
-    if options.report:
-        data_plane_report.write(options.report, "data-plane", rounds, caption(options))
+    results.save(options.result, results.medians(rounds), **peers(names))
+
+
+def peers(names: Sequence[str]) -> dict[str, str]:
+    """Return the programs of the other products that these pairs run."""
+    words = {word for name in names for word in name.split("-")}
+    return {
+        "HAProxy": "haproxy" if "haproxy" in words else "",
+        "Envoy": find_binary("") if "envoy" in words else "",
+        "Consul": results.find_program("consul") if "consul" in words else "",
+    }
 
 
 def caption(options: argparse.Namespace) -> str:

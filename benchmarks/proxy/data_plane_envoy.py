@@ -63,7 +63,7 @@ def inbound(ca: TestCA, port: int, app_port: int, protocol: str, method: str = "
 
 def outbound(ca: TestCA, port: int, peer_port: int, protocol: str) -> dict[str, Any]:
     """Return the listener that the app of ``web`` calls to reach ``backend``."""
-    context = {
+    context: dict[str, Any] = {
         "@type": TYPE + "extensions.transport_sockets.tls.v3.UpstreamTlsContext",
         "common_tls_context": _tls(ca, "web", _uri(ca, "backend")),
         "max_session_keys": 0,

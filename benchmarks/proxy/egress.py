@@ -30,11 +30,12 @@ from benchmarks.proxy.data_plane import (
     caption,
     free_port,
     measure,
+    peers,
     running,
     wait_for,
     wait_for_response,
 )
-from benchmarks.support import data_plane_report, traffic
+from benchmarks.support import data_plane_report, results, traffic
 from raftstate.model.proxy.external import ExternalEndpoint, ExternalService, ExternalTls
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
@@ -144,6 +145,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=3)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--only", default=",".join(MAKERS))
+    results.add_option(parser)
     options = parser.parse_args()
     options.apart = False
     rounds: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
@@ -159,6 +161,7 @@ def main() -> None:
                     rounds[target.name][what].append(value)
     print(data_plane_report.table(rounds), end="")
     print(caption(options))
+    results.save(options.result, results.medians(rounds), **peers(list(rounds)))
 
 
 if __name__ == "__main__":

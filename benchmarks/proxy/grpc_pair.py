@@ -19,19 +19,20 @@ from pathlib import Path
 import grpc
 import grpc.aio
 
-from benchmarks.proxy.data_plane import HTTP2, TCP, envoy, lictor
+from benchmarks.proxy.data_plane import HTTP2, TCP, envoy, lictor, peers
+from benchmarks.support import results
 from tests.support.certs import TestCA
 from tests.support.grpc_echo import UNARY, GrpcEcho
 
 
-async def load(port: int, calls: int, at_once: int) -> None:
+async def load(port: int, calls: int, at_once: int, timeout_s: float = 20) -> None:
     """Make a number of calls with the given concurrency."""
     async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
         unary = channel.unary_unary(UNARY)
 
         async def some(count: int) -> None:
             for _ in range(count):
-                assert await unary(b"m" * 27, timeout=20, wait_for_ready=True) == b"m" * 27
+                assert await unary(b"m" * 27, timeout=timeout_s, wait_for_ready=True) == b"m" * 27
 
         await asyncio.gather(*(some(calls // at_once) for _ in range(at_once)))
 
@@ -67,6 +68,7 @@ async def measure(app_port: int, options: argparse.Namespace) -> None:
         kind = f"{options.protocol}, {options.at_once} at once"
         print(f"{kind}, {name} pair: {us:.0f} µs of CPU a call ({low:.0f} to {high:.0f})")
     print(f"Lictor / Envoy: {medians['Lictor'] / medians['Envoy']:.2f}")
+    results.save(options.result, {f"{options.protocol}: CPU µs per call": medians}, **peers(["envoy"]))
 
 
 def main() -> None:
@@ -75,6 +77,7 @@ def main() -> None:
     parser.add_argument("--at-once", type=int, default=16)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--protocol", choices=["grpc", "tcp"], default="grpc")
+    results.add_option(parser)
     asyncio.run(run(parser.parse_args()))
 
 

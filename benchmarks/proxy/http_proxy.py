@@ -29,7 +29,7 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
 from http.client import HTTPConnection
@@ -39,7 +39,7 @@ from typing import Any, NamedTuple
 from benchmarks.proxy import data_plane, gateway
 from benchmarks.proxy.data_plane import HTTP, Target, free_port, wait_for
 from benchmarks.proxy.data_plane_lictor import ROOT
-from benchmarks.support import traffic, traffic_http2
+from benchmarks.support import results, traffic, traffic_http2
 from benchmarks.support.cpu_time import cpu_s
 from cli.api.client import Api
 from tests.support.certs import TestCA
@@ -184,24 +184,29 @@ def _recording(path: Path, target: Target) -> Iterator[None]:
             perf.send_signal(signal.SIGINT)
 
 
-def report(cases: Sequence[Case], products: Sequence[Product], options: argparse.Namespace) -> None:
+def report(cases: Mapping[str, Case], products: Sequence[Product], options: argparse.Namespace) -> results.Figures:
     """Measure, and print the medians. A ratio is the median of the rounds' ratios, with their range."""
     rounds: dict[tuple[Case, str], list[tuple[float, float]]] = defaultdict(list)
     for number in range(options.rounds):
-        for case in cases:
+        for case in cases.values():
             for product in products[:: -1 if number % 2 else 1]:
                 rounds[case, product.name].append(case.run(product, options.seconds, options.mix))
     print(
         f"| {options.mix} traffic | proxy | requests/s | CPU µs per request | CPU, HAProxy = 1 |\n" + "|---" * 5 + "|"
     )
-    for case in cases:
+    figures: results.Figures = defaultdict(dict)
+    for name, case in cases.items():
         for product in products:
             rates, costs = zip(*rounds[case, product.name], strict=True)
             ratios = [cost / base for cost, (_, base) in zip(costs, rounds[case, "HAProxy"], strict=True)]
             ratio = f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
-            figures = f"{statistics.median(rates):,.0f} | {statistics.median(costs):.1f}"
-            print(f"| {case.title} | {product.name} | {figures} | {'' if product.name == 'HAProxy' else ratio} |")
+            cells = f"{statistics.median(rates):,.0f} | {statistics.median(costs):.1f}"
+            print(f"| {case.title} | {product.name} | {cells} | {'' if product.name == 'HAProxy' else ratio} |")
+            row = figures[f"{name}, {options.mix}"]
+            row[f"{product.name} requests/s"] = statistics.median(rates)
+            row |= results.with_range(f"{product.name} CPU ratio", ratios)
     print(f"\n{data_plane.caption(options)}")
+    return figures
 
 
 def main() -> None:
@@ -213,8 +218,9 @@ def main() -> None:
     parser.add_argument("--checkout", type=Path, action="append", default=[])
     parser.add_argument("--perf", type=Path, help="after the rounds, profile the first case")
     parser.set_defaults(apart=False)
+    results.add_option(parser)
     options = parser.parse_args()
-    cases = [CASES[name] for name in options.only.split(",")]
+    cases = {name: CASES[name] for name in options.only.split(",")}
     os.environ["OPENSSL_CONF"] = os.devnull
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
@@ -225,12 +231,13 @@ def main() -> None:
         for product in products:
             data_plane.wait_for_response(f"http://127.0.0.1:{product.pair.port}/")
             data_plane.wait_for_response(f"https://127.0.0.1:{product.gateway.port}/")
-            for case in cases:
+            for case in cases.values():
                 case.run(product, options.seconds, options.mix)  # warms up
-        report(cases, products, options)
+        results.save(options.result, report(cases, products, options), HAProxy="haproxy")
         if options.perf:
-            with _recording(options.perf, cases[0].target(products[1])):
-                cases[0].run(products[1], PROFILE_S, options.mix)
+            first = next(iter(cases.values()))
+            with _recording(options.perf, first.target(products[1])):
+                first.run(products[1], PROFILE_S, options.mix)
 
 
 if __name__ == "__main__":

@@ -24,6 +24,7 @@ import msgspec
 
 from benchmarks.proxy import data_plane_lictor as sidecars
 from benchmarks.proxy.data_plane import HTTP, HTTP2, Target, caption, running, wait_for
+from benchmarks.support import results
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.rows.intention import Intention, with_jwt
 from raftstate.model.rows.jwt import ClaimHeader, JwtForwarding, JwtRequirement, ProviderRef, SidecarJwtProvider
@@ -110,6 +111,7 @@ def main() -> None:
     parser.add_argument("--tokens", type=int, default=1000)
     parser.add_argument("--callers", type=int, default=1)
     parser.add_argument("--http2", action="store_true")
+    results.add_option(parser)
     options = parser.parse_args()
     options.apart = False
     signer = Signer()
@@ -137,6 +139,7 @@ def main() -> None:
         print(f"{name:15}  {rate:8,.0f} requests/s  {cost_us:6.1f} µs of CPU each")
     print(f"a checked request takes {costs[1] / costs[0]:.2f} times the CPU")
     print(caption(options))
+    results.save(options.result, results.of_lictor({"added CPU %": 100 * (costs[1] / costs[0] - 1)}))
 
 
 if __name__ == "__main__":

@@ -14,6 +14,7 @@ import statistics
 import time
 from contextlib import suppress
 
+from benchmarks.support import results
 from proxy.identity.contexts import build_material
 from tests.support.certs import TestCA
 
@@ -60,6 +61,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--handshakes", type=int, default=10)
     parser.add_argument("--rounds", type=int, default=200)
+    results.add_option(parser)
     options = parser.parse_args()
     if ssl.OPENSSL_VERSION_INFO < (3, 5):
         parser.error(f"{ssl.OPENSSL_VERSION} has no post-quantum key exchange: use a package's bin/python3")
@@ -72,11 +74,15 @@ def main() -> None:
     print(f"{ssl.OPENSSL_VERSION}\n")
     print("| Supported by | Key exchange | CPU of both ends | Bytes from the client | Bytes from the server |")
     print("|---|---|---|---|---|")
+    figures: results.Figures = {}
     for name, pair in pairs.items():
         hello, reply, finished, ticket = pair.handshake()
         (group,) = (group for group, key_share in KEY_SHARES.items() if key_share in reply)
-        cpu_us = statistics.median(results[name] for results in rounds)
+        cpu_us = statistics.median(costs[name] for costs in rounds)
         print(f"| {name} | {group} | {cpu_us:,.0f} µs | {len(hello + finished):,} | {len(reply + ticket):,} |")
+        sizes = {"client bytes": len(hello + finished), "server bytes": len(reply + ticket)}
+        figures[f"{name}: {group}"] = {"CPU µs": cpu_us, **sizes}
+    results.save(options.result, figures)
 
 
 if __name__ == "__main__":

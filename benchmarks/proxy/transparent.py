@@ -31,8 +31,9 @@ from operator import attrgetter
 
 import psutil
 
-from benchmarks.proxy.data_plane import is_compiled
+from benchmarks.support import results
 from benchmarks.support.cpu_time import cpu_s
+from cli.compiled import is_compiled
 from tests.hosts.cluster import host_cluster, wait_until
 from tests.hosts.users import NOBODY, SHELL, Sidecar, User
 
@@ -153,32 +154,35 @@ def start_pair(user: User, number: int, *, transparent: bool) -> Pair:
     )
 
 
-def print_first_calls(paths: dict[str, list[Pair]]) -> None:
+def first_calls(paths: dict[str, list[Pair]]) -> results.Figures:
     """Time each client's first calls, and print the median and the slowest for each path."""
+    figures = {}
     print(f"{'Median (slowest)':<34}" + "".join(f"{path:>20}" for path in paths))
     for call, url_of in CALLS.items():
         groups = [[call_ms(pair.client, url_of(pair)) for pair in pairs] for pairs in paths.values()]
         cells = (f"{statistics.median(times):.1f} ms ({max(times):.1f})" for times in groups)
         print(f"{call:<34}" + "".join(f"{cell:>20}" for cell in cells), flush=True)
+        figures[f"{call}, ms"] = dict(zip(paths, map(statistics.median, groups), strict=True))
+    return figures
 
 
-def compare(declared: list[Pair], others: list[Pair], flags: str, seconds: float, rounds: int) -> str:
-    """Return the median CPU time of each path, and the median ratio with its confidence interval."""
-    first, second = ([Load(pair, flags) for pair in pairs] for pairs in (declared, others))
+def compare(paths: dict[str, list[Pair]], unit: str, seconds: float, rounds: int) -> dict[str, float]:
+    """Return the median CPU time of both paths. Also prints the median ratio with its confidence interval."""
+    first, second = ([Load(pair, LOADS[unit]) for pair in pairs] for pairs in paths.values())
     before: list[float] = []
     after: list[float] = []
     for number in range(rounds):
         turns = [(first[number % len(first)], before), (second[number // 2 % len(second)], after)]
-        for load, results in reversed(turns) if number % 2 else turns:
-            results.append(load.cpu_us(seconds))
+        for load, costs in reversed(turns) if number % 2 else turns:
+            costs.append(load.cpu_us(seconds))
     for load in (*first, *second):
         load.stop()
     ratios = sorted(ours / theirs for ours, theirs in zip(after, before, strict=True))
     rank = max(0, math.floor(rounds / 2 - 0.98 * math.sqrt(rounds)) - 1)  # the sign test's interval for a median
-    return (
-        f"{statistics.median(before):>9.1f} µs{statistics.median(after):>11.1f} µs{statistics.median(ratios):>8.3f}"
-        f"  ({ratios[rank]:.3f} to {ratios[-1 - rank]:.3f})"
-    )
+    medians = statistics.median(before), statistics.median(after)
+    ratio = f"{statistics.median(ratios):>8.3f}  ({ratios[rank]:.3f} to {ratios[-1 - rank]:.3f})"
+    print(f"{unit:<16}{medians[0]:>9.1f} µs{medians[1]:>11.1f} µs{ratio}", flush=True)
+    return dict(zip(paths, medians, strict=True))
 
 
 def main() -> None:
@@ -189,6 +193,7 @@ def main() -> None:
     parser.add_argument("--pairs", type=int, default=3)
     parser.add_argument("--control", action="store_true")
     parser.add_argument("--first-call", action="store_true")
+    results.add_option(parser)
     options = parser.parse_args()
     count, second = options.pairs, "control" if options.control else "transparent"
     with host_cluster(servers=1, clients=0) as cluster:
@@ -200,15 +205,15 @@ def main() -> None:
             for sidecar in (pair.client, pair.server, pair.further):
                 sidecar.wait_for()
         user.wait_healthy(*(f"{name}{number}" for name in ("api", "db") for number in range(len(pairs))))
-        declared, others = pairs[:count], pairs[count:]
+        paths = {"declared": pairs[:count], second: pairs[count:]}
 
         print(f"{'Compiled' if is_compiled() else 'Plain Python'} proxy, TCP, {CONNECTIONS} connections")
-        print_first_calls({"declared": declared, second: others})
-        if options.first_call:
-            return
-        print(f"{'CPU for each':<16}{'declared':>12}{second:>14}{'ratio':>8}")
-        for load, flags in LOADS.items():
-            print(f"{load:<16}{compare(declared, others, flags, options.seconds, options.rounds)}", flush=True)
+        figures = first_calls(paths)
+        if not options.first_call:
+            print(f"{'CPU for each':<16}{'declared':>12}{second:>14}{'ratio':>8}")
+            for unit in LOADS:
+                figures[f"CPU µs per {unit}"] = compare(paths, unit, options.seconds, options.rounds)
+    results.save(options.result, figures)
 
 
 if __name__ == "__main__":

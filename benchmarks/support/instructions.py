@@ -8,8 +8,11 @@ from __future__ import annotations
 
 import re
 import subprocess
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
+
+PATIENCE_S = 900
 
 
 class Callgrind:
@@ -24,11 +27,23 @@ class Callgrind:
         )
 
     def per_call(self, pids: Sequence[int], load: Callable[[], int]) -> float:
-        """Return the instructions per call. ``load`` returns how many calls it made; its first run is a warm-up."""
+        """Return the instructions per call. ``load`` returns how many calls it made; its first run is a warm-up.
+
+        Valgrind translates code when it first runs. On a busy machine, that can take longer than a sidecar's own
+        timeouts. So if ``load`` raises OSError, the warm-up and the count start again.
+        """
         _control("--instr=on", pids)
-        load()
-        _control("--zero", pids)
-        calls = load()
+        deadline = time.monotonic() + PATIENCE_S
+        while True:
+            try:
+                load()
+                _control("--zero", pids)
+                calls = load()
+                break
+            except OSError:
+                if time.monotonic() > deadline:
+                    raise
+                time.sleep(1)
         _control("--dump", pids)
         return sum(map(self._last_total, pids)) / calls
 

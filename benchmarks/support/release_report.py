@@ -1,4 +1,4 @@
-"""Compares interleaved measurements of two releases: their ratio, its uncertainty, and the verdict."""
+"""Decides whether a figure is clearly worse than in an older release, and formats the comparison."""
 
 from __future__ import annotations
 
@@ -8,54 +8,56 @@ from typing import NamedTuple
 
 from benchmarks.support.data_plane_report import number
 
-SAME = 0.03
-"""Up to so much, two figures count as the same."""
 WORSE = "WORSE"
 
 
+class Margin(NamedTuple):
+    """Two values count as the same unless they differ by more than both of these."""
+
+    share: float = 0.1
+    """Of the smaller value."""
+    amount: float = 0.0
+    """In the figure's own unit."""
+
+
 class Comparison(NamedTuple):
-    """One metric, measured for both releases."""
+    """One measurement of a figure in both releases."""
 
     figure: str
-    rounds: Sequence[tuple[float, float]]
-    """Of the older release and of the newer one."""
+    turns: Sequence[tuple[float, float]]
+    """The values of the older release and of the newer one."""
 
-    @property
-    def ratio(self) -> float:
-        """The ratio of the newer release to the older: the median of the rounds' ratios."""
-        return statistics.median(self._ratios())
+    def medians(self) -> tuple[float, float]:
+        """Return the value of the older release and of the newer one."""
+        older, newer = zip(*self.turns, strict=True)
+        return statistics.median(older), statistics.median(newer)
 
-    @property
-    def scatter(self) -> float:
-        """The ratio's uncertainty: twice the median's standard error, or 0 for a single round. It is estimated from
-        the interquartile range, because other load on the machine distorts some rounds.
-        """
-        ratios = self._ratios()
-        if len(ratios) < 2:
-            return 0.0
-        first, _, third = statistics.quantiles(ratios)
-        return 2 * 0.93 * (third - first) / len(ratios) ** 0.5
-
-    @property
-    def verdict(self) -> str:
-        """Which one is better, if any."""
-        more = self.ratio - 1 if self.figure.endswith(("/s", "per_s")) else 1 - self.ratio
-        if abs(more) <= SAME:
+    def verdict(self, margin: Margin) -> str:
+        """Return how the newer release compares."""
+        older, newer = self.medians()
+        if older == newer or abs(newer - older) <= max(margin.share * min(older, newer), margin.amount):
             return "same"
-        if abs(more) <= self.scatter or len(self.rounds) < 2:
-            return "unsure"
-        return "better" if more > 0 else WORSE
+        higher_is_better = self.figure.endswith(("/s", "per_s"))
+        return "better" if (newer > older) == higher_is_better else WORSE
 
-    def _ratios(self) -> list[float]:
-        return [new / old if old else 1.0 + (new > 0) for old, new in self.rounds]
+
+def final_verdict(first: Comparison, second: Comparison | None, margin: Margin) -> str:
+    """Return `WORSE` only if a second measurement has confirmed it."""
+    verdict = first.verdict(margin)
+    if verdict != WORSE or second is None or second.verdict(margin) == WORSE:
+        return verdict
+    return "not confirmed"
 
 
 def title(older: str, newer: str) -> str:
     """Return the table's header."""
-    return f"{'':58}{older:>12}{newer:>12}{'ratio':>8}"
+    return f"{'':62}{older[:11]:>12}{newer[:11]:>12}"
 
 
-def line(one: Comparison) -> str:
+def line(first: Comparison, second: Comparison | None, margin: Margin) -> str:
     """Return a figure's row."""
-    older, newer = (number(statistics.median(values)) for values in zip(*one.rounds, strict=True))
-    return f"{one.figure:58}{older:>12}{newer:>12}{one.ratio:>8.2f} ±{one.scatter:.2f}  {one.verdict}"
+    older, newer = map(number, first.medians())
+    text = f"  {first.figure:60}{older:>12}{newer:>12}  {final_verdict(first, second, margin)}"
+    if second is not None and first.verdict(margin) == WORSE:
+        text += f" (again: {' and '.join(map(number, second.medians()))})"
+    return text

@@ -11,6 +11,7 @@ body of 1 KB and a header that varies.
 from __future__ import annotations
 
 import functools
+import http.client
 import json
 import random
 import re
@@ -157,6 +158,21 @@ def wrk(
     if errors := re.search(r"Socket errors:.*", output):
         print("   ", errors[0], file=sys.stderr)
     return Result(float(found[4]), int(found[3]), float(found[1]) * {"us": 1, "ms": 1e3, "s": 1e6}[found[2]])
+
+
+def one_at_a_time(port: int, count: int, *, close: bool = False) -> int:
+    """Send so many typical requests, without a timeout, and return their number. Raises OSError if one fails."""
+    wires = [request.http1(close=close) for request in requests("typical")[:count]]
+    for batch in [[wire] for wire in wires] if close else [wires]:
+        with socket.create_connection(("127.0.0.1", port)) as connection:
+            for wire in batch:
+                connection.sendall(wire)
+                with http.client.HTTPResponse(connection) as response:
+                    response.begin()
+                    body = response.read()
+                if response.status != 200:
+                    raise ConnectionError(f"port {port} responded with {response.status}: {body[:200]!r}")
+    return len(wires)
 
 
 def handshakes(url: str, seconds: float, mix: str = "typical") -> Result:

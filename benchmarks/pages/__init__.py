@@ -1,0 +1,8 @@
+"""Makes the figures of docs/performance.md and the README from the files in ``benchmarks/results/``.
+
+The documents are written by hand, except between ``<!-- NAME begins -->`` and ``<!-- NAME ends -->``. Whatever a new
+measurement could change belongs between such markers, including words such as "faster".
+
+`summary` makes the sentences and charts at the top. `appendix` declares the tables of each benchmark, and `tables`
+formats them. `documents` puts it all into the files.
+"""

@@ -1,0 +1,441 @@
+"""The tables of docs/performance.md, by the name of their benchmark."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from benchmarks.pages.tables import Column, Row, Table
+
+LICTOR = [Column("Lictor", "Lictor")]
+
+
+def _rows(titles: Mapping[str, str], suffix: str = "") -> list[Row]:
+    return [Row(key + suffix, title) for key, title in titles.items()]
+
+
+def _rate(key: str, title: str) -> Row:
+    return Row(key, title, higher_is_better=True)
+
+
+def _rate_ratio(key: str, title: str) -> Column:
+    return Column(key, title, higher_is_better=True, is_ratio=True)
+
+
+# Sidecars and gateways
+
+HTTP_PATHS = {
+    "pair": "Two sidecars, HTTP/1.1",
+    "gateway": "Gateway and sidecar, HTTP/1.1 clients",
+    "http2": "Gateway and sidecar, HTTP/2 clients",
+    "tls": "Gateway and sidecar, a full TLS handshake per request",
+    "resumed": "Gateway and sidecar, a resumed TLS session per request",
+}
+HTTP_COLUMNS = [
+    Column("Lictor requests/s", "Lictor, requests/s", ["HAProxy requests/s"], higher_is_better=True),
+    Column("HAProxy requests/s", "HAProxy, requests/s"),
+    Column("Lictor CPU ratio", "CPU per request, HAProxy = 1", is_ratio=True),
+]
+HTTP = [
+    Table("Typical requests", HTTP_COLUMNS, _rows(HTTP_PATHS, ", typical")),
+    Table("Large requests", HTTP_COLUMNS, _rows(HTTP_PATHS, ", heavy")),
+]
+TCP = Table(
+    "Two proxies",
+    [
+        Column("lictor", "Lictor", ["haproxy", "envoy", "consul"]),
+        Column("haproxy", "HAProxy"),
+        Column("envoy", "Envoy"),
+        Column("consul", "Consul's proxy"),
+        Column("lictor-to-envoy", "Lictor calling Envoy", ["envoy"]),
+        Column("haproxy-plain", "HAProxy without TLS"),
+        Column("direct", "No proxy"),
+    ],
+    [
+        _rate("requests/s", "Requests/s"),
+        _rate("connections/s", "New connections/s"),
+        _rate("bulk MB/s", "Bulk transfer, MB/s"),
+        Row("CPU µs per request", "CPU per request, µs"),
+        Row("CPU µs per connection", "CPU per new connection, µs"),
+        Row("CPU-s per GB", "CPU per GB, s"),
+        Row("KiB per idle connection", "Memory per idle connection, KiB"),
+    ],
+)
+CPU_ROWS = _rows({"CPU µs per request": "Per request", "CPU µs per connection": "Per new connection"})
+GRPC = Table(
+    "CPU per call, µs",
+    [Column("Lictor", "Lictor", ["Envoy"]), Column("Envoy", "Envoy")],
+    _rows({"grpc": "Balanced and authorized per call", "tcp": "Relayed as TCP"}, ": CPU µs per call"),
+)
+GATEWAYS = Table(
+    "CPU of all proxies, µs",
+    [
+        Column("lictor-http", "Lictor, HTTP", ["envoy-http"]),
+        Column("envoy-http", "Envoy, HTTP"),
+        Column("lictor", "Lictor, TCP", ["envoy"]),
+        Column("envoy", "Envoy, TCP"),
+    ],
+    CPU_ROWS,
+)
+TRANSPARENT = Table(
+    "Cost",
+    [Column("transparent", "Transparent", ["declared"]), Column("declared", "Declared upstream")],
+    [
+        Row("CPU µs per request", "CPU per request, µs"),
+        Row("CPU µs per new connection", "CPU per new connection, µs"),
+        Row("first call of a new sidecar, ms", "First call of a new sidecar, ms"),
+        Row("first call to a further service, ms", "First call to a further service, ms"),
+        Row("second call, ms", "Second call, ms"),
+    ],
+)
+KEY_EXCHANGE = Table(
+    "Post-quantum support",
+    [
+        Column("CPU µs", "CPU of both ends, µs"),
+        Column("client bytes", "Bytes from the client"),
+        Column("server bytes", "Bytes from the server"),
+    ],
+    [
+        Row("Neither end: X25519", "Neither end (X25519)"),
+        Row("Only the client: X25519", "Only the client (X25519)"),
+        Row("Both ends: X25519MLKEM768", "Both ends (X25519MLKEM768)"),
+    ],
+)
+FOOTPRINT = [
+    Table(
+        "20 services",
+        [
+            Column("Lictor, -all", "Lictor, shared proxy", ["Consul"]),
+            Column("Lictor, separate", "Lictor, separate sidecars", ["Consul"]),
+            Column("Consul", "Consul"),
+        ],
+        [
+            Row("Memory (PSS) of the sidecars, MiB", "Memory (PSS) of the sidecars, MiB"),
+            Row("Idle CPU of those and their agent, ms/s", "Idle CPU of the sidecars and their agent, ms/s"),
+            Row("p99 of calls, none saturated, ms", "99th percentile of calls, ms"),
+            Row("p99 of the others, one saturated, ms", "99th percentile while another service is saturated, ms"),
+            _rate("Requests/s of the saturated service", "Requests/s of the saturated service"),
+            Row("Failed calls of the others, all rounds", "Failed calls"),
+        ],
+    ),
+    Table(
+        "Time, ms",
+        [Column("Lictor", "Lictor", ["Consul"]), Column("Consul", "Consul")],
+        [
+            Row(f"{title}, ms", title)
+            for title in ("`kv get`", "`catalog services`", "Start of a `-dev` agent", "Start of one sidecar")
+        ],
+    ),
+]
+
+# Failures
+
+FAULTY_INSTANCES = {
+    "deregistration": "20 requests are in flight when their instances deregister",
+    "deploy": "A rolling deploy replaces three instances",
+    "failing": "Two of five instances respond with 500",
+    "slow": "One of five instances takes 0.5 s longer",
+    "overload": "Two healthy instances were overloaded for 0.2 s",
+    "pause": "A proxy with a CPU quota was paused for 3 s, 25 s ago",
+    "starting": "A client makes 60 attempts to open 20 TCP connections, while one of two instances is starting",
+    "redirecting": "One of two instances redirects every request",
+    "distant": "Two healthy instances have eight workers each, and one is 0.6 s away",
+    "slow_readers": "150 downloads pause for 12 s, behind a proxy with 20 sidecars",
+    "broken_url": "One URL has responded with 503 twelve times, and other URLs must not fail over",
+}
+UNEQUAL_INSTANCES = {
+    "becomes_slow, %": "One of two instances becomes 8 times slower: failed calls, %",
+    "two_sizes, %": "Two instances have 2 and 8 workers: failed calls, %",
+    "three_sizes, %": "Three instances have 2, 2 and 8 workers: failed calls, %",
+    "one_slow, %": "One of two instances takes 1 s instead of 50 ms: slow calls, %",
+    "two_slow, %": "Two of four instances take 1 s instead of 50 ms: slow calls, %",
+    "pauses, %": "Two instances pause for 1 s in every 5 s: slow calls, %",
+    "cold_deploy, %": "Two new instances are ten times slower for their first 8 s: slow calls, %",
+    "expensive, ms": "5% of the calls to three single workers take 1.2 s instead of 40 ms: median, ms",
+}
+BAD_INSTANCES = [
+    Table(
+        "Deploys and faults: affected calls, %",
+        [
+            Column("lictor", "Sidecars", ["direct", "envoy"]),
+            Column("lictor-envoy", "Envoy sidecars", ["direct", "envoy"]),
+            Column("gateway", "Ingress gateway", ["direct", "envoy"]),
+            Column("envoy", "Two Envoys"),
+            Column("direct", "No mesh"),
+        ],
+        _rows(FAULTY_INSTANCES, ", %"),
+    ),
+    Table(
+        "Slow and small instances",
+        [
+            Column("lictor", "Sidecars", ["envoy", "least-request"]),
+            Column("envoy", "Envoy, round robin"),
+            Column("least-request", "Envoy, least request"),
+        ],
+        _rows(UNEQUAL_INSTANCES),
+    ),
+]
+NETWORKS = Table(
+    "Case",
+    [
+        Column("lictor", "Lictor", ["envoy"]),
+        Column("lictor-gateways", "Lictor with mesh gateways", ["envoy"]),
+        Column("envoy", "Envoy"),
+        Column("direct", "No mesh"),
+    ],
+    [
+        Row("downloads: median ms", "Four downloads fill 50 Mbit/s: median of small calls, ms"),
+        _rate("downloads: MB/s", "Four downloads fill 50 Mbit/s: their speed, MB/s"),
+        Row("loss: p90 ms", "1 MB/s of calls, 40 ms apart, with 0.5% loss: 90th percentile, ms"),
+        Row("large_packets: failed small calls of 200", "Large packets are dropped: failed small calls, of 200"),
+        Row("large_packets: failed large calls of 5", "Large packets are dropped: failed large calls, of 5"),
+        Row("firewall: failed calls of 200", "A firewall forgets its connections: failed calls, of 200"),
+        Row("outage: lost connections of 5", "An outage of 30 s: lost connections, of 5"),
+        _rate("tcp_stream: MB/s", "One TCP stream, 150 ms apart: MB/s"),
+        _rate("grpc_stream: MB/s", "One gRPC stream, 150 ms apart: MB/s"),
+    ],
+)
+FAULTS = {
+    "kill": "killed",
+    "pause": "paused",
+    "partition": "partitioned",
+    "one-way": "able to send, but not to receive",
+}
+FAILOVER = Table("The leader is", [Column("Lictor", "Time without a write, s")], _rows(FAULTS, ", s"))
+HAND_OVER = _rows({"longest pause, ms": "Longest time without a write, ms", "failed writes": "Failed writes"})
+WORKLOADS = {
+    "none": "None",
+    "export": "Export all keys",
+    "wide": "Health of 2,000 instances",
+    "filter": "Health of 2,000 instances, filtered to 20",
+    "watchers": "Watch 1,000 keys",
+    "import": "Transactions of 64 writes",
+    "delete-tree": "Delete all keys",
+    "worst": "The worst of all workloads",
+}
+DAMAGE = {
+    "elections": "Elections",
+    "lost locks": "Lost locks",
+    "lost nodes": "Nodes that were marked as failed",
+    "errors": "Failed requests of the bystander and of Vault",
+}
+OVERLOAD = [
+    Table(
+        "Workload",
+        [
+            Column("Lictor p99 ms, leader", "Bystander's p99 with load at the leader, ms"),
+            Column("Lictor p99 ms, agents", "With load at the agents, ms", ["Consul p99 ms, agents"]),
+            Column("Consul p99 ms, agents", "Consul, with load at the agents, ms"),
+            Column("Lictor stall ms", "Lictor's longest stall, ms of CPU"),
+        ],
+        _rows(WORKLOADS),
+    ),
+    Table("In total", [Column("Lictor", "Lictor", ["Consul"]), Column("Consul", "Consul")], _rows(DAMAGE)),
+]
+
+# Servers and agents
+
+REQUESTS = {
+    "flags": "Write a key with flags",
+    "cas": "Compare-and-set",
+    "lock": "Acquire a lock",
+    "txn": "Transaction",
+    "register": "Register in the catalog",
+    "read": "Read a key",
+    "consistent": "Read a key with `?consistent`",
+    "stale": "Read a key with `?stale`",
+    "list": "List a small prefix",
+    "health": "Health of 3 instances",
+    "renew": "Renew a session",
+    "mixed": "A mix of reads, writes and renewals",
+    "put-at-leader": "A plain `PUT`, sent directly to the leader",
+}
+EVERYDAY_COLUMNS = [
+    Column("Lictor per s", "Requests/s"),
+    _rate_ratio("Lictor rate ratio", "Rate, Consul = 1"),
+    Column("Lictor CPU µs", "CPU, µs"),
+    Column("Lictor CPU ratio", "CPU, Consul = 1", is_ratio=True),
+]
+EVERYDAY = [
+    Table("16 clients", EVERYDAY_COLUMNS, _rows(REQUESTS)),
+    Table("One client", EVERYDAY_COLUMNS, [Row(f"{kind}:1", REQUESTS[kind]) for kind in ("flags", "read", "renew")]),
+]
+WRITES = _rows(
+    {
+        "put, 1 clients": "1 client",
+        "put, 16 clients": "16 clients",
+        "put, 64 clients": "64 clients",
+        "put, 1 client, via follower": "1 client, through a follower",
+        "registrations, 64 in flight": "Registrations, 64 in flight",
+    }
+)
+
+
+def _beside_etcd(unit: str) -> list[Column]:
+    return [Column(f"lictor {unit}", f"Lictor, {unit}", [f"etcd {unit}"]), Column(f"etcd {unit}", f"etcd, {unit}")]
+
+
+REPLICATION = [
+    Table(
+        "Load",
+        [
+            Column("lictor writes/s", "Writes/s"),
+            _rate_ratio("rate ratio", "Rate, etcd = 1"),
+            *_beside_etcd("p99 ms"),
+            *_beside_etcd("CPU µs"),
+        ],
+        WRITES,
+    ),
+    Table(
+        "After `kill -9` of the leader",
+        [Column("lictor", "Lictor", ["etcd"]), Column("etcd", "etcd")],
+        [Row("kill, s", "Time without a write, s")],
+    ),
+]
+HEALTH = "/v1/health/service/web"
+READS = (f"{HEALTH}?stale", f"{HEALTH}?passing&stale", "/v1/catalog/service/web?stale", f"{HEALTH}?cached", HEALTH)
+API_READS = [
+    Table(
+        "Request", [Column("Lictor", "Responses/s")], [_rate(f"{path}, responses/s", f"`{path}`") for path in READS]
+    ),
+    Table(
+        "A client agent",
+        LICTOR,
+        [
+            Row("agent MiB", "Memory with 20 services, MiB"),
+            Row("KiB per query", "Memory for each of 10,000 blocking queries, KiB"),
+            Row("change to all, s", "Time until a change has reached all 10,000, s"),
+            Row("longest wait, ms", "Longest wait of another client meanwhile, ms"),
+        ],
+    ),
+]
+PROPAGATION = Table(
+    "Time until",
+    [Column("p50 ms", "Median, ms"), Column("p99 ms", "99th percentile, ms")],
+    _rows({"write": "the write is acknowledged", "sidecar": "the sidecar has the change"}),
+)
+LARGE_REQUESTS = Table(
+    "CPU per response, ms",
+    [Column("Lictor CPU ms", "Lictor", ["Consul CPU ms"]), Column("Consul CPU ms", "Consul")],
+    [
+        Row("new-token", "Create a token, 16 clients"),
+        Row("import", "Transaction of 64 writes, 50 clients"),
+        Row("export", "Export all keys, 4 clients"),
+        Row("folder", "List the two folders of all keys, 16 clients"),
+        Row("watchers", "Watch 1,000 keys, 200 clients with their own tokens"),
+        Row("wide", "Health of 2,000 instances, 50 clients"),
+        Row("filter", "Health of 2,000 instances, filtered to 20, 16 clients"),
+        Row("services", "List services, 16 clients"),
+        Row("nodes", "List nodes, 16 clients"),
+        Row("tokens", "List tokens, 16 clients"),
+    ],
+)
+AUDIT_LOG = Table(
+    "With the audit log",
+    [_rate_ratio("rate ratio", "Rate, without it = 1"), Column("CPU ratio", "CPU, without it = 1", is_ratio=True)],
+    WRITES,
+)
+HISTORY = [
+    Table(
+        "Write",
+        [Column("Lictor", "Added CPU on each server, µs")],
+        _rows({"put": "A key", "register": "A registration"}, ", added CPU µs"),
+    ),
+    Table("With the history", [_rate_ratio("rate ratio", "Rate, without it = 1")], WRITES),
+]
+REMOTE_READS = {
+    "polled, added ms": "added latency of a polled URL, ms",
+    "new, added ms": "added latency of a new URL, ms",
+    "via an agent, added ms": "added latency through a client agent, ms",
+    "CPU ms": "CPU of both servers per read, ms",
+}
+REMOTE_WATCHES = {
+    "KiB": "traffic on the link, KiB",
+    "local CPU ms": "CPU of the local server, ms",
+    "remote CPU ms": "CPU of the remote server, ms",
+}
+FEDERATED = [
+    Column("Lictor", "Lictor", ["Consul"]),
+    Column("Consul", "Consul"),
+    Column("Lictor, ACLs", "Lictor with ACLs", ["Consul, ACLs"]),
+    Column("Consul, ACLs", "Consul with ACLs"),
+]
+FEDERATION = [
+    Table(
+        "Reads",
+        FEDERATED,
+        [Row(f"{ms} ms: {key}", f"{ms} ms apart: {title}") for ms in (0, 40) for key, title in REMOTE_READS.items()],
+    ),
+    Table(
+        "1,000 blocking queries and one change",
+        FEDERATED,
+        [
+            Row(f"many blocking{option}: {key}", f"{mode}: {title}")
+            for option, mode in (("", "Default"), ("&cached", "With `?cached`"))
+            for key, title in REMOTE_WATCHES.items()
+        ],
+    ),
+]
+
+# Scale
+
+SCALE = Table(
+    "Cluster",
+    [Column("measured", "Measured"), Column("predicted", "Prediction, not measured")],
+    [
+        Row("agents", "Agents"),
+        Row("instances", "Instances"),
+        Row("MiB", "Memory of the largest server, MiB"),
+        Row("idle CPU %", "Idle CPU of the busiest server, % of a core"),
+        Row("registration, CPU s", "CPU of the busiest server to register all instances, s"),
+        Row("reconnection, CPU s", "CPU of the busiest server to reconnect all agents, s"),
+        Row("change, s", "Time until one change has reached all agents, s"),
+        Row("registration, s", "Time to register all instances, s"),
+        Row("reconnection, s", "Time until all agents have reconnected at once, s"),
+        Row("leader's death, s", "Time from the leader's death until a change has reached all agents, s"),
+        Row("elections", "Elections that the load caused"),
+        Row("failed nodes", "Nodes that were wrongly marked as failed"),
+    ],
+)
+WIDE_SERVICE = {
+    "KB": "Sent to each calling sidecar, KB",
+    "server CPU ms": "CPU of a server, ms",
+    "agent CPU ms": "CPU of the agent, ms",
+    "sidecar CPU ms": "CPU of the sidecar, ms",
+}
+ACTIVITIES = {
+    "writes": "Writes",
+    "snapshot": "Writes during a snapshot and log compaction",
+    "sending": "Sending a snapshot to an empty server",
+    "receiving": "Receiving that snapshot",
+}
+
+TABLES: Mapping[str, Sequence[Table]] = {
+    "http_proxy": HTTP,
+    "tcp_proxy": [TCP],
+    "grpc": [GRPC],
+    "egress": [GATEWAYS],
+    "mesh_gateways": [GATEWAYS],
+    "transparent": [TRANSPARENT],
+    "jwt": [Table("Per request", LICTOR, [Row("added CPU %", "Added CPU of the verifying sidecar, %")])],
+    "key_exchange": [KEY_EXCHANGE],
+    "footprint": FOOTPRINT,
+    "bad_instances": BAD_INSTANCES,
+    "networks": [NETWORKS],
+    "failover": [FAILOVER],
+    "hand_over": [Table("The leader stops gracefully", LICTOR, HAND_OVER)],
+    "overload": OVERLOAD,
+    "everyday": EVERYDAY,
+    "replication": REPLICATION,
+    "api_reads": API_READS,
+    "dns": [Table("CPU per query, µs", LICTOR, _rows({"first": "Cold cache", "again": "Warm cache"}, ", CPU µs"))],
+    "propagation": [PROPAGATION],
+    "large_requests": [LARGE_REQUESTS],
+    "acl": [Table("Per KV write", LICTOR, [Row("added CPU µs", "Added CPU, µs")])],
+    "audit_log": [AUDIT_LOG],
+    "history": HISTORY,
+    "federation": FEDERATION,
+    "scale": [SCALE],
+    "wide_service": [Table("Per change", LICTOR, _rows(WIDE_SERVICE))],
+    "growth": [],  # it has a chart
+    "large_state": [Table("Activity", [Column("Lictor", "Longest stall, ms")], _rows(ACTIVITIES, ", ms"))],
+}

@@ -1,0 +1,100 @@
+"""Formats a result's figures as Markdown tables, with Lictor's losses in bold."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from benchmarks.support.results import Result
+
+NOT_MEASURED = "–"
+
+
+class MissingFigure(Exception):
+    """A result lacks something that the documents show."""
+
+
+class Row(NamedTuple):
+    """A row of a table. ``key`` is its name in the result."""
+
+    key: str
+    title: str
+    higher_is_better: bool = False
+
+
+class Column(NamedTuple):
+    """A column of a table. ``key`` is its name in the result."""
+
+    key: str
+    title: str
+    against: Sequence[str] = ()
+    """The columns of the peers. A value is bold if it is worse than any of theirs."""
+    higher_is_better: bool = False
+    is_ratio: bool = False
+    """Whether the peer's value is 1."""
+
+
+class Table(NamedTuple):
+    """A table. Lower values are better, unless their row or column has ``higher_is_better``."""
+
+    title: str
+    columns: Sequence[Column]
+    rows: Sequence[Row]
+
+
+def rounded(value: float, *, is_ratio: bool = False) -> float:
+    """Return a value as it is shown: with up to two decimals, and fewer if it is large."""
+    if is_ratio or abs(value) < 10:
+        return round(value, 2)
+    return round(value, 1 if abs(value) < 100 else 0)
+
+
+def number(value: float, *, is_ratio: bool = False) -> str:
+    """Format a value."""
+    if math.isinf(value):
+        return "timeout"
+    text = f"{rounded(value, is_ratio=is_ratio):,.2f}"
+    return text if is_ratio else text.rstrip("0").removesuffix(".")
+
+
+def markdown(table: Table, result: Result) -> str:
+    """Return a table. Raises MissingFigure if a run has left a whole row or column empty.
+
+    A result that was carried over may be older than a row or column, which is then omitted.
+    """
+    present = {(row, column) for row, values in result.figures.items() for column in values}
+    rows = [row for row in table.rows if any((row.key, column.key) in present for column in table.columns)]
+    columns = [column for column in table.columns if any((row.key, column.key) in present for row in rows)]
+    missing = [row.key for row in table.rows if row not in rows]
+    missing += [column.key for column in table.columns if column not in columns]
+    if missing and not result.carried_over:
+        raise MissingFigure(f"its result has no figure for {missing[0]!r}")
+    if not rows:
+        return ""
+    lines = [
+        [table.title, *(column.title for column in columns)],
+        ["---", *("--:" for _ in columns)],
+        *([row.title, *(_cell(row, column, result.figures[row.key]) for column in columns)] for row in rows),
+    ]
+    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+
+
+def _cell(row: Row, column: Column, values: Mapping[str, float]) -> str:
+    if column.key not in values:
+        return NOT_MEASURED
+    text = number(values[column.key], is_ratio=column.is_ratio)
+    if _is_behind(row, column, values):
+        text = f"**{text}**"
+    if f"{column.key}, lowest" in values:
+        ends = (number(values[f"{column.key}, {end}"], is_ratio=column.is_ratio) for end in ("lowest", "highest"))
+        text += f" ({' to '.join(ends)})"
+    return text
+
+
+def _is_behind(row: Row, column: Column, values: Mapping[str, float]) -> bool:
+    ours = rounded(values[column.key], is_ratio=column.is_ratio)
+    peers = [1.0] if column.is_ratio else [rounded(values[key]) for key in column.against if key in values]
+    if row.higher_is_better or column.higher_is_better:
+        return any(ours < theirs for theirs in peers)
+    return any(ours > theirs for theirs in peers)

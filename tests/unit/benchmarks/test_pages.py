@@ -1,0 +1,88 @@
+"""The generated sentences, tables and charts follow the figures, whichever way those fall."""
+
+from __future__ import annotations
+
+import math
+from xml.etree import ElementTree
+
+import pytest
+from msgspec.structs import replace
+
+from benchmarks.pages import documents, summary
+from benchmarks.pages.chart import BLUE, Bar, chart
+from benchmarks.pages.tables import Column, MissingFigure, Row, Table, markdown, number
+from benchmarks.support.results import Figures, Result
+from cli.compiled import ROOT
+
+TABLE = Table(
+    "Case",
+    [Column("ours", "Lictor", ["theirs"]), Column("theirs", "Peer")],
+    [Row("ms", "Latency"), Row("rate", "Rate", higher_is_better=True)],
+)
+
+
+def result(figures: Figures, *, carried_over: bool = False) -> Result:
+    origin = {"release": "1.0.0", "commit": "abc", "date": "2030-01-01", "machine": "2 cores", "python": "CPython"}
+    return Result(**origin, peers={}, commands=[], figures=figures, carried_over=carried_over)
+
+
+def readme_with(name: str, figures: Figures) -> list[str]:
+    published = documents.read_results(ROOT)
+    old = published[name]
+    changed = {row: old.figures[row] | values for row, values in figures.items()}
+    return summary.readme_sentences(published | {name: replace(old, release="1.0.0", figures=old.figures | changed)})
+
+
+@pytest.mark.parametrize(
+    ("ours", "latency", "rate"), [(3, "**3**", "3"), (1, "1", "**1**"), (2.001, "2", "2"), (1.999, "2", "2")]
+)
+def test_a_visible_loss_is_bold(ours: float, latency: str, rate: str) -> None:
+    values = {"ours": ours, "theirs": 2}
+    lines = markdown(TABLE, result({"ms": values, "rate": values})).splitlines()
+    assert lines[2:] == [f"| Latency | {latency} | 2 |", f"| Rate | {rate} | 2 |"]
+
+
+def test_a_ratio_is_compared_with_one_and_shows_its_range() -> None:
+    table = Table("Case", [Column("r", "Ratio", is_ratio=True)], [Row("a", "A")])
+    figures = {"a": {"r": 1.1, "r, lowest": 0.9, "r, highest": 1.2}}
+    assert markdown(table, result(figures)).endswith("| A | **1.10** (0.90 to 1.20) |")
+
+
+@pytest.mark.parametrize("figures", [{"ms": {"ours": 1, "theirs": 2}}, {"ms": {"ours": 1}, "rate": {"ours": 1}}])
+def test_only_a_carried_over_result_may_lack_a_row_or_column(figures: Figures) -> None:
+    with pytest.raises(MissingFigure):
+        markdown(TABLE, result(figures))
+    assert "| Latency | 1 |" in markdown(TABLE, result(figures, carried_over=True))
+
+
+def test_numbers() -> None:
+    values = (0, 0.504, 23.84, 100, 13838.4, math.inf)
+    assert list(map(number, values)) == ["0", "0.5", "23.8", "100", "13,838", "timeout"]
+
+
+def test_a_sentence_changes_its_direction_and_its_release() -> None:
+    sentences = readme_with("everyday", {"flags": {"Lictor rate ratio": 0.75}, "read": {"Lictor rate ratio": 1.1}})
+    assert len(sentences) == 5
+    assert "25% fewer KV writes" in sentences[2]
+    assert sentences[2].endswith("10% more reads. Measured on release 1.0.0.")
+
+
+def test_the_readme_has_the_worst_result() -> None:
+    sentences = readme_with("tcp_proxy", {"bulk MB/s": {"lictor": 1, "envoy": 1000}})
+    assert sentences[-1].startswith("**The worst result.** Speed of a bulk transfer: 1000× worse than Envoy")
+
+
+def test_bars_extend_from_one_on_a_logarithmic_scale() -> None:
+    bars = [Bar("a <label>", factor, "", BLUE, "1.0.0") for factor in (10, 100, 0.1, 1e6)]
+    root = ElementTree.fromstring(chart("Title", {0.01: "", 100: ""}, bars))
+    rects = [rect.attrib for rect in root.iter("{http://www.w3.org/2000/svg}rect") if "x" in rect.attrib]
+    (middle, ten), (_, hundred), (left, tenth), (_, capped) = ((int(r["x"]), int(r["width"])) for r in rects)
+    assert [hundred, tenth, capped, left] == pytest.approx([2 * ten, ten, hundred, middle - ten], abs=1)
+
+
+def test_only_the_marked_part_is_replaced() -> None:
+    document = "top\n<!-- a begins -->\nold\n<!-- a ends -->\nrest\n"
+    assert documents.placed(document, "a", "new") == "top\n<!-- a begins -->\n\nnew\n\n<!-- a ends -->\nrest\n"
+    for broken in ("", "<!-- a ends -->\n<!-- a begins -->\n", document * 2):
+        with pytest.raises(ValueError, match="once each"):
+            documents.placed(broken, "a", "new")
