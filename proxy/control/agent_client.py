@@ -127,13 +127,15 @@ class AgentClient:
     def __init__(self, endpoint: AgentEndpoint) -> None:
         self._endpoint = endpoint
         self._idle: list[Streams] = []
+        self._stream: Response | None = None
         self._slots = asyncio.Semaphore(CONNECTIONS_MAX)
         self._is_closed = False
 
     async def post(self, path: str, headers: Mapping[str, str], body: bytes) -> Response:
-        """Send a request on a new connection, and return the response with its body unread. The caller closes it."""
+        """Open the stream on a new connection, and return the response with its body unread."""
         self._close_idle()  # a new stream often means a new agent
-        return await self._send_on_new("POST", path, headers, body)
+        self._stream = await self._send_on_new("POST", path, headers, body)
+        return self._stream
 
     async def put(self, path: str, headers: Mapping[str, str], body: bytes) -> tuple[int, bytes]:
         """Send a request that is safe to repeat, and return the status and the body of its response."""
@@ -146,8 +148,10 @@ class AgentClient:
                 self._release(response)
 
     def close(self) -> None:
-        """Close the idle connections, and the others when their responses end."""
+        """Close the stream and the idle connections, and the others when their responses end."""
         self._is_closed = True
+        if self._stream is not None:
+            self._stream.close()
         self._close_idle()
 
     def _close_idle(self) -> None:

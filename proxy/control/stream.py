@@ -279,9 +279,7 @@ class UpdateStream:
             ack_task, self._ack_task = self._ack_task, None
             ack_task.cancel()
             await asyncio.gather(ack_task, return_exceptions=True)
-        if self._response is not None:
-            self._response.close()
-            self._response = None
+        self._response = None
         if self._client is not None:
             self._client.close()
             self._client = None

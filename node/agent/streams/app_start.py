@@ -22,7 +22,7 @@ from raftstate.model.values.address import LOOPBACK
 
 DEFAULTS_WAIT_S = 1.0
 SIDECAR_WAIT_S = 20.0
-"""A sidecar polls its app for this long before it reports, because a report costs ten times as much as a poll. If the
+"""A sidecar polls its app for this long before it reports, because a report costs much more than a poll. If the
 report that the app listens is lost, the next request follows after this time and `PROBE_WAIT_S`."""
 
 

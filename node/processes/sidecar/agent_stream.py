@@ -36,11 +36,10 @@ def _endpoint_at(address: AgentAddress, api: ApiClient) -> AgentEndpoint:
     async def connect() -> Streams:
         if address.scheme == "unix":
             return await asyncio.open_unix_connection(address.path)
-        sock = await dial_first(await look_up(address.host, address.port))
-        if address.scheme == "http":
-            return await asyncio.open_connection(sock=cast(socket.socket, sock))
-        name = api.tls.server_name or address.host
-        return await asyncio.open_connection(sock=cast(socket.socket, sock), ssl=tls_context(), server_hostname=name)
+        context = tls_context() if address.scheme == "https" else None
+        server_name = None if context is None else api.tls.server_name or address.host
+        sock = cast(socket.socket, await dial_first(await look_up(address.host, address.port)))
+        return await asyncio.open_connection(sock=sock, ssl=context, server_hostname=server_name)
 
     def redirected(path: str, location: str) -> AgentEndpoint | None:
         moved = address.redirected(path, location)

@@ -15,10 +15,9 @@ A node's stale reads reflect its own earlier writes and reads, except on a serve
 **Caching and sharing.** These are all the ways in which a read avoids work. Each must save a tenth of the CPU time of
 all nodes in the workload that it exists for, or it is removed. The figures compare a cluster with and without it.
 
-Before the handler, in `node.api.http.server.front`:
+Before the handler, in `node.api.http.server.front`. Both hold their state in the parsed head of a request. Keeping
+parsed heads and header lines (`heads`) saves only 7% by itself, but the latter serves writes too.
 
-- `heads` keeps parsed heads by their bytes, and their header lines apart. A head also carries the next two. It saves
-  10% when clients repeat their requests, and 10% when only the headers are the same.
 - `repeated_reads` sends the previous response to a ``?stale`` list, while its rows and its token are unchanged. It
   saves 80% of a poll.
 - `blocking_queries` runs the handler once for all identical blocking queries, which saves 60% with 200 watchers.

@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import re
+import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
+from pathlib import Path
 
 import pytest
 
 from cli.api.client import Api
+from node.api.client.tls_settings import TlsSettings
 from node.processes.sidecar.agent_stream import agent_endpoint
 from proxy.control import agent_client
 from proxy.control.agent_client import BODY_BYTES_MAX, HEAD_BYTES_MAX, AgentClient
+from tests.support.egress import server_tls
+from tests.support.gateways import certificate_for
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 CLOSE = b""
@@ -89,6 +94,14 @@ async def test_a_redirect_on_the_same_host_is_followed() -> None:
     assert heads[1][1].startswith(b"POST /moved/v1/a ")
 
 
+async def test_closing_the_client_ends_its_stream() -> None:
+    async with agent(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n") as (client, _):
+        response = await client.post("/v1/a", {}, b"")
+        client.close()
+        with pytest.raises(ConnectionError, match="closed"):
+            await response.read()
+
+
 async def test_a_silent_agent_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(agent_client, "IDLE_TIMEOUT_S", 0.01)
     async with agent() as (client, _):
@@ -101,3 +114,31 @@ async def test_a_line_break_in_a_header_is_not_sent() -> None:
         with pytest.raises(ConnectionError, match="control character"):
             await client.put("/v1/a", {"A": "b\r\nC: d"}, b"")
     assert heads == []
+
+
+async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    with closing(writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(OK)
+
+
+async def put(api: Api) -> tuple[int, bytes]:
+    with closing(AgentClient(agent_endpoint(api))) as client:
+        return await client.put("/v1/a", {}, b"")
+
+
+async def test_https_verifies_the_configured_name(tmp_path: Path) -> None:
+    certificate = certificate_for("agent.test")
+    (tmp_path / "ca.pem").write_text(certificate.certificate)
+    tls = TlsSettings(ca_file=str(tmp_path / "ca.pem"))
+    async with await asyncio.start_server(respond, "127.0.0.1", 0, ssl=server_tls(tmp_path, certificate)) as server:
+        address = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        assert await put(Api(address, tls=tls._replace(server_name="agent.test"))) == (200, b"ok")
+        with pytest.raises(ssl.SSLCertVerificationError):
+            await put(Api(address, tls=tls))
+
+
+async def test_a_unix_socket_is_reached(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)  # a socket's path must be short
+    async with await asyncio.start_unix_server(respond, "agent.sock"):
+        assert await put(Api("unix://agent.sock")) == (200, b"ok")
