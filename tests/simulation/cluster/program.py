@@ -21,6 +21,8 @@ UNUSED = ("node.api.envoy", "node.processes.kubernetes", "cli.local.chaos", "cli
 """Packages that no history uses, and that take long to import."""
 RESULT_BYTES_MAX = 64 * 1024
 """Replaces the limit on the results that are kept for retries."""
+BUSY_CALLS = 4
+"""Replaces the rate from which an agent calls the leader directly, because the clients here are slow."""
 
 
 class _Datetime(datetime.datetime):
@@ -41,6 +43,9 @@ def load() -> None:
             module.datetime = _Datetime
     sys.modules["raftstate.storage.journal_sync"].DiskAio = _no_asynchronous_io
     sys.modules["node.host.units"].Background = lambda directory: KERNEL.machine.services
+    leader_link = sys.modules["node.agent.servers.leader_link"]
+    leader_link.BUSY_CALLS = BUSY_CALLS
+    leader_link.IDLE_CALLS = BUSY_CALLS // 2
     key_pair = sys.modules["node.security.tls.pem_files"].KeyPair
     key_pair.problem = cache(key_pair.problem)  # it depends only on the pair, which OpenSSL is slow to parse
 
