@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, cast
 from cli.terminal.output import one_line
 
 if TYPE_CHECKING:
-    from node.api.client.results import ServiceIdentityRow, TokenRow
+    from node.api.client.results import AuthMethodRow, PolicyRow, ServiceIdentityRow, TokenRow
 
 
 @dataclass(frozen=True)
@@ -68,9 +68,9 @@ def format_object(row: Mapping[str, Any]) -> str | None:
         return None
     lines = [*_fields(row, layout, layout.width), *_links(row)]
     if layout is _POLICY:
-        lines += ["Rules:", row.get("Rules", "")]
+        lines += ["Rules:", cast("PolicyRow", row).get("Rules", "")]
     elif layout is _METHOD:
-        lines += ["Config:", json.dumps(row.get("Config"), indent=2, ensure_ascii=False)]
+        lines += ["Config:", json.dumps(cast("AuthMethodRow", row).get("Config"), indent=2, ensure_ascii=False)]
     else:
         lines.append("")
     return "\n".join(lines)

@@ -74,12 +74,12 @@ class Inventory:
         """All instances and proxies, with their nodes and checks."""
         if len(services := self.services) > _QUICK_READS:
             note(f"Reading the instances of {len(services):,} services")
-        rows: list[Any] = [row for name in services for row in self.read(self.api.health.service(name)) or ()]
+        rows = [row for name in services for row in self.read(self.api.health.service(name)) or ()]
         for row in rows:
-            row["Service"]["Node"] = row["Node"]["Node"]
+            cast("dict[str, Any]", row["Service"])["Node"] = row["Node"]["Node"]
             for upstream in (row["Service"].get("Proxy") or {}).get("Upstreams") or ():
                 if isinstance(upstream.get("DestinationPort"), str):  # the API has one field for names and numbers
-                    upstream["DestinationPortName"] = upstream.pop("DestinationPort")
+                    cast("dict[str, Any]", upstream)["DestinationPortName"] = upstream.pop("DestinationPort")
         return msgspec.convert(_without_nulls(rows), list[InstanceHealth])
 
     @property
