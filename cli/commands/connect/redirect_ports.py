@@ -87,7 +87,7 @@ class RegisteredPorts:
         rows: Mapping[str, ServiceRow | AgentServiceRow]
         if node:
             listing: NodeServiceList | None = api.catalog.node_services(node).fetch()
-            services = listing["Services"] if listing else None  # Consul 1.7 returns null for an unknown node
+            services = listing["Services"] if listing else None  # either may be null for an unknown node
             rows = {row["ID"]: row for row in services or ()}
         else:
             rows = api.agent.services().fetch()
