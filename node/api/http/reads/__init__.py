@@ -15,8 +15,8 @@ A node's stale reads reflect its own earlier writes and reads, except on a serve
 **Caching and sharing.** These are all the ways in which a read avoids work. Each must save a tenth of the CPU time of
 all nodes in the workload that it exists for, or it is removed. The figures compare a cluster with and without it.
 
-Before the handler, in `node.api.http.server.front`. Both hold their state in the parsed head of a request. Keeping
-parsed heads and header lines (`heads`) saves only 7% by itself, but the latter serves writes too.
+Before the handler, in `node.api.http.server.front`. Both keep their state in the cache of parsed heads (`heads`),
+which serves writes too. By itself, that cache saves 7%, which is the one exception to the rule.
 
 - `repeated_reads` sends the previous response to a ``?stale`` list, while its rows and its token are unchanged. It
   saves 80% of a poll.
