@@ -18,6 +18,7 @@ class ServerJob(Job):
     SERVER_DISCOVERY = "server-discovery", Scope.PROCESS
     CONSENSUS_MONITOR = "consensus-monitor", Scope.PROCESS
     SERVER_CLOCKS = "server-clocks", Scope.PROCESS
+    TRUSTED_TIME = "trusted-time", Scope.PROCESS
     LOAD_MONITOR = "load-monitor", Scope.PROCESS
     OWN_NAME = "own-name", Scope.PROCESS
     CLUSTER_ID = "cluster-id", Scope.PROCESS
@@ -52,6 +53,7 @@ class ServerJob(Job):
     HANDOVER_DEADLINES = "handover-deadlines", Scope.PROCESS, OnFailure.RESTART_SOON
     HISTORY_RECORDER = "history-recorder", Scope.PROCESS
     HISTORY_BACKFILL = "history-backfill", Scope.PROCESS
+    HISTORY_EXPIRY = "history-expiry", Scope.PROCESS
     AUDIT_LOG_WRITER = "audit-log-writer", Scope.PROCESS
     AUDIT_LOG_MAINTENANCE = "audit-log-maintenance", Scope.PROCESS
 

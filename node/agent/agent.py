@@ -32,6 +32,7 @@ from node.agent.streams.probes import SidecarProbes
 from node.agent.sync import AntiEntropy
 from node.backend.acl.tokens import AccessControl, lookup_key
 from node.backend.interface import Backend
+from node.backend.protocol.action_rpcs import NAME_CHARS_MAX, ReportCriticalService, report_action
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import GetAutopilotHealth, RemovePeer, TransferLeader
 from node.backend.protocol.reports import TokenUser
@@ -288,6 +289,7 @@ class LocalAgent:
     async def _reap(self, service_id: str) -> None:
         with suppress(NotRegistered):
             await self.registrations.deregister_service(service_id)
+            await report_action(self.backend, ReportCriticalService(service_id[:NAME_CHARS_MAX], self.options.node))
 
 
 async def leave_raft(server: str, backend: Backend, deregister: Callable[[], Awaitable[None]]) -> str:

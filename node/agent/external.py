@@ -19,6 +19,7 @@ from node.agent.checks.probes import probe_for
 from node.agent.checks.resolving import InternalAddressError, all_addresses, external_addresses
 from node.agent.checks.runner import CheckResult, Probe, run_check
 from node.backend.interface import Backend
+from node.backend.protocol.action_rpcs import NAME_CHARS_MAX, ReportCriticalService, report_action
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.external_rpcs import (
     AssignedCheck,
@@ -238,7 +239,9 @@ class ExternalChecker:
     async def _remove(self, key: tuple[str, str]) -> None:
         """Deregister an instance that has been critical for longer than its check allows."""
         try:
-            await call_operator(self._backend, RemoveInstance(*key, by=self._options.node))
+            if await call_operator(self._backend, RemoveInstance(*key, by=self._options.node)):
+                instance = f"with the check {'/'.join(key)}"[:NAME_CHARS_MAX]
+                await report_action(self._backend, ReportCriticalService(instance, self._options.node))
         except NodeError as error:
             log.info("node %s: cannot deregister the service of check %s, will retry: %s", *key, error)
 

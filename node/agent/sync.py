@@ -25,6 +25,7 @@ from node.agent.renaming import NodeRenamer
 from node.backend.acl.token_versions import TokenLookups
 from node.backend.acl.tokens import using_token
 from node.backend.interface import Applied, Backend
+from node.backend.protocol.action_rpcs import ReportReplacedNode, report_action
 from node.backend.protocol.callers import AGENT, ActingFor, Caller, current_caller
 from node.backend.protocol.levels import wait_for_level
 from node.backend.state_reads.live_views import View, Views, ViewSet
@@ -402,7 +403,7 @@ class AntiEntropy:
         """Take over this node's name if the other host that has it has failed."""
         if any(row.check_id == SERF_HEALTH and row.status == CRITICAL for row in health.typed(Check)):
             log.warning("node %s: the host at %s has failed; this host is replacing it", other.node, other.address)
-            self._tasks.spawn(self._remove_other_host())
+            self._tasks.spawn(self._remove_other_host(other))
         elif self.conflicting_host_id != other.id:
             self.conflicting_host_id = other.id
             log.warning(
@@ -412,14 +413,19 @@ class AntiEntropy:
                 other.address,
             )
 
-    async def _remove_other_host(self) -> None:
+    async def _remove_other_host(self, other: Node) -> None:
         """Remove the rows of the failed host; the next comparison then registers this host."""
+        assert self._catalog is not None
+        lost = node_and_services(self._catalog)[1].keys() - self._local.services.keys()
+        report = ReportReplacedNode(len(lost), other.address == self._node_row().address, self._local.node)
         try:
             await self._backend.apply(commands.DeregisterNode(node=self._local.node), timeout_s=PUSH_TIMEOUT_S)
         except NodeError as error:
             log.info("node %s: cannot deregister the failed host: %s; retrying", self._local.node, error)
             await asyncio.sleep(random.uniform(RETRY_MIN_S, RETRY_MAX_S))
             self._compare_soon()
+        else:
+            await report_action(self._backend, report)
 
     def _adopt(self, health: View) -> None:
         """Adopt check statuses from the catalog, before the first comparison. They are not pushed back."""

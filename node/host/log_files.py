@@ -8,6 +8,7 @@ import re
 import socket
 import time
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from logging.handlers import SysLogHandler
 from pathlib import Path
 
@@ -24,6 +25,7 @@ log = logging.getLogger("lictor.log")
 
 FILE_NAME = "lictor.log"
 """The file name to use if only a directory is configured."""
+_TIME_FORMAT = "%Y%m%dT%H%M%S.%f"
 ROTATION_RETRY_S = 60.0
 """The retry interval after a failed rotation."""
 SYSLOG_PATH = "/dev/log"
@@ -108,7 +110,7 @@ class RotatedFile(LineFile):
 
     def rotate(self) -> None:
         """Rename the file, and delete the oldest ones. Raises OSError."""
-        timestamp = utc_now().strftime("%Y%m%dT%H%M%S.%f")
+        timestamp = self._next_time().strftime(_TIME_FORMAT)
         self._path.rename(self._path.with_name(f"{self._path.stem}-{timestamp}{self._path.suffix}"))
         self._started_at = time.time()
         self._retry_at = 0.0
@@ -116,6 +118,15 @@ class RotatedFile(LineFile):
             old = rotated_files(self._path)[::-1]
             for file in old[max(self._settings.files_max, 0) :]:
                 file.unlink(missing_ok=True)
+
+    def _next_time(self) -> datetime:
+        """Return the time for a rotated file's name. Names decide which file is deleted, so they never go back."""
+        for newest in rotated_files(self._path)[-1:]:
+            text = newest.name.removeprefix(f"{self._path.stem}-").removesuffix(self._path.suffix)
+            with suppress(ValueError, OverflowError):
+                previous = datetime.strptime(text, _TIME_FORMAT).replace(tzinfo=UTC)
+                return max(utc_now(), previous + timedelta(microseconds=1))
+        return utc_now()
 
 
 def rotated_files(path: Path) -> list[Path]:

@@ -87,6 +87,7 @@ from node.security.login.outbound_proxy import proxy_variables
 from node.server.acl_management.acl_writes import AclWrites
 from node.server.acl_management.lockout import apply_unless_lockout
 from node.server.acl_management.pod_tokens import release_pods
+from node.server.backend.actions import Actions
 from node.server.backend.admission import require_within_limits
 from node.server.backend.backend import ServerBackend
 from node.server.backend.gateway_keys import GatewayKeys
@@ -108,6 +109,7 @@ from node.server.keys.cluster_keys import ClusterKeys
 from node.server.keys.securing import Securing
 from node.server.membership.directory import ServerDirectory
 from node.server.membership.known_nodes import KnownNodes
+from node.server.membership.trusted_time import TrustedTime
 from node.server.mesh_ca.external_ca import ExternalCa
 from node.server.migration.operations import MigrationHandlers
 from node.server.traffic.canary.leader import CanaryLeader
@@ -129,6 +131,8 @@ class ServerCore(msgspec.Struct, frozen=True):
     backend: ServerBackend
     handlers: OperatorHandlers
     datacenter: LocalDatacenter
+    actions: Actions
+    trusted_time: TrustedTime
 
     def is_secondary(self) -> bool:
         """Whether this datacenter replicates global objects from another one."""
@@ -327,7 +331,12 @@ def make_certificates(
 ) -> NodeCertificates:
     """Return the service that issues node certificates and join tokens."""
     stored = JoinTokens(
-        core.config, core.nodes, secrets, core.backend.apply, partial(core.replica.reads.barrier, "default")
+        core.config,
+        core.nodes,
+        secrets,
+        core.backend.apply,
+        partial(core.replica.reads.barrier, "default"),
+        core.trusted_time.now,
     )
     certificates = NodeCertificates(
         core.config,
@@ -363,6 +372,7 @@ def make_keys(
     backups = Backups(
         lambda: core.nodes.store,
         core.backend.apply,
+        core.actions,
         uses_encrypt=_is_encrypt(policy.key),
         is_key_derived=lambda: keys.ring.active_id == key_id(policy.cluster_key),
     )

@@ -18,8 +18,16 @@ from msgspec.structs import replace
 from node.backend.acl.tokens import AgentTokens, TokenResolver, create_token_resolver, initial_management_token
 from node.backend.overload.limits import ConfiguredLimits
 from node.backend.protocol.access_settings import AccessDefaults, access_defaults
+from node.backend.protocol.action_rpcs import ActionReport, GetActions, ReportCriticalService, ReportReplacedNode
 from node.backend.protocol.ca_rpcs import GetCaSchedules
-from node.backend.protocol.consensus_rpcs import BeginRepair, GetConsensus, GetSyncTime, GetUnreachable, SlowDown
+from node.backend.protocol.consensus_rpcs import (
+    BeginRepair,
+    GetConsensus,
+    GetSyncTime,
+    GetUnreachable,
+    GiveUpVote,
+    SlowDown,
+)
 from node.backend.protocol.host_rpcs import AwaitHeartbeat, Expel
 from node.backend.protocol.operator_rpcs import (
     AddPeer,
@@ -72,6 +80,7 @@ from node.security.tls.node_warnings import HostClock, NodeWarnings
 from node.security.tls.renewal import CertificateRenewal, CertificateReply
 from node.server import components
 from node.server.acl_management.batch_writes import BatchWrites
+from node.server.backend.actions import Actions
 from node.server.backend.admission import Admission
 from node.server.backend.backend import ServerBackend
 from node.server.backend.feature_level import FeatureLevel
@@ -101,6 +110,8 @@ from node.server.membership.discovery import Discovery
 from node.server.membership.forced_recovery import read_recovery
 from node.server.membership.joining import Joining
 from node.server.membership.known_nodes import KnownNodes
+from node.server.membership.lost_votes import LostVotes
+from node.server.membership.new_cluster import is_local_cluster
 from node.server.membership.own_name import record_own_name
 from node.server.membership.peer_admission import PeerAdmission
 from node.server.membership.raft_names import local_raft_id, stored_members, with_raft_ids
@@ -108,6 +119,7 @@ from node.server.membership.rejoin import MarkerDamaged, RejoinMarker
 from node.server.membership.remembered_members import RememberedMembers
 from node.server.membership.repair_admission import RepairAdmission
 from node.server.membership.startup import RaftStartup, lone_restart_wait_s
+from node.server.membership.trusted_time import TrustedTime
 from node.server.membership.wan_port import WanPort
 from node.server.mesh_ca.authority import MeshCa
 from node.server.mesh_ca.leaf_ttl import apply_leaf_ttl
@@ -215,6 +227,8 @@ class ServerNode:
             blocked=self.faults.blocks,
         )
         self.clocks = ServerClocks(self.replica, self.peers)
+        self.trusted_time = await asyncio.to_thread(TrustedTime, node.data_dir, self.clocks.median_s)
+        self.actions = Actions(lambda: self.nodes.store, lambda command: self.backend.apply(command))
         self.nodes = KnownNodes(self.replica, config.liveness)
         self._joining = Joining(self.directory, self.replica, self.peers)
         startup = self._make_startup(cluster, rejoin)
@@ -280,6 +294,8 @@ class ServerNode:
                 self.federation,
                 self.peering,
                 self.tokens_required,
+                self.trusted_time,
+                self.actions,
             ),
             AgentJob.NODE_CERTIFICATE: self.renewal.run,
             ServerJob.RAFT_STARTUP: startup.complete,
@@ -400,6 +416,7 @@ class ServerNode:
             self.peers,
             lambda command: self.backend.apply(command),
             lambda name, params: self.backend.operator(name, params),
+            self.actions,
         )
         writes = ServerWrites(
             replica,
@@ -452,7 +469,16 @@ class ServerNode:
         )
         datacenter = LocalDatacenter(config, self.backend, self._replication_token)
         return components.ServerCore(
-            config, self.node, replica, self.peers, self.nodes, self.backend, handlers, datacenter
+            config,
+            self.node,
+            replica,
+            self.peers,
+            self.nodes,
+            self.backend,
+            handlers,
+            datacenter,
+            self.actions,
+            self.trusted_time,
         )
 
     def _make_services(self, startup: RaftStartup, ring: KeyRing) -> dict[Job, Work]:
@@ -492,7 +518,10 @@ class ServerNode:
             authority,
             config.liveness,
             require_agreed_clock=self.clocks.require_agreed_clock,
+            trusted_time=self.trusted_time.now,
+            actions=self.actions,
             is_secondary=core.is_secondary,
+            is_throwaway=is_local_cluster(config) or self._admission.policy.local_clients,
             first_token=initial_management_token(
                 config, host_id_of_file(self._files.cert(self._member.name)), self._member.name, secrets.seal
             ),
@@ -500,10 +529,10 @@ class ServerNode:
         handlers.add(AwaitHeartbeat, self.duties.await_heartbeat)
         lock_delays = LockDelayTimers(self.replica, self.duties.write)
         self.backend.writes.before_lock = lock_delays.before_lock
-        peer_admission = PeerAdmission(self.replica, self.discovery, self.level, self.duties.dead_servers)
-        handlers.add(AddPeer, peer_admission.add)
-        handlers.add(WasRemovedAsDead, peer_admission.was_removed_as_dead)
-        handlers.add(BeginRepair, RepairAdmission(self.replica, self.backend.apply).begin)
+        self._add_membership(handlers)
+        handlers.add(GetActions, self._report_actions)
+        handlers.add(ReportReplacedNode, self.actions.replaced_node)
+        handlers.add(ReportCriticalService, self.actions.critical_service)
         orders = components.make_acme_orders(core, self.duties, secrets, keys)
         handlers.add(RenewAcmeCertificate, orders.renew)
         self.certificates = components.make_certificates(
@@ -515,7 +544,9 @@ class ServerNode:
             lambda: self.listener.connections,
         )
         handlers.add(ReplaceLeakedNodeCa, self._replace_leaked_node_ca)
-        rotation = AutomaticRotation(lambda: self.nodes.store, authority, self.certificates, self.clocks)
+        rotation = AutomaticRotation(
+            lambda: self.nodes.store, authority, self.certificates, self.clocks, self.trusted_time, self.actions
+        )
         handlers.add(GetCaSchedules, rotation.schedules)
         self._expired = ExpiredCertificates(self.backend, self.certificates, self.audit_log.events)
         self.expulsion = Expulsion(
@@ -567,6 +598,7 @@ class ServerNode:
             ServerJob.REQUEST_EXPIRY: partial(expire_requests, self.replica, self.duties.write),
             ServerJob.LOAD_MONITOR: components.make_load_monitor(core).run,
             ServerJob.SERVER_CLOCKS: partial(self.clocks.run, clock),
+            ServerJob.TRUSTED_TIME: self.trusted_time.run,
             ServerJob.CA_ROTATION: partial(rotation.run, lambda: self.duties.leading),
             ServerJob.CERTIFICATE_RECORDS: self._expired.record_uses,
             ServerJob.LEAF_TTL: partial(apply_leaf_ttl, authority, config.leaf_ttl_s, node.data_dir),
@@ -575,6 +607,9 @@ class ServerNode:
             ServerJob.CANARIES: partial(canaries.run, self.replica.watches, lambda: self.duties.leading),
             ServerJob.HISTORY_RECORDER: self.history.run,
             ServerJob.HISTORY_BACKFILL: components.make_history(core, self.history, ring, tokens).keep_complete,
+            ServerJob.HISTORY_EXPIRY: partial(
+                periodic.report_history_expiry, self.duties, self.history, self.actions
+            ),
             ServerJob.AUDIT_LOG_MAINTENANCE: partial(
                 self.audit_log.maintain, lambda: self.duties.leading, self.duties.write
             ),
@@ -585,6 +620,19 @@ class ServerNode:
             ServerJob.EXPULSION: self.expulsion.close_banned,
             ServerJob.KEY_REPAIR: partial(repair.run, self.replica.watches, self._has_caught_up),
         }
+
+    def _add_membership(self, handlers: OperatorHandlers) -> None:
+        """Add the RPCs with which servers join, return and repair themselves."""
+        dead = self.duties.dead_servers
+        admission = PeerAdmission(self.replica, self.discovery, self.level, dead, self.actions)
+        votes = LostVotes(self.replica, self.discovery, dead, self.actions)
+        handlers.add(AddPeer, admission.add)
+        handlers.add(WasRemovedAsDead, admission.was_removed_as_dead)
+        handlers.add(GiveUpVote, votes.give_up)
+        handlers.add(BeginRepair, RepairAdmission(self.replica, self.backend.apply, votes, self.actions).begin)
+
+    async def _report_actions(self, request: GetActions) -> ActionReport:
+        return self.actions.report(self.replica.cluster_id, self.duties.silent_nodes.held)
 
     def _record_own_heartbeat(self, own_id: str) -> None:
         # Until the catalog has this node's new name, keep it alive under the old one.
@@ -649,6 +697,7 @@ class ServerNode:
             intention_policy=lambda: self.config.default_intention_policy,
             shared_key=self._admission.policy.key,
             blocked=self.faults.blocks,
+            trusted_time=self.trusted_time.now,
         )
 
     # -- shutdown --------------------------------------------------------------------------------------------------

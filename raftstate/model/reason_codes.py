@@ -41,6 +41,7 @@ SECURED = "secured"
 PROMOTION_PENDING = "promotion-pending"
 NOT_ADMITTED = "not-admitted"
 DUPLICATE_SERVER = "duplicate-server"
+MAYBE_A_COPY = "maybe-a-copy"
 
 LEADERLESS = (NO_LEADER, LOST_QUORUM)
 NO_PATH = (UNKNOWN_DATACENTER, DATACENTER_UNREACHABLE)

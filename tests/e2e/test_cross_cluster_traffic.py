@@ -10,6 +10,7 @@ import pytest
 
 from node.server.mesh_ca import authority as ca
 from proxy.control import stream
+from raftstate.clock import utc_now
 from raftstate.model.proxy.sidecar_headers import (
     CAPABILITY_HEADERS,
 )
@@ -125,7 +126,7 @@ async def test_rotations_and_restarts_while_the_link_is_down_break_no_call(
         async def roots_after_retiring() -> int:
             with monkeypatch.context() as patch:
                 patch.setattr(ca, "RETIRE_MARGIN_S", -authority.leaf_ttl_s())
-                await authority.retire_old_roots()
+                await authority.retire_old_roots(utc_now())
             return len((await dc2.get("/v1/connect/ca/roots"))["Roots"])
 
         assert await roots_after_retiring() == 3

@@ -25,6 +25,7 @@ from node.config import vault_settings
 from node.host.x509 import key_pem
 from node.security.ca import issuers
 from node.server.mesh_ca import external_ca
+from raftstate.clock import utc_now
 from tests.e2e.support_dev import running
 from tests.e2e.support_envoy import need_envoy
 from tests.e2e.test_agent_encrypt import KEYS
@@ -399,7 +400,7 @@ async def test_the_leader_logs_in_checks_its_access_and_rotates_at_half_life(
         assert vault.request("LIST", "pki/certs").json()["data"] == issued, "a check issues nothing"
 
         monkeypatch.setattr("node.server.mesh_ca.authority.RETIRE_MARGIN_S", -80 * 3600.0)
-        await (await us.leader()).backend.authority.retire_old_roots()
+        await (await us.leader()).backend.authority.retire_old_roots(utc_now())
         monkeypatch.setattr(issuers, "half_life", lambda chain: chain[0].not_valid_before_utc)
         await poll(lambda: active_root(us), lambda row: row["ID"] != signed_root["ID"])
         await until_verified(us, tmp_path / "corp.pem")

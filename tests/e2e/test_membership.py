@@ -26,6 +26,7 @@ from node.security.tls.certificates import ensure_local_pki
 from node.security.tls.contexts import Peer
 from node.security.tls.join_tokens import parse_token
 from node.server.membership.forced_recovery import force_members, parse_peers
+from node.server.membership.new_cluster import allow_new_cluster
 from node.server.node import ServerNode
 from raftstate.raft.messages import AppendEntries, decode_message
 from raftstate.state.commands import KVSet
@@ -169,6 +170,9 @@ async def test_a_cluster_without_its_first_server_is_rebuilt_from_its_files(host
     await hosts.stop("s2", "s3", "s4")
     hosts.empty("s2", "s3", "s4")
     await hosts.start("s4", "s3", "s2")
+    await eventually(lambda: all("not mounted" in server.replica.wait_reason for server in hosts.servers()))
+    await eventually(lambda: "raft new-cluster" in hosts["s3"].replica.wait_reason)
+    await asyncio.to_thread(allow_new_cluster, hosts.node("s3"))
     await hosts.converge(has_data=False)
 
 

@@ -77,7 +77,7 @@ OTHER_NAMES = {
     "LictorCaNotRotated LictorCaRotationAhead LictorOldCaExpires",
     "simulation steps": "check_decades check_long_outage check_wrong_boots",
     "test helpers": "in_socket_time in_virtual_time",
-    "systemd": "CapabilityBoundingSet PrivateNetwork RestrictAddressFamilies RestrictNamespaces",
+    "systemd": "CapabilityBoundingSet PrivateNetwork RequiresMountsFor RestrictAddressFamilies RestrictNamespaces",
 }
 """Names in the manual that look like keys, but belong to another product or API."""
 

@@ -47,7 +47,7 @@ def verify_new_leaf(leader, root):
 async def rotated_on(day, leader, monkeypatch):
     set_day(monkeypatch, day)
     await eventually(lambda: leader.certificates.ca().previous)
-    await leader.backend.authority.retire_old_roots()
+    await leader.backend.authority.retire_old_roots(utc_now())
     return roots(leader)
 
 
@@ -57,7 +57,7 @@ async def test_the_old_cas_stay_until_they_expire(leader, monkeypatch):
     verify_new_leaf(leader, old)
     set_day(monkeypatch, 3651)
     await eventually(lambda: not leader.certificates.ca().previous)
-    await leader.backend.authority.retire_old_roots()
+    await leader.backend.authority.retire_old_roots(utc_now())
     assert roots(leader) == (new,)
 
 

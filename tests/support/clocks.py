@@ -11,5 +11,6 @@ _real_time = time.time
 
 
 def set_day(monkeypatch: pytest.MonkeyPatch, day: float) -> None:
-    """Put the clock this many days ahead of the real one."""
+    """Put the clock this many days ahead of the real one, as if they had passed."""
+    monkeypatch.setattr("node.server.membership.trusted_time.boot_clock", lambda: time.monotonic() + day * DAY_S)
     monkeypatch.setattr(time, "time", lambda: _real_time() + day * DAY_S)

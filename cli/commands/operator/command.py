@@ -132,6 +132,27 @@ def recover(args: Args) -> None:
     echo("until it has caught up. See: lictor operator raft list-peers")
 
 
+@commands.add(
+    "operator raft new-cluster",
+    Flag("config", "path to cluster.toml", "FILE", required=True, aliases=("config-file",)),
+    Flag("node", "name of this host's server in that file", "NODE", required=True),
+    example="-config /var/lib/lictor/cluster.toml -node server-1",
+)
+def new_cluster(args: Args) -> None:
+    """Let servers that have all lost their data start a new, empty cluster.
+
+    They wait for this command, because their data disks may only be unmounted. Check that first. Then run it on the
+    host of any one server, while all of them are running.
+    """
+    from node.config.placement import load_placed
+    from node.server.membership.new_cluster import allow_new_cluster
+
+    node = load_placed(args.text("config"), args.text("node")).cluster.node(args.text("node"))
+    allow_new_cluster(node)
+    echo("The servers are starting a new, empty cluster. See: lictor operator raft list-peers")
+    echo("To bring back the data: lictor snapshot restore -foreign -recovery-file FILE BACKUP")
+
+
 def _as_agent(node: NodeConfig) -> AbstractContextManager[None]:
     """Let root act as the owner of a node's directory, so that the agent can use the new files."""
     from node.host.users import User

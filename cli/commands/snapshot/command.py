@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 import signal
 import subprocess
@@ -26,6 +25,7 @@ from cli.commands.operator.federation import replication_source
 from cli.commands.snapshot.consul_format import Contents, print_consul_snapshot
 from cli.commands.snapshot.federation import warn_after_restore
 from cli.commands.snapshot.requirements import requirement_of_cluster, requirement_of_state
+from cli.commands.snapshot.retention import Backup, Pruned, prune
 from cli.commands.snapshot.tokens import warn_of_lost_tokens
 from cli.commands.snapshot.transfer import BLOCK_BYTES, NOT_RESTORED, download, require_agent, stating_outcome, upload
 from cli.errors import CliError, UsageError, UserFacingError
@@ -38,12 +38,13 @@ from node.host.pipes import rereadable
 from node.host.process_state.records import RECORDER
 from proxy.logs.serving_output import serving_output
 from raftstate.model.reason_codes import UNSUPPORTED
+from raftstate.model.values.wording import join_names
 
 if TYPE_CHECKING:
     from node.security.ca.recovery import RecoveryKey
+    from raftstate.storage.snapshot_format import SnapshotHeader
 
 
-_SNAPSHOT_NAME = re.compile(r"lictor-\d{8}T\d{6}\.\d{6}Z\.snap")
 INTERVAL_S = 3600.0
 RETAIN = 30
 RETRY_S = 60.0
@@ -55,14 +56,6 @@ def _command(text: str) -> list[str]:
         if words := shlex.split(text):
             return words
     raise ValueError("a command, quoted as in a shell")
-
-
-def prune(directory: Path, keep: int) -> None:
-    """Remove all but the newest ``keep`` snapshots that this command has written; 0 keeps all."""
-    snapshots = sorted(path for path in directory.glob("*.snap") if _SNAPSHOT_NAME.fullmatch(path.name))
-    for old in snapshots[:-keep] if keep else ():
-        old.unlink(missing_ok=True)
-        echo(f"Removed: {old}")
 
 
 _ENCRYPT = Flag("encrypt", "encrypt it, so that only the cluster's recovery file opens it", switch=True)
@@ -82,7 +75,10 @@ commands = Commands()
 )
 def save(args: Args) -> None:
     """Save a snapshot of a running cluster, or of a stopped server."""
-    path = Path(args.positional[0])
+    _save(args, Path(args.positional[0]))
+
+
+def _save(args: Args, path: Path) -> SnapshotHeader:
     with Progress("Saving the snapshot") as progress:
         if args.text("data-dir"):
             from node.server.membership.forced_recovery import load_stored_state
@@ -103,6 +99,7 @@ def save(args: Args) -> None:
         note(requirement_of_state(public_key))
     elif requirement := requirement_of_cluster(api, encrypted=args.boolean("encrypt")):
         note(requirement)
+    return summary.header
 
 
 def _archived(blocks: Iterable[bytes]) -> Iterator[bytes]:
@@ -178,7 +175,7 @@ def restore(args: Args) -> None:
 )
 @serving_output()
 def agent(args: Args) -> None:
-    """Save snapshots periodically, and keep the newest.
+    """Save snapshots periodically, and keep the newest of each cluster.
 
     To run it on several hosts with only one active, use a lock: lictor lock backups lictor snapshot agent …
     """
@@ -195,13 +192,13 @@ def agent(args: Args) -> None:
         wait_s = min(interval_s, RETRY_S)
         try:
             path = directory / f"lictor-{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}.snap"
-            save(args.with_positional(str(path)))
+            header = _save(args, path)
             wait_s = interval_s  # quick retries after a failed upload would push out the older snapshots
-            prune(directory, args.number("retain", RETAIN))
+            pruned = _prune(args, directory, Backup(path.name, header.cluster_id, header.index))
             if args.given("then"):
                 with _recording_failure(Api.of(args)):
                     _run_on(path, args.value("then"), max(interval_s, INTERVAL_S))
-            _record(Api.of(args), interval_s, encrypted=args.boolean("encrypt"))
+            _record(Api.of(args), interval_s, pruned, encrypted=args.boolean("encrypt"))
         except UserFacingError as error:
             if not interval_s:
                 raise
@@ -209,6 +206,22 @@ def agent(args: Args) -> None:
         if not interval_s:
             break
         stopped.wait(wait_s)
+
+
+def _prune(args: Args, directory: Path, new: Backup) -> Pruned:
+    def had_backups() -> bool:
+        status = Api.of(args).snapshots.status().find()
+        return status is not None and status["LastBackup"] is not None
+
+    pruned = prune(directory, new, args.number("retain", RETAIN), had_backups)
+    for name in pruned.removed:
+        echo(f"Removed: {directory / name}")
+    if pruned.foreign:
+        note(
+            f"Note: {directory} has backups that may be from another cluster, so they are never deleted: "
+            f"{join_names(pruned.foreign)}"
+        )
+    return pruned
 
 
 def _run_on(path: Path, command: list[str], timeout_s: float) -> None:
@@ -237,10 +250,12 @@ def _recording_failure(api: Api) -> Iterator[None]:
         raise
 
 
-def _record(api: Api, interval_s: float, *, encrypted: bool) -> None:
+def _record(api: Api, interval_s: float, pruned: Pruned, *, encrypted: bool) -> None:
     """Tell the cluster of a success. The backup is good even if this fails."""
     try:
-        api.snapshots.record_backup(interval_s, encrypted=encrypted)
+        api.snapshots.record_backup(
+            interval_s, encrypted=encrypted, removed=len(pruned.removed), foreign=len(pruned.foreign)
+        )
     except UserFacingError as error:
         if error.reason != UNSUPPORTED:  # up to 0.4.0, an agent responds with 404, and a server with this
             note(f"Warning: lictor status will not show this backup: {error}")

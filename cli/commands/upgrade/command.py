@@ -22,6 +22,7 @@ from cli.commands.upgrade.progress import ClusterIdentity, Progress
 from cli.errors import CliError, Rejected, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag, duration
 from cli.terminal.output import echo, note, one_line, print_json, print_table
+from node.api.client.liveness import restart_obstacle
 from node.version import LICTOR_VERSION
 from node.waiting import polls
 
@@ -30,6 +31,7 @@ HEALTH_TIMEOUT_S = 300.0
 POLL_S = 1.0
 HEALTHY_POLLS = 3
 """How many consecutive polls must be healthy, because a node's failure takes a moment to show."""
+SPARE_WAIT_S = 10.0
 EXIT_STOPPED = 130
 _ALIVE = 1
 
@@ -255,10 +257,21 @@ def _print_plan(plan: Sequence[Member], command: Sequence[str], done: Container[
     )
 
 
+def _require_spare(api: Api, server: str) -> None:
+    """Raise UserFacingError unless the other servers have just responded. A busy one may take a moment."""
+    for _ in polls(SPARE_WAIT_S):
+        obstacle = restart_obstacle(api, server)
+        if not obstacle:
+            return
+    raise CliError(obstacle)
+
+
 def _upgrade_one(api: Api, target: Member, command: Sequence[str], timeout_s: float) -> None:
     already_failing = failing_checks(api, target.name)
     try:
         wait_until_healthy(api, target.name, already_failing, 0.0)
+        if target.role == "server":
+            _require_spare(api, target.name)
     except UserFacingError as error:
         raise CliError(f"cannot upgrade {target.name} while {error}. Fix this, then run the same command") from None
     echo(f"{target.name}: upgrading")

@@ -130,6 +130,19 @@ class BeginRepair(OperatorRpc[str], frozen=True):
     spec = Spec("raft.repair", Callers.SERVERS, OPERATOR_WRITE, Retry.IDEMPOTENT, on_leader=True, timeout_s=SLOW_S)
     id: Text
     damage: str
+    address: str = ""
+    """The address of the damaged server, which may be a copy of the member."""
+
+
+class GiveUpVote(OperatorRpc[None], frozen=True):
+    """Remove the calling server, which has no Raft data. It completes when a quorum has committed the removal."""
+
+    spec = Spec("raft.give_up", Callers.SERVERS, OPERATOR_WRITE, Retry.IDEMPOTENT, on_leader=True, timeout_s=SLOW_S)
+    id: Text
+    address: Text
+    was_member: bool = False
+    """Whether its host remembers a cluster."""
+    has_set_aside: bool = False
 
 
 class GetUnreachable(OperatorRpc[dict[str, float]], frozen=True):

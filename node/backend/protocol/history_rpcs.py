@@ -42,7 +42,8 @@ BINDING_RULE = "binding-rule"
 JOIN_TOKEN = "join-token"  # noqa: S105 - a name
 PEERING = "peering"
 SETTING = "setting"
-EVENT_KINDS = frozenset({NODE, CHECK, CANARY, SNAPSHOT})
+ACTION = "action"
+EVENT_KINDS = frozenset({NODE, CHECK, CANARY, SNAPSHOT, ACTION})
 """These changes have no values, and a plan does not revert them."""
 UNKEPT_KINDS = frozenset({TOKEN, AUTH_METHOD, BINDING_RULE, JOIN_TOKEN, PEERING, SETTING})
 """These changes have no values, and a plan reports that it cannot revert them."""
@@ -57,6 +58,7 @@ DELETED = "deleted"
 REGISTERED = "registered"
 DEREGISTERED = "deregistered"
 RESTORED = "restored"
+AUTOMATIC = "automatic"
 CREATIONS = (CREATED, REGISTERED)
 DELETIONS = (DELETED, DEREGISTERED)
 

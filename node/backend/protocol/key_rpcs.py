@@ -163,3 +163,7 @@ class RecordBackup(OperatorRpc[None], frozen=True):
     spec = Spec("backup.record", Callers.DATACENTERS, Need("acl", WRITE), Retry.SAFE, on_leader=True)
     interval_s: float = 0.0
     encrypted: bool = False
+    node: str = ""
+    removed: int = 0
+    foreign: int = 0
+    """How many old backups it has replaced, and how many stay because they may be another cluster's."""

@@ -1,45 +1,69 @@
 """After the handover, the servers restart one at a time, in the order of their names, so that a quorum remains.
 
-A server has restarted once it serves the API at the address of its Consul server.
+A server has restarted once it serves the API at the address of its Consul server. An earlier server that does not
+restart is passed over. But no server restarts while the others lack a quorum without it, however long that lasts.
 """
 
 from __future__ import annotations
 
-from functools import partial
+import math
+import time
 
 from node.api.client.client import ApiClient
-from node.api.client.liveness import is_alive
-from node.migration.clusters import Lictor, wait_for
+from node.api.client.errors import AgentDown
+from node.api.client.liveness import is_alive, restart_obstacle
+from node.host.units import AGENT_UNIT
+from node.migration.clusters import Lictor
 from node.migration.units.record import Record
+from node.waiting import polls
 from proxy.logs.console import note, one_line
 from raftstate.model.values.address import split_host_port
 from raftstate.user_errors import UserFacingError
 
 TURN_S_MAX = 30.0
 """How long each earlier server may take. This host's programs have no API meanwhile."""
+OVERRIDE = f"To restart a server anyway, which interrupts all writes, run on its host: systemctl stop {AGENT_UNIT}"
 
 
 def await_turn(own: ApiClient, record: Record) -> None:
-    """Return once the earlier servers have restarted, or have had their time."""
-    try:
-        earlier = _earlier_servers(own, record)
-    except UserFacingError:
-        return  # this server is not part of a quorum that its restart could break
-    for name, api in earlier.items():
-        note(f"Waiting for {name} to restart")
+    """Return once the cluster can spare this server, and the earlier ones have restarted or have had their time."""
+    spare_since = time.monotonic()
+    printed = ""
+    for _ in polls(math.inf):
         try:
-            wait_for(partial(_unavailability, api), TURN_S_MAX)
+            earlier = _earlier_servers(own, record)
+            obstacle = restart_obstacle(own, record.node)  # last, so that it is the most recent
+        except AgentDown:
+            return  # this server is not part of a quorum that its restart could break
         except UserFacingError as error:
-            note(f"Warning: continuing without {name}: {one_line(error)}")
+            earlier = []
+            obstacle = one_line(error)
+        if obstacle:  # waiting servers must not all restart when a lost one returns
+            spare_since = time.monotonic()
+            text = f"Waiting, because {obstacle}. {OVERRIDE}"
+        elif not earlier:
+            return
+        elif time.monotonic() - spare_since >= TURN_S_MAX * len(earlier):
+            note(f"Warning: continuing without {', '.join(earlier)}")
+            return
+        else:
+            text = f"Waiting for {', '.join(earlier)} to restart"
+        if text != printed:
+            note(text)
+            printed = text
 
 
-def _earlier_servers(own: ApiClient, record: Record) -> dict[str, ApiClient]:
+def _earlier_servers(own: ApiClient, record: Record) -> list[str]:
+    """Return the servers that are alive, and have yet to restart before this one."""
     awaited = Lictor(own).status().awaited_servers
     names = [name for name in awaited if name < record.node and is_alive(own, name)]
     hosts = {row["Node"]: split_host_port(row["Address"])[0] for row in own.raft.configuration().fetch()["Servers"]}
     apis = [endpoint.api(token="").copy_with(wait_s=0) for endpoint in record.consul_servers]
-    return {name: api for name in names for api in apis if api.endpoint.host == hosts.get(name)}
+    return [name for name in names for api in apis if api.endpoint.host == hosts.get(name) and not _has_leader(api)]
 
 
-def _unavailability(api: ApiClient) -> str:
-    return "" if api.raft.leader().fetch() else "it has no leader"
+def _has_leader(api: ApiClient) -> bool:
+    try:
+        return bool(api.raft.leader().fetch())
+    except UserFacingError:
+        return False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import datetime
 from typing import Protocol
 
 import msgspec
@@ -68,6 +69,8 @@ class LocalCluster(msgspec.Struct, frozen=True):
     """Returns this server's current ``default_intention_policy``."""
     blocked: Callable[[str], bool]
     """Whether a simulated partition cuts off a node."""
+    trusted_time: Callable[[], datetime]
+    """Returns a time that has certainly passed."""
 
     def rows(self) -> dict[str, Link]:
         """Return the links table, including tombstones."""

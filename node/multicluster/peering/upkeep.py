@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from contextlib import suppress
 
 from msgspec.structs import replace
@@ -66,7 +65,8 @@ class Upkeep:
         row = self._link.row
         best = self._link.best()
         if row.deleted_at:
-            is_expired = own.local.replica.is_leader and time.time() > row.deleted_at + TOMBSTONE_TTL_S
+            age_s = own.local.trusted_time().timestamp() - row.deleted_at
+            is_expired = own.local.replica.is_leader and age_s > TOMBSTONE_TTL_S
             if self._link.was_acknowledged or is_expired or (best is not None and best[1].deleted):
                 await own.local.backend.apply(ForgetPeering(row.id))
             return

@@ -25,6 +25,7 @@ from node.observability.diagnosis.findings import (
 from node.observability.diagnosis.hops import failing_calls
 from node.observability.diagnosis.rules import (  # noqa: F401 - they register
     RULES,
+    actions,
     ca_schedules,
     calls,
     canaries,

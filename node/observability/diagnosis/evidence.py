@@ -9,6 +9,7 @@ from functools import cached_property
 
 from msgspec.structs import replace
 
+from node.backend.protocol.action_rpcs import ActionReport
 from node.backend.protocol.audit_log_rpcs import ServerStatus
 from node.backend.protocol.ca_rpcs import CaSchedule, ExternalCaStatus
 from node.backend.protocol.consensus_rpcs import Consensus, ProbedServer
@@ -120,6 +121,7 @@ class Evidence:
     probed_servers: Sequence[ProbedServer] = ()
     """Only if that agent has no leader."""
     consensus: Consensus = field(default_factory=Consensus)
+    actions: ActionReport = field(default_factory=ActionReport)
     load: Load = field(default_factory=Load)
     checks: Sequence[Check] = ()
     """The critical checks and the node warnings."""

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from types import ModuleType
 
 from node.observability.diagnosis.catalog import (
+    actions,
     ca_schedules,
     calls,
     canaries,
@@ -24,6 +25,7 @@ from node.observability.diagnosis.findings import CAUSES, FINDING_METRIC, HEALTH
 SECTIONS = {
     cluster: "Servers, agents and links",
     ca_schedules: "CA rotation",
+    actions: "Automatic actions",
     instances: "Instances and proxies",
     configuration: "Declared objects",
     calls: "Calls",

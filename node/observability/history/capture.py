@@ -97,7 +97,10 @@ def records_of(write: Captured) -> Iterator[WriteRecord]:
     is_deliberate = bool(record.operation) or type(envelope.command) is c.KVDeleteTree
     size = 0
     for key, (old, new) in _with_trees(write) if write.trees else sorted(write.keys.items()):
-        if old is new or key.startswith(RESERVED_PREFIX):
+        if old is new:
+            continue
+        if key.startswith(RESERVED_PREFIX):
+            record.changes += timeline.action_changes(new)
             continue
         if size > PART_BYTES_MAX or len(record.changes) >= PART_KEYS_MAX:
             yield replace(record, has_next_part=True)

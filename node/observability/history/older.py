@@ -9,6 +9,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from node.backend.protocol.history_rpcs import (
+    ACTION,
     CHECK,
     NODE,
     QUERY,
@@ -19,7 +20,7 @@ from node.backend.protocol.history_rpcs import (
     WriteRecord,
 )
 
-_NEWER_KINDS = UNKEPT_KINDS | {NODE, QUERY}
+_NEWER_KINDS = UNKEPT_KINDS | {NODE, QUERY, ACTION}
 
 
 def knows(change: RowChange) -> bool:

@@ -79,7 +79,7 @@ class Viewer(msgspec.Struct, frozen=True):
                 return can_read_instance(token, change.node, change.services[0] if change.instance else "")
             case h.CANARY:
                 return token.allows("service", change.name, READ)
-            case h.SNAPSHOT | h.JOIN_TOKEN | h.SETTING:
+            case h.SNAPSHOT | h.JOIN_TOKEN | h.SETTING | h.ACTION:
                 return token.allows("operator", "", READ)
         permission = config_permission(change.kind, change.name, READ)
         return permission is None or permission.is_granted(token)

@@ -8,8 +8,10 @@ from operator import attrgetter
 from typing import Any
 
 from node.backend.protocol import history_rpcs as h
+from node.backend.protocol.action_rpcs import KEY_PREFIX, actions_in
 from node.backend.protocol.history_rpcs import Registration, RowChange
 from raftstate.model.rows.catalog import PASSING, SERF_HEALTH, Check, ServiceInstance
+from raftstate.model.rows.kv import KVEntry
 from raftstate.model.rows.migration import CONSUL_HEALTH
 from raftstate.model.values.pods import SYNC_PREFIX
 from raftstate.state.catalog_tables import destination_of
@@ -138,6 +140,15 @@ def canary_change(store: Store, old: Any, new: Any) -> RowChange | None:
         return None
     detail = ": ".join(filter(None, (f"{new.selector} gets {new.weight:g}% of the calls", new.reason)))
     return RowChange(h.CANARY, new.service, new.state, services=(new.service,), detail=detail)
+
+
+def action_changes(row: KVEntry | None) -> list[RowChange]:
+    """Return the automatic action that the write of an internal key has recorded, if any."""
+    if row is None or not row.key.startswith(KEY_PREFIX):
+        return []
+    return [
+        RowChange(h.ACTION, action.kind, h.AUTOMATIC, detail=action.text) for action in actions_in(row.value)[-1:]
+    ]
 
 
 def _names(instance: ServiceInstance) -> tuple[str, ...]:

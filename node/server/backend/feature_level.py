@@ -16,6 +16,7 @@ from typing import Any
 
 import msgspec
 
+from node.backend.protocol.action_rpcs import ActionKind
 from node.backend.protocol.levels import (
     LEVEL_UNSUPPORTED,
     ServerLevels,
@@ -36,6 +37,7 @@ from node.backend.protocol.operator_rpcs import (
 )
 from node.backend.protocol.wire import OPERATOR, OperatorRequest, encode
 from node.errors import NodeError, Refused, Unsupported
+from node.server.backend.actions import Actions
 from node.server.backend.peers import PeerConnections
 from proxy.net.jobs import rounds
 from raftstate.errors import RaftError
@@ -63,12 +65,14 @@ class FeatureLevel:
         peers: PeerConnections,
         apply: Callable[[Command], Awaitable[Any]],
         operator: Callable[[str, dict[str, Any]], Awaitable[Any]],
+        actions: Actions,
     ) -> None:
         """``apply`` and ``operator`` are the methods of the server's backend."""
         self._replica = replica
         self._peers = peers
         self._apply = apply
         self._operator = operator
+        self._actions = actions
         self._at_own_level = False
         """Whether the cluster has reached this server's level. The level never decreases."""
         self._counted_at = time.monotonic()
@@ -257,7 +261,10 @@ class FeatureLevel:
             if await self._replace(HOLD_KEY, HOLD_S):
                 log.info("server: all servers are upgraded; they can be rolled back until `lictor upgrade -finalize`")
         elif time.monotonic() - self._counted_at >= HOLD_STEP_S:
-            await self._replace(HOLD_KEY, max(0, remaining_s - HOLD_STEP_S))
+            left_s = max(0, remaining_s - HOLD_STEP_S)
+            if await self._replace(HOLD_KEY, left_s) and not left_s:
+                text = "the leader finalized the upgrade, because all servers had run the new release for a week"
+                await self._actions.record(ActionKind.FINALIZE_UPGRADE, text)
 
     # -- supported levels ------------------------------------------------------------------------------------------
 

@@ -6,6 +6,7 @@ Every decision becomes a command in the log; a leader that has been replaced can
 from __future__ import annotations
 
 import asyncio
+import datetime
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
@@ -15,6 +16,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
+from node.backend.protocol.action_rpcs import ActionKind
 from node.backend.protocol.callers import LEADER, REPLICATION, Caller
 from node.backend.protocol.host_rpcs import AwaitHeartbeat
 from node.backend.protocol.wire import ApplyReply, ApplyRequest, decode
@@ -22,6 +24,7 @@ from node.config.settings import Liveness
 from node.errors import NodeError, NoLeader, Refused
 from node.jobs import ServerJob
 from node.security.ca.signing import rfc3339
+from node.server.backend.actions import Actions
 from node.server.backend.backend import ServerBackend
 from node.server.backend.dead_servers import DeadServers
 from node.server.duties import gone_hosts
@@ -34,6 +37,7 @@ from node.server.duties.liveness import (
     MonitoredNodes,
     RunningClock,
 )
+from node.server.duties.silent_nodes import GROUPS_KEY, SilentNodes, stored_groups
 from node.server.membership.autopilot import DEFAULTS, removable
 from node.server.membership.known_nodes import server_names_in
 from node.server.mesh_ca.authority import MeshCa
@@ -46,6 +50,7 @@ from raftstate.model.rows.acl import Token, expired
 from raftstate.model.rows.catalog import CRITICAL, PASSING, SERF_HEALTH, Check
 from raftstate.model.rows.hosts import host_id_in
 from raftstate.model.values.durations import parse_duration_s
+from raftstate.model.values.wording import join_names
 from raftstate.model.wire import to_msgpack
 from raftstate.replica.replica import Replica
 from raftstate.state import new_defaults
@@ -94,12 +99,16 @@ class LeaderDuties:
         liveness: Liveness,
         *,
         require_agreed_clock: Callable[[], Awaitable[None]],
+        trusted_time: Callable[[], datetime.datetime],
+        actions: Actions,
         is_secondary: Callable[[], bool],
+        is_throwaway: bool = False,
         first_token: Token | None = None,
     ) -> None:
         """``first_token``: the token to create if there is no ACL token yet.
 
-        ``is_secondary``: whether another datacenter creates and deletes the global tokens.
+        ``is_secondary``: whether another datacenter creates and deletes the global tokens. ``is_throwaway``: whether
+        it is normal for this cluster to start without data.
         """
         self._is_secondary = is_secondary
         self._backend = backend
@@ -108,13 +117,16 @@ class LeaderDuties:
         self._liveness = liveness
         self._first_token = first_token
         self._require_agreed_clock = require_agreed_clock
+        self._trusted_time = trusted_time
+        self._actions = actions
+        self._is_throwaway = is_throwaway
         self.node_ttl_s = liveness.node_ttl_s
         self._detector = FailureDetector(liveness.node_ttl_s)
         self.session_deadlines = Deadlines(0.0)
         self._session_clock = RunningClock(STEP_S_MAX)
         """The clock of `session_deadlines`: nobody can renew a session while the leader is stalled."""
         self._monitored = MonitoredNodes()
-        self._dead_since: dict[str, float] = {}
+        self.silent_nodes = SilentNodes(liveness.deregister_after_s, (), (), 0.0)
         self._unregistered: set[str] = set()
         """The ephemeral hosts that were not in the catalog at the last slow tick. They count as down."""
         self._servers: dict[str, tuple[bool, float, str]] = {}
@@ -234,6 +246,7 @@ class LeaderDuties:
             now = asyncio.get_running_loop().time()
             try:
                 self._track_server_health(now)
+                await self._store_silent_groups()
                 await self._remove_dead_server(now)
             except (NodeError, RaftError) as error:
                 log.warning("leader: %s", error)
@@ -245,26 +258,43 @@ class LeaderDuties:
             await asyncio.sleep(SLOW_TICK_S)
             try:
                 await self._require_agreed_clock()  # deletions cannot be undone
-                await self._authority.retire_old_roots()
-                await self._delete_ended_tokens()
-                for command in gone_hosts.cleanup(self._store, utc_now(), self._authority.leaf_ttl_s()):
-                    await self.write(command)
+                now = self._trusted_time()
+                await self._retire_old_roots(now)
+                await self._delete_ended_tokens(now)
+                await self._lift_bans(now)
             except (NodeError, RaftError) as error:
                 log.warning("leader: %s", error)
 
+    async def _retire_old_roots(self, now: datetime.datetime) -> None:
+        for root_id in await self._authority.retire_old_roots(now):
+            await self._actions.record(ActionKind.RETIRE_CA, f"the leader retired the mesh CA's old root {root_id}")
+
+    async def _lift_bans(self, now: datetime.datetime) -> None:
+        commands = gone_hosts.cleanup(self._store, now, self._authority.leaf_ttl_s())
+        for command in commands:
+            await self.write(command)
+        if commands:
+            text = f"the leader deleted {len(commands)} bans and revocations of hosts whose certificates have expired"
+            await self._actions.record(ActionKind.LIFT_BANS, text)
+
     async def _establish_leadership(self) -> None:
         await self._replica.reads.barrier("consistent", PROPOSE_TIMEOUT_S)
+        is_new = not self._store.ca_roots.rows
         await self._record_new_defaults()
         await self._authority.ensure_root()
         await self._record_own_host()
         if self._first_token is not None and not self._store.acl_bootstrap.rows and not self._is_secondary():
             await self._propose(BootstrapACL(self._first_token))
+        if is_new and not self._is_throwaway:
+            text = "the servers had no data, and started this cluster"
+            await self._actions.record(ActionKind.BOOTSTRAP, text, self._replica.cluster_id)
         now = asyncio.get_running_loop().time()
         self._monitored.invalidate()
         self._monitored.refresh(self._store, now)
         self._detector.start(self._monitored.alive, now)
         self.session_deadlines.reset((), now)
-        self._dead_since.clear()
+        groups = stored_groups(self._store)
+        self.silent_nodes = SilentNodes(self._liveness.deregister_after_s, groups, self._monitored.critical, now)
         self._servers.clear()
         log.info("became leader; monitoring %d agents", len(self._monitored.alive))
 
@@ -284,27 +314,33 @@ class LeaderDuties:
             self._set_status(node, CRITICAL, DEAD_OUTPUT)
             monitored.invalidate()  # if the status write fails, the node gets a full deadline again
         self._unregistered = {node for node in self._unregistered if node not in self._store.nodes.rows}
-        self._reap_nodes(monitored.critical | self._unregistered, now)
+        if due := self.silent_nodes.due(self._store, monitored.alive, monitored.critical, self._unregistered, now):
+            self._unregistered.difference_update(due)
+            self._tasks.spawn(self._remove_nodes({node: self._removal(node, down_s) for node, down_s in due.items()}))
         self._expire_sessions(self._session_clock.read(now), delay_s)
         self._track_server_health(now)
 
-    def _reap_nodes(self, critical: set[str], now: float) -> None:
-        """Deregister nodes that have been critical for days, counted from the start of this leadership."""
-        for node in [name for name in self._dead_since if name not in critical]:
-            del self._dead_since[node]
-        for node in critical:
-            since = self._dead_since.setdefault(node, now)
-            if now - since >= self._liveness.deregister_after_s:
-                self._dead_since[node] = now
-                self._unregistered.discard(node)
-                self._remove_node(node, now - since)
+    async def _remove_nodes(self, commands: dict[str, Command]) -> None:
+        """Deregister or expel the nodes that have been silent for days."""
+        results = await asyncio.gather(*map(self._propose, commands.values()))
+        removed = [node for node, is_done in zip(commands, results, strict=True) if is_done]
+        if nodes := [node for node in removed if isinstance(commands[node], DeregisterNode)]:
+            text = f"the leader deregistered {join_names(nodes)} after liveness.deregister_after"
+            await self._actions.record(ActionKind.DEREGISTER_NODE, text)
+        if hosts := [node for node in removed if not isinstance(commands[node], DeregisterNode)]:
+            text = f"the leader expelled {join_names(hosts)}, which had joined with an ephemeral token"
+            await self._actions.record(ActionKind.EXPEL_HOST, text)
 
-    def _remove_node(self, node: str, down_s: float) -> None:
+    def _removal(self, node: str, down_s: float) -> Command:
         servers = [member.id for member in self._replica.members()]
         command = gone_hosts.removal(self._store, node, servers, has_leaves=down_s < self._authority.leaf_ttl_s())
         action = "deregistered" if isinstance(command, DeregisterNode) else "expelled the ephemeral host"
         log.warning("liveness: %s %s, which has been down for %g s", action, node, down_s)
-        self._tasks.spawn(self._propose(command))
+        return command
+
+    async def _store_silent_groups(self) -> None:
+        if (groups := self.silent_nodes.groups_to_store(self._store)) != stored_groups(self._store):
+            await self.write(KVSet(GROUPS_KEY, msgspec.json.encode(groups)))
 
     # -- servers -----------------------------------------------------------------------------------------------------
 
@@ -338,6 +374,8 @@ class LeaderDuties:
             )
             await self.dead_servers.add(dead_server)
             await self._replica.membership.remove(dead_server)
+            text = f"the leader removed the dead server {dead_server} from Raft"
+            await self._actions.record(ActionKind.REMOVE_SERVER, text, dead_server)
 
     # -- sessions ----------------------------------------------------------------------------------------------------
 
@@ -377,17 +415,20 @@ class LeaderDuties:
         finally:
             self._status_pending.discard(session)
 
-    async def _delete_ended_tokens(self) -> None:
+    async def _delete_ended_tokens(self, now: datetime.datetime) -> None:
         """Delete expired tokens, which each node already rejects, and those of the pods of removed nodes."""
-        now = utc_now()
         is_secondary = self._is_secondary()
         rows = [row for row in self._store.tokens.rows.values() if row.local or not is_secondary]
+        deleted = 0
         for row in [item for item in rows if item.expiration_time and expired(item.expiration_time, now)]:
             log.info("acl: deleting token %s, which expired at %s", row.accessor_id, row.expiration_time)
-            await self._propose(DeleteToken(row.accessor_id))
+            deleted += await self._propose(DeleteToken(row.accessor_id))
         for row in [item for item in rows if item.pod and item.pod.node not in self._store.nodes.rows]:
             log.info("acl: deleting token %s, because its pod's node %s was removed", row.accessor_id, row.pod.node)
-            await self._propose(DeleteToken(row.accessor_id))
+            deleted += await self._propose(DeleteToken(row.accessor_id))
+        if deleted:
+            text = f"the leader deleted ACL tokens that had expired, or whose pod's node was removed ({deleted})"
+            await self._actions.record(ActionKind.DELETE_TOKENS, text)
 
     async def write(self, command: Command) -> ApplyReply:
         """Write without forwarding: the decision is void once the leader changes. Raises NodeError, RaftError."""
@@ -404,11 +445,13 @@ class LeaderDuties:
             with suppress(Refused):  # another server is too old to store hosts
                 await self._backend.apply(RecordHost(host_id, self._replica.id, is_server=True))
 
-    async def _propose(self, command: Command) -> None:
+    async def _propose(self, command: Command) -> bool:
         try:
             await self.write(command)
         except (NodeError, RaftError) as error:
             log.warning("leader: cannot write %s (%s); will retry", type(command).__name__, error)
+            return False
+        return True
 
 
 @lru_cache(maxsize=256)

@@ -9,14 +9,20 @@ import random
 import sys
 import uuid
 from collections.abc import Callable
+from contextlib import suppress
 
 from node.backend.fairness.scheduler import pause
+from node.backend.protocol.action_rpcs import ActionKind
 from node.backend.protocol.wire import OPERATOR, OperatorRequest, encode
 from node.config.settings import NodeConfig
 from node.errors import NodeError
 from node.multicluster.federation.server import Federation
 from node.multicluster.peering.server import PeeringService
+from node.observability.history.archive import Archive
+from node.observability.history.recorder import Recorder
+from node.observability.history.streams import EXPIRED
 from node.security.tls.renewal import CertificateRenewal
+from node.server.backend.actions import Actions
 from node.server.backend.operator_handlers import OperatorHandlers
 from node.server.backend.peers import PeerConnections
 from node.server.duties.leader_duties import LeaderDuties
@@ -25,8 +31,10 @@ from node.server.hosts.node_certificates import NodeCertificates
 from node.server.membership.bootstrap import GetBootstrapStatus
 from node.server.membership.discovery import QUERY_TIMEOUT_S
 from node.server.membership.known_nodes import KnownNodes
+from node.server.membership.trusted_time import TrustedTime
 from proxy.net.jobs import rounds
 from raftstate.errors import RaftError
+from raftstate.model.values.times import format_time
 from raftstate.replica.replica import Replica
 
 log = logging.getLogger("lictor.server")
@@ -36,6 +44,7 @@ GC_INTERVAL_S = 1800.0
 LEADER_GC_BLOCKS_MAX = 1_500_000
 """Up to this heap size, a full collection takes much less than an election timeout."""
 CHECK_INTERVAL_S = 1.0
+EXPIRY_INTERVAL_S = 600.0
 
 
 async def send_heartbeats(record: Callable[[], None], interval_s: float) -> None:
@@ -61,6 +70,8 @@ async def track_rollouts(
     federation: Federation,
     peering: PeeringService,
     tokens_required: TokenRequirement | None,
+    clock: TrustedTime,
+    actions: Actions,
 ) -> None:
     """Report the progress of cluster-wide changes; on the leader, complete those that all nodes have applied."""
     now = asyncio.get_running_loop().time
@@ -73,11 +84,25 @@ async def track_rollouts(
                 servers = [member.id for member in replica.members()]
                 clusters = [f"datacenter {name}" for name in federation.without_node_ca()]
                 clusters += [f"peer {name}" for name in peering.without_node_ca()]
-                await certificates.advance_rotation(reports.without_trust, servers, now(), clusters)
+                if await certificates.advance_rotation(reports.without_trust, servers, now(), clock, clusters):
+                    await actions.record(ActionKind.RETIRE_CA, "the leader dropped the old node CA after a rotation")
                 if tokens_required is not None:
                     await tokens_required.update(reports.without_tokens, servers, now())
         except (NodeError, RaftError, OSError) as error:
             log.warning("server: %s", error)
+
+
+async def report_history_expiry(duties: LeaderDuties, history: Recorder, actions: Actions) -> None:
+    """Record how far the leader's history has expired. The other servers follow the same rule. Runs forever."""
+    for _ in rounds():
+        await asyncio.sleep(EXPIRY_INTERVAL_S)
+        with suppress(NodeError):  # the history reports its own failures
+            expired = (await history.use(Archive.coverage)).evicted.get(EXPIRED) if duties.leading else None
+            if expired is None:
+                continue
+            text = f"the leader's history expired up to {format_time(expired.until)[:10]}: {expired.reason}"
+            if all(action.text != text for action in actions.latest(ActionKind.EXPIRE_HISTORY)):
+                await actions.record(ActionKind.EXPIRE_HISTORY, text)
 
 
 async def collect_garbage(replica: Replica) -> None:

@@ -54,6 +54,7 @@ class JoinTokens:
         secrets: TokenSecrets,
         apply: Callable[..., Awaitable[Applied]],
         barrier: Callable[[], Awaitable[object]],
+        trusted_time: Callable[[], datetime.datetime],
     ) -> None:
         """``barrier`` returns once the leader's state is current."""
         self._config = config
@@ -61,6 +62,7 @@ class JoinTokens:
         self._secrets = secrets
         self._apply = apply
         self._barrier = barrier
+        self._trusted_time = trusted_time
 
     async def create(self, request: StoreJoinToken) -> NewJoinToken:
         """Store a token and return it. Raises BadRequest, Refused."""
@@ -86,7 +88,7 @@ class JoinTokens:
                 request_id=request.request_id,
                 ephemeral=request.ephemeral,
             )
-            (await self._apply(AddJoinToken(row, int(now_s)))).unwrap()
+            (await self._apply(AddJoinToken(row, int(self._trusted_time().timestamp())))).unwrap()
         token = replace(self._token(row), servers=self._nodes.server_addresses())
         return {**_info(row), "Token": token.text()}
 

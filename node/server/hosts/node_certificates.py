@@ -54,6 +54,7 @@ from node.security.tls.renewal import CertificateReply
 from node.server.hosts.agent_reports import LaggingNodes
 from node.server.hosts.host_admission import HostAdmission
 from node.server.hosts.join_tokens import JoinTokens
+from node.server.membership.trusted_time import TrustedTime
 from raftstate.clock import utc_now
 from raftstate.model.reason_codes import NOT_ADMITTED, SECURED
 from raftstate.model.rows.cluster_keys import NODE_CA, NODE_CA_KEY
@@ -347,13 +348,14 @@ class NodeCertificates:
         if (ca := self.ca()) is not None and await self._write(ca.renewed(utc_now()), self._row):
             log.warning("node CA: rotated automatically; the old CA stays trusted")
 
-    async def drop_previous(self) -> None:
-        """Stop trusting the CA that an automatic rotation has replaced, if its time is over. Raises NodeError."""
+    async def drop_previous(self, trusted: datetime.datetime) -> bool:
+        """Stop trusting the CA that an automatic rotation has replaced, if it is time. Raises NodeError."""
         ca = self.ca()
-        if ca is None or (until := ca.previous_trusted_until) is None or utc_now() < until:
-            return
-        if await self._write(ca.without_previous(), self._row):
+        if ca is None or (until := ca.previous_trusted_until) is None or trusted < until:
+            return False
+        if is_dropped := await self._write(ca.without_previous(), self._row):
             log.warning("node CA: the old CA has expired, and is no longer trusted")
+        return is_dropped
 
     async def repeat_rotation(self, saved_row: KVEntry | None) -> None:
         """After a restore: if the servers were rebuilt with a CA that the backup had replaced, replace it again."""
@@ -397,32 +399,39 @@ class NodeCertificates:
         return datetime.datetime.fromisoformat(ca.signs_since) + retention
 
     async def advance_rotation(
-        self, lagging: LaggingNodes, servers: Collection[str], now: float, clusters: Collection[str] = ()
-    ) -> None:
+        self,
+        lagging: LaggingNodes,
+        servers: Collection[str],
+        now: float,
+        clock: TrustedTime,
+        clusters: Collection[str] = (),
+    ) -> bool:
         """Advance the rotation once every live node has completed the current step. Runs on the leader.
 
-        ``clusters``: the federated datacenters and peers that do not trust the new CA yet.
+        Return whether that has dropped the old CA. ``clusters``: the federated datacenters and peers that do not
+        trust the new CA yet.
         """
         ca = self.ca()
         if ca is None or not ca.rotating or self._row is None:
-            return
-        timestamp = utc_now()
+            return False
+        trusted = clock.now()
         until = self._old_trusted_until(ca)
         outdated = list(clusters) if ca.next_key else []
-        waits_for = outdated if outdated and timestamp < ca.next_created_at + DATACENTER_WAIT_MAX else []
+        waits_for = outdated if outdated and trusted < ca.next_created_at + DATACENTER_WAIT_MAX else []
         self._lagging = [*dict.fromkeys((*lagging.names(now), *lagging.silent(servers, now))), *waits_for]
         if waits_for or not lagging.no_lagging_nodes(servers, now):
-            return
-        if until is not None and timestamp < until:
-            return
-        if await self._write(ca.advance_rotation(timestamp), self._row):
-            log.warning(
-                "node CA: %s",
-                "the new CA now signs certificates" if ca.next_key else "the old CA is no longer trusted",
-            )
-            for name in outdated:
-                advice = "use a new peering token" if name.startswith("peer ") else "run `lictor join -wan` there"
-                log.warning("node CA: %s did not get the new CA within a week: %s", name, advice)
+            return False
+        if until is not None and trusted < until:
+            return False
+        if not await self._write(ca.advance_rotation(clock.likeliest()), self._row):
+            return False
+        log.warning(
+            "node CA: %s", "the new CA now signs certificates" if ca.next_key else "the old CA is no longer trusted"
+        )
+        for name in outdated:
+            advice = "use a new peering token" if name.startswith("peer ") else "run `lictor join -wan` there"
+            log.warning("node CA: %s did not get the new CA within a week: %s", name, advice)
+        return not ca.next_key
 
 
 def join_settings(

@@ -10,14 +10,18 @@ from typing import NamedTuple
 
 from cryptography import x509
 
+from node.backend.protocol.action_rpcs import ActionKind
 from node.backend.protocol.ca_rpcs import MESH, NODE, CaSchedule, GetCaSchedules
 from node.errors import NodeError
 from node.host.x509 import key_id_of
 from node.security.ca.schedule import rotation_time
+from node.server.backend.actions import Actions
 from node.server.hosts.node_certificates import NodeCertificates
 from node.server.membership.clock_check import ServerClocks
+from node.server.membership.trusted_time import TrustedTime
 from node.server.mesh_ca.authority import MeshCa, previous_root
 from proxy.net.jobs import rounds
+from raftstate.clock import utc_now
 from raftstate.errors import RaftError
 from raftstate.model.rows.certificates import CARoot, CARoots
 from raftstate.state import certificate_authority
@@ -57,12 +61,20 @@ class AutomaticRotation:
     """One server's view of the schedules."""
 
     def __init__(
-        self, store: Callable[[], Store], authority: MeshCa, certificates: NodeCertificates, clocks: ServerClocks
+        self,
+        store: Callable[[], Store],
+        authority: MeshCa,
+        certificates: NodeCertificates,
+        clocks: ServerClocks,
+        trusted: TrustedTime,
+        actions: Actions,
     ) -> None:
         self._store = store
         self._authority = authority
         self._certificates = certificates
         self._clocks = clocks
+        self._trusted = trusted
+        self._actions = actions
 
     async def run(self, is_leading: Callable[[], bool]) -> None:
         """Rotate what is due while this server leads. Runs forever."""
@@ -80,8 +92,8 @@ class AutomaticRotation:
         for schedule in self._schedules():
             if schedule["RotatesAt"] <= schedule["Now"] and not schedule["Obstacle"]:
                 await rotations[schedule["Name"]]()
-        if self._clocks.all_agree():
-            await self._certificates.drop_previous()
+        if self._clocks.all_agree() and await self._certificates.drop_previous(self._trusted.now()):
+            await self._actions.record(ActionKind.RETIRE_CA, "the leader dropped the old node CA, which had expired")
 
     async def schedules(self, request: GetCaSchedules) -> list[CaSchedule]:
         """Read this server's state."""
@@ -90,7 +102,7 @@ class AutomaticRotation:
     def _schedules(self) -> Iterator[CaSchedule]:
         bundle: CARoots = certificate_authority.roots(self._store()).value
         if bundle.active_root_id:
-            previous = previous_root(bundle.roots)
+            previous = previous_root(bundle.roots, utc_now())
             root = _certificate(bundle.roots[0].root_cert)
             yield self._schedule(
                 MESH, root, self._mesh_obstacle(bundle), _certificate(previous.root_cert) if previous else None

@@ -12,6 +12,7 @@ from typing import TypeVar
 import msgspec
 
 from node.backend.interface import Applied
+from node.backend.protocol.action_rpcs import ActionKind
 from node.backend.protocol.key_rpcs import (
     BackupRecord,
     FailedUpload,
@@ -21,6 +22,7 @@ from node.backend.protocol.key_rpcs import (
     RecordFailedUpload,
 )
 from node.errors import NodeError
+from node.server.backend.actions import Actions
 from raftstate.model.rows.kv import INTERNAL_PREFIX
 from raftstate.state.cluster_keys import key_state
 from raftstate.state.commands import Command, KVSet
@@ -40,6 +42,7 @@ class Backups:
         self,
         store: Callable[[], Store],
         apply: Callable[[Command], Awaitable[Applied]],
+        actions: Actions,
         *,
         uses_encrypt: bool,
         is_key_derived: Callable[[], bool],
@@ -47,12 +50,18 @@ class Backups:
         self._is_key_derived = is_key_derived
         self._store = store
         self._apply = apply
+        self._actions = actions
         self._uses_encrypt = uses_encrypt
 
     async def record(self, request: RecordBackup) -> None:
         """Store the time of a backup."""
         record = BackupRecord(Time=time.time(), IntervalSeconds=request.interval_s, Encrypted=request.encrypted)
         (await self._apply(KVSet(KEY, msgspec.json.encode(record)))).unwrap()
+        if request.removed or request.foreign:
+            text = f"the backup job on {request.node} deleted {request.removed} of this cluster's old backups"
+            if request.foreign:
+                text += f", and kept {request.foreign} that may be from another cluster"
+            await self._actions.record(ActionKind.PRUNE_BACKUPS, text, request.node)
 
     async def record_failure(self, request: RecordFailedUpload) -> None:
         """Store the time and node of a failed upload."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
@@ -123,9 +124,9 @@ def removable(
 ) -> str | None:
     """Return one server to remove from the membership, or None.
 
-    Servers are removed one at a time, after being dead for `after_s`, or sooner if they are `_surplus`. The leader is
-    never removed, at least `min_quorum` voters must remain, and a majority of the remaining ones must be alive and
-    replicating.
+    Servers are removed one at a time, after being dead for `after_s`, or sooner if they are `_surplus`. Neither the
+    leader nor a server that responds to it is removed. At least `min_quorum` voters must remain, and a majority of
+    the remaining ones must be alive and replicating.
     """
     if not config.cleanup_dead_servers:
         return None
@@ -136,7 +137,8 @@ def removable(
     voters = [member for member in status.members if member.voter]
     surplus = _surplus(status, dead_for_s, config.min_quorum)
     for member in sorted(status.members, key=lambda item: -dead_for_s.get(item.id, 0.0)):
-        if member.id == status.leader or (dead_for_s.get(member.id, 0.0) < after_s and member.id not in surplus):
+        silent_s = min(dead_for_s.get(member.id, 0.0), status.last_contact_s.get(member.id, math.inf))
+        if member.id == status.leader or (silent_s < after_s and member.id not in surplus):
             continue
         remaining = [voter for voter in voters if voter.id != member.id]
         healthy = [item for item in remaining if item.id not in dead_for_s and is_replicating(item.id)]

@@ -4,7 +4,8 @@ A server without Raft data asks the other servers for their bootstrap status, an
 
 - A server has cluster state: this server is new or lost its disk, and joins as a non-voter.
 - An initial server does not respond: wait, because it may have the state.
-- The hosts remember an earlier cluster: wait for all of its servers too. If all are empty, it is being rebuilt.
+- The hosts remember an earlier cluster: wait for all of its servers too. If all are empty, wait for an
+  operator's command, because their disks may only be unmounted (`node.server.membership.new_cluster`).
 - All initial servers are empty: the first by name generates the cluster ID and writes the initial log entries.
 - An initial server has written them: the others copy them.
 
@@ -14,7 +15,7 @@ taken part in an election, the empty one has lost its disk, and possibly a recor
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Literal
 
 import msgspec
@@ -56,6 +57,10 @@ class BootstrapStatus(msgspec.Struct, frozen=True):
     """While it has no cluster state: the members of the cluster that its host remembers."""
     neighbors: tuple[Member, ...] = ()
     """The servers that it has just heard from, at the addresses that they reported."""
+    was_member: bool = False
+    """Whether its host remembers a cluster, even one with no other member."""
+    may_start_over: bool = False
+    """Whether an operator has allowed it to bootstrap a cluster in place of that one."""
 
     def has_voter(self, server: str) -> bool:
         """Whether that server is a voter in this membership. A server added as a non-voter has never voted."""
@@ -74,9 +79,10 @@ class Step(msgspec.Struct, frozen=True):
 
     `bootstrap`: generate the cluster ID and write the initial entries. `adopt`: copy them from `source`. `start`:
     start Raft. `rejoin`: ask to be removed, then join. `join`: ask to be added. `wait`: poll again.
+    `ask`: wait for the permission to start over.
     """
 
-    action: Literal["bootstrap", "adopt", "start", "rejoin", "join", "wait"]
+    action: Literal["bootstrap", "adopt", "start", "rejoin", "join", "wait", "ask"]
     reason: str = ""
     source: str = ""
 
@@ -84,6 +90,12 @@ class Step(msgspec.Struct, frozen=True):
 def former_servers(statuses: Iterable[BootstrapStatus]) -> set[str]:
     """Return the servers of the earlier clusters that these servers' hosts remember."""
     return {member.id for status in statuses for member in status.former_members}
+
+
+def needs_permission(statuses: Collection[BootstrapStatus]) -> bool:
+    """Whether a cluster of these empty servers would replace an earlier one without a command."""
+    remember = any(status.was_member or status.former_members for status in statuses)
+    return remember and not any(status.may_start_over for status in statuses)
 
 
 def founders(statuses: Mapping[str, BootstrapStatus], configured: frozenset[str]) -> frozenset[str]:
@@ -138,8 +150,11 @@ def decide(
         return Step(
             "wait",
             "it belonged to a cluster whose other servers may hold existing state; missing: "
-            f"{_format_failures(reasons)}. Start them. If they are lost, see docs/tasks/operations.md#all-disks-lost",
+            f"{_format_failures(reasons)}. Start them. If this server's data disk is not mounted, mount it, and "
+            "restart the agent. If they are lost, see docs/tasks/operations.md#all-disks-lost",
         )
+    if own.stage == EMPTY and needs_permission([own, *responses.values()]):
+        return Step("ask")
     if name not in initial_servers:
         return Step(
             "wait", f"no server with cluster state responds ({_format_failures(failures) or 'all are empty'})"

@@ -11,17 +11,19 @@ import random
 import ssl
 from collections.abc import Callable, Sequence
 from contextlib import closing
+from enum import Enum, auto
 from typing import NamedTuple
 
 import msgspec
 
 from node.backend.protocol.operator_rpcs import GetRaftStatus
 from node.backend.rpc.client import ClientConnection, dial
-from node.errors import NodeError, Unsupported
+from node.errors import NodeError, Refused, Unsupported
 from node.server.backend.peers import DIAL_TIMEOUT_S, call_server
 from node.server.membership.bootstrap import MEMBER, BootstrapStatus, GetBootstrapStatus
 from node.server.membership.directory import ServerDirectory
 from proxy.net.jobs import rounds
+from raftstate.model.reason_codes import DUPLICATE_SERVER
 from raftstate.raft.membership import Member
 from raftstate.replica.replica import Replica
 from raftstate.transport.link import server_address
@@ -29,6 +31,28 @@ from raftstate.transport.link import server_address
 QUERY_TIMEOUT_S = 2.0
 INTERVAL_S = 1.0
 SILENT_AFTER_S = 1.0
+PAUSED_WAIT_S = 600.0
+"""How long a server that may be a copy waits for a silent original. A reboot takes less."""
+
+
+class Presence(Enum):
+    """What is at a server's address."""
+
+    RUNNING = auto()
+    PAUSED = auto()
+    """Something accepts connections, and then says nothing."""
+    ABSENT = auto()
+
+
+def duplicate_error(original: Member, address: str) -> Refused:
+    """Return the error for a second process with the ID of a running server."""
+    return Refused(
+        f"{original.id} is running at {original.address}, so the server at {address} is a copy of it or was replaced "
+        "by it: stop one of them. To keep both, move the data directory of the second one aside, and join it under "
+        "another name",
+        reason=DUPLICATE_SERVER,
+        http_status=409,
+    )
 
 
 class Survey(NamedTuple):
@@ -106,16 +130,27 @@ class Discovery:
 
     async def is_at(self, server: str, address: str) -> bool:
         """Whether a server is running at an address, and advertises it."""
-        result = await self._greet(address)
-        if isinstance(result, NodeError) or self._directory.is_foreign(result):
-            return False
-        return result.server == Member(server, address)
+        return await self.presence(Member(server, address)) is Presence.RUNNING
+
+    async def presence(self, server: Member) -> Presence:
+        """Greet a server at its address."""
+        loop = asyncio.get_running_loop()
+        started_at = loop.time()
+        reached = asyncio.Event()
+        result = await self._greet(server.address, reached.set)
+        if isinstance(result, NodeError):
+            has_timed_out = loop.time() - started_at > DIAL_TIMEOUT_S / 2
+            return Presence.PAUSED if reached.is_set() and has_timed_out else Presence.ABSENT
+        is_it = result.server == Member(server.id, server.address) and not self._directory.is_foreign(result)
+        return Presence.RUNNING if is_it else Presence.ABSENT
 
     async def _greet_all(self, addresses: Sequence[str]) -> dict[str, BootstrapStatus | NodeError]:
         results = await asyncio.gather(*map(self._greet, addresses))
         return dict(zip(addresses, results, strict=True))
 
-    async def _greet(self, address: str) -> BootstrapStatus | NodeError:
+    async def _greet(
+        self, address: str, on_reached: Callable[[], None] = lambda: None
+    ) -> BootstrapStatus | NodeError:
         try:
             connection = await dial(
                 server_address(address),
@@ -123,6 +158,7 @@ class Discovery:
                 self._datacenter,
                 timeout_s=DIAL_TIMEOUT_S,
                 blocked=self._blocked,
+                on_reached=on_reached,
             )
             with closing(connection):
                 status = await self._exchange(connection)

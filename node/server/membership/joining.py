@@ -9,16 +9,17 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
+from node.backend.protocol.consensus_rpcs import GiveUpVote
 from node.backend.protocol.operator_rpcs import AddPeer, GetRaftConfiguration, GetRaftStatus, Leave, WasRemovedAsDead
 from node.backend.rpc.client import ClientConnection
-from node.errors import NodeError, Refused
+from node.errors import NodeError, Refused, Unsupported
 from node.server.backend.peers import PeerConnections, call_server
 from node.server.membership.directory import ServerDirectory
 from proxy.net.jobs import rounds
 from raftstate.errors import RaftError
-from raftstate.model.reason_codes import DUPLICATE_SERVER
+from raftstate.model.reason_codes import DUPLICATE_SERVER, MAYBE_A_COPY
 from raftstate.raft.membership import CommittedMembers, Member, Members
 from raftstate.replica.replica import Replica
 
@@ -28,7 +29,7 @@ LEADER_WAIT_S = 3.0
 """A member hears from the leader within this time, if there is one."""
 QUERY_TIMEOUT_S = 5.0
 ADD_TIMEOUT_S = 60.0
-REMOVE_TIMEOUT_S = 4.0
+REMOVE_TIMEOUT_S = 8.0
 VOTE_WAIT_S = 10.0
 RETRY_INTERVAL_S = 1.0
 STUCK_AFTER_S = 5.0
@@ -45,36 +46,39 @@ class Joining:
         self._replica = replica
         self._peers = peers
 
-    async def give_up_vote(self) -> CommittedMembers:
+    async def give_up_vote(self, check: Callable[[], None], *, has_set_aside: bool) -> CommittedMembers:
         """Return a committed membership in which this server has no vote; until then it must not take part in Raft.
 
-        Retries forever, because the other servers may be down, holding an election, or without a quorum.
+        Retries forever, because the other servers may be down, holding an election, or without a quorum. Only an
+        error of ``check`` ends that, or Refused if another running server has this one's ID.
         """
+        own = self._own
+        request = GiveUpVote(own.id, own.address, bool(self._directory.remembered.members), has_set_aside)
         loop = asyncio.get_running_loop()
         log_at = loop.time() + STUCK_AFTER_S
         while True:
-            failures = []
+            failures: dict[str, NodeError] = {}
             for other in self._directory.others():
+                check()
                 try:
-                    return await self._give_up_vote_at(await self._peers.get(other.id, other.address))
+                    return await self._give_up_vote_at(await self._peers.get(other.id, other.address), request)
                 except NodeError as error:
-                    failures.append(f"{other.id}: {error}")
+                    if error.reason == DUPLICATE_SERVER:
+                        raise
+                    failures[other.id] = error
             if loop.time() > log_at:
                 log_at = loop.time() + LOG_INTERVAL_S
-                log.warning(
-                    "server: %s has no raft data and cannot rejoin, because the other servers have no leader (%s). "
-                    "Start the servers that still have their data. If too few are left for a quorum, stop the one "
-                    "with the newest state and run this on it: lictor operator raft recover -config FILE -node NAME "
-                    "-peers NAME",
-                    self._own.id,
-                    "; ".join(failures),
-                )
+                self._replica.wait_reason = _why_not_rejoined(own.id, failures)
+                log.warning("server: %s", self._replica.wait_reason)
             await asyncio.sleep(RETRY_INTERVAL_S * random.uniform(0.5, 1.5))
 
-    async def _give_up_vote_at(self, connection: ClientConnection) -> CommittedMembers:
+    async def _give_up_vote_at(self, connection: ClientConnection, request: GiveUpVote) -> CommittedMembers:
         listed = (await committed_members(connection)).members.get(self._own.id)
         if listed is None or listed.voter:  # if it is not listed, its removal may still be uncommitted
-            await call_server(connection, Leave(self._own.id), REMOVE_TIMEOUT_S)
+            try:
+                await call_server(connection, request, REMOVE_TIMEOUT_S)
+            except Unsupported:  # up to 0.8.0
+                await call_server(connection, Leave(self._own.id), REMOVE_TIMEOUT_S)
         return await committed_members(connection)
 
     async def join_if_unknown(self, leader_wait_s: float = LEADER_WAIT_S) -> None:
@@ -137,6 +141,19 @@ class Joining:
             if await self._replica.membership.wait_until_voter(VOTE_WAIT_S):
                 return
             log.info("server: %s is still catching up with the cluster", self._own.id)
+
+
+def _why_not_rejoined(server: str, failures: dict[str, NodeError]) -> str:
+    for error in failures.values():
+        if error.reason == MAYBE_A_COPY:
+            return str(error)
+    errors = "; ".join(f"{other}: {error}" for other, error in failures.items())
+    return (
+        f"{server} has no raft data and cannot rejoin, because the other servers have no leader ({errors}). If a "
+        "data disk is not mounted, mount it, and restart that agent. Start the servers that still have their data. "
+        "If too few are left for a quorum, stop the one with the newest state and run this on it: lictor operator "
+        "raft recover -config FILE -node NAME -peers NAME"
+    )
 
 
 async def query_members(

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import logging
 
+from node.backend.protocol.action_rpcs import ActionKind
 from node.backend.protocol.operator_rpcs import AddPeer, WasRemovedAsDead
-from node.errors import Refused
+from node.server.backend.actions import Actions
 from node.server.backend.dead_servers import DeadServers
 from node.server.backend.feature_level import FeatureLevel
 from node.server.backend.operator_handlers import RESPONSE_S
-from node.server.membership.discovery import Discovery
-from raftstate.model.reason_codes import DUPLICATE_SERVER
+from node.server.membership.discovery import Discovery, duplicate_error
 from raftstate.raft.membership import Members
 from raftstate.replica.replica import Replica
 
@@ -20,11 +20,14 @@ log = logging.getLogger("lictor.server")
 class PeerAdmission:
     """Handles `AddPeer` and `WasRemovedAsDead`."""
 
-    def __init__(self, replica: Replica, discovery: Discovery, level: FeatureLevel, dead: DeadServers) -> None:
+    def __init__(
+        self, replica: Replica, discovery: Discovery, level: FeatureLevel, dead: DeadServers, actions: Actions
+    ) -> None:
         self._replica = replica
         self._discovery = discovery
         self._level = level
         self._dead = dead
+        self._actions = actions
 
     async def add(self, request: AddPeer) -> None:
         """Add or move a server, and wait until it is a voter. Raises Refused, RaftError."""
@@ -45,13 +48,7 @@ class PeerAdmission:
         if member is None or member.address == request.address:
             return
         if await self._discovery.is_at(member.id, member.address) and await self._is_running(request):
-            raise Refused(
-                f"{member.id} is running at {member.address}, so the server at {request.address} is a copy of it or "
-                "was replaced by it: stop one of them. To keep both, empty the data directory of the one at "
-                f"{request.address}, and join it under another name",
-                reason=DUPLICATE_SERVER,
-                http_status=409,
-            )
+            raise duplicate_error(member, request.address)
 
     async def _free_address(self, request: AddPeer) -> None:
         """If the server has taken over another member's address, move that member or remove it, as Consul does."""
@@ -64,6 +61,8 @@ class PeerAdmission:
             return
         log.warning("leader: removing server %s, because %s now has its address", owners[0], request.id)
         await self._replica.membership.remove(owners[0])
+        text = f"the leader removed server {owners[0]} from Raft, because {request.id} runs at its address"
+        await self._actions.record(ActionKind.REMOVE_SERVER, text, owners[0])
 
     async def _is_running(self, request: AddPeer) -> bool:
         return await self._discovery.is_at(request.id, request.address)

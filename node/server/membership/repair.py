@@ -25,6 +25,7 @@ from node.server.membership.joining import RETRY_INTERVAL_S, committed_members
 from node.server.membership.rejoin import SET_ASIDE, Marker, MarkerDamaged, RejoinMarker
 from node.server.membership.remembered_members import RememberedMembers, last_known_servers
 from raftstate.errors import DataDamaged
+from raftstate.model.reason_codes import DUPLICATE_SERVER, MAYBE_A_COPY
 from raftstate.raft.membership import Member
 from raftstate.storage.disk import RealDisk
 
@@ -110,6 +111,8 @@ class Repair:
             try:
                 return await self._ask(peers, server)
             except NodeError as error:
+                if error.reason in (DUPLICATE_SERVER, MAYBE_A_COPY):
+                    raise Refused(f"{self._error}. It is not repaired, because {error}") from None
                 failures.append(f"{server.id} at {server.address}: {error}")
         return None
 
@@ -118,10 +121,9 @@ class Repair:
         cluster_id = (await committed_members(connection)).cluster_id
         if self._remembered is not None and self._remembered.cluster_id not in ("", cluster_id):
             raise Refused(f"it belongs to another cluster, {cluster_id}")
+        request = BeginRepair(self._id, self._error.damage, self._node.rpc_endpoint)
         try:
-            return await call_server(
-                connection, BeginRepair(self._id, self._error.damage), BeginRepair.spec.timeout_s
-            )
+            return await call_server(connection, request, request.spec.timeout_s)
         except Unsupported:  # up to 0.7.0; the rejoin asks for the removal
             return ""
 

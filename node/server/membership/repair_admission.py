@@ -10,7 +10,10 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from node.backend.interface import Applied
+from node.backend.protocol.action_rpcs import ActionKind
 from node.backend.protocol.consensus_rpcs import BeginRepair, RepairRecord
+from node.server.backend.actions import Actions
+from node.server.membership.lost_votes import LostVotes
 from raftstate.model.rows.kv import INTERNAL_PREFIX
 from raftstate.raft.membership import Members
 from raftstate.replica.replica import Replica
@@ -38,15 +41,20 @@ def recent_repairs(store: Store, now: float) -> list[RepairRecord]:
 class RepairAdmission:
     """Handles `BeginRepair`."""
 
-    def __init__(self, replica: Replica, apply: Callable[[Command], Awaitable[Applied]]) -> None:
+    def __init__(
+        self, replica: Replica, apply: Callable[[Command], Awaitable[Applied]], votes: LostVotes, actions: Actions
+    ) -> None:
         self._replica = replica
         self._apply = apply
+        self._votes = votes
+        self._actions = actions
         self._lock = asyncio.Lock()
 
     async def begin(self, request: BeginRepair) -> str:
         """Raises NodeError, RaftError."""
         async with self._lock:
             await self._replica.reads.barrier("consistent")
+            await self._votes.require_gone(request.id, request.address, was_member=True)
             now = time.time()
             others = [item for item in recent_repairs(self._replica.machine.store, now) if item.node != request.id]
             voters = Members(self._replica.members()).voters
@@ -57,4 +65,6 @@ class RepairAdmission:
             (await self._apply(KVSet(KEY, msgspec.json.encode(records)))).unwrap()
             await self._replica.membership.remove(request.id)
         log.warning("leader: %s has damaged raft data, and rejoins as a non-voter", request.id)
+        text = f"server {request.id} gave up its vote to replace its damaged Raft data"
+        await self._actions.record(ActionKind.REPAIR, text, request.id)
         return ""

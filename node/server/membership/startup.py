@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import uuid
 from collections.abc import Callable, Collection
+from contextlib import suppress
+from pathlib import Path
 
 from msgspec.structs import replace
 
 from node.config.settings import ClusterConfig, NodeConfig
 from node.errors import Refused
 from node.security.tls.contexts import TlsFiles
+from node.server.membership import new_cluster
 from node.server.membership.bootstrap import (
     BOOTSTRAPPED,
     EMPTY,
@@ -22,10 +26,12 @@ from node.server.membership.bootstrap import (
     Step,
     decide,
     founders,
+    needs_permission,
 )
 from node.server.membership.directory import ServerDirectory
 from node.server.membership.discovery import Discovery
 from node.server.membership.joining import Joining
+from node.server.membership.moved_server import require_moved
 from node.server.membership.rejoin import JOIN, LEAVE, Marker, RejoinMarker
 from raftstate.errors import RaftError
 from raftstate.raft.membership import Member, Members, decode_members
@@ -82,9 +88,19 @@ class RaftStartup:
         self._founders = self._configured_founders
         self._disk = BootstrapStatus(JOINING)
         """What the disk holds, until the replica has started."""
+        self._permission = new_cluster.Permission(self._node.data_dir)
+        self._is_restoring = TlsFiles(config.tls_dir).restore_pending.exists()
+        """Whether the operator has declared the cluster lost."""
+        self._may_start_over = self._is_restoring or new_cluster.is_local_cluster(config)
+        self._data_dir_id = _identity(self._node.data_dir)
+        self._start_marker: Marker | None = None
+        self._previous_place: Member | None = None
+        """Set if this server has the state, but last ran at another address."""
 
     async def start(self, marker: Marker | None, journal: Journal, snapshots: SnapshotStore) -> None:
         """Start raft if the disk has cluster state, or if there can be no other server. Raises RaftError."""
+        self._start_marker = marker
+        await asyncio.to_thread(self._permission.withdraw)
         if marker is not None and marker.stage == LEAVE:
             self._replica.wait_reason = "it has lost its raft data and is waiting to rejoin"
             return
@@ -93,28 +109,45 @@ class RaftStartup:
             members, cluster_id = initial_entries
             self._disk = BootstrapStatus(BOOTSTRAPPED, cluster_id, members.all)
         elif predates_elections(journal) and await asyncio.to_thread(snapshots.latest) is None:
-            journal.clear()
+            if len(journal):  # otherwise a stop would create a file, perhaps on a disk that is mounted by then
+                journal.clear()
             self._disk = BootstrapStatus(EMPTY)
         else:
-            await self._replica.start(marker.joined if marker else None, self._directory.remembered.value)
+            self._previous_place = self._moved_from()
+            if self._previous_place is None:
+                await self._start_with_state()
             return
         if self._starts_alone():
             if self._disk.stage == EMPTY:
                 await self._bootstrap()
             await self._replica.start()
 
+    def _moved_from(self) -> Member | None:
+        own = self._directory.own
+        remembered = Members.of(self._directory.remembered.members).get(own.id)
+        return remembered if remembered is not None and remembered.address != own.address else None
+
+    async def _start_with_state(self) -> None:
+        marker = self._start_marker
+        await self._replica.start(marker.joined if marker else None, self._directory.remembered.value)
+
     def _starts_alone(self) -> bool:
         """Whether this server bootstraps without looking for others."""
         if len(self._config.servers()) > 1:
             return False
-        if TlsFiles(self._config.tls_dir).restore_pending.exists():  # the operator has declared the cluster lost
+        if self._is_restoring:
             return True
+        if self._disk.stage == EMPTY and needs_permission([self.status()]):
+            return False
         return self._node.advertise_address in LOCAL_ONLY and not self._directory.others()
 
     async def complete(self) -> None:
         """Return once this server takes part in raft and has heard from a leader."""
         try:
-            if not self._replica.started:
+            if self._previous_place is not None:
+                await require_moved(self._previous_place, self._node, self._replica, self._discovery)
+                await self._start_with_state()
+            elif not self._replica.started:
                 await self._bootstrap_or_join()
             await self._joining.join_if_unknown()
         except (OSError, RaftError, Refused) as error:
@@ -133,7 +166,12 @@ class RaftStartup:
             members = replica.current_members()
             status = BootstrapStatus(MEMBER if members else JOINING, replica.cluster_id, members)
         else:
-            status = replace(self._disk, former_members=self._former_members())
+            status = replace(
+                self._disk,
+                former_members=self._former_members(),
+                was_member=bool(self._directory.remembered.members),
+                may_start_over=self._may_start_over,
+            )
         return replace(
             status,
             initial_servers=tuple(sorted(self._founders)),
@@ -184,7 +222,12 @@ class RaftStartup:
         name = self._node.name
         responses, failures = await self._discovery.survey()
         self._founders = founders({name: self.status(), **responses}, self._configured_founders)
+        self._require_same_disk()
         step = decide(name, self.status(), responses, failures, self._founders)
+        if step.action == "ask":
+            self._may_start_over = await asyncio.to_thread(self._permission.ask)
+            return Step("wait", new_cluster.refusal(self._config, self._node))
+        await asyncio.to_thread(self._permission.withdraw)
         if step.action == "bootstrap":
             if reason := self._reason_to_wait(responses, failures, waited_s):
                 return Step("wait", reason)
@@ -193,6 +236,11 @@ class RaftStartup:
             source = responses[step.source]
             await self._write_initial_entries(Members.of(source.members), source.cluster_id)
         return step
+
+    def _require_same_disk(self) -> None:
+        """A server that has opened an empty journal must not write into the one that has appeared. Raises Refused."""
+        if _identity(self._node.data_dir) != self._data_dir_id:
+            raise Refused(f"{self._node.data_dir} was mounted or replaced meanwhile: start the agent again")
 
     def _reason_to_wait(self, responded: Collection[str], failed: Collection[str], waited_s: float) -> str:
         """Return why a cluster may exist although all initial servers are empty, or ""."""
@@ -222,12 +270,22 @@ class RaftStartup:
 
     async def _join_cluster(self) -> None:
         """Join the cluster. If this server may have voted there, ask to be removed first."""
-        joined = await self._joining.give_up_vote()
+        has_set_aside = self._start_marker is not None and bool(self._start_marker.moved_to)
+        joined = await self._joining.give_up_vote(self._require_same_disk, has_set_aside=has_set_aside)
+        self._require_same_disk()
         await self._directory.remembered.save(joined)
         await asyncio.to_thread(self._marker.mark_removed, joined)
         await self._replica.start(joined)
         await self._joining.become_voter()
         log.warning("server: %s has caught up with the cluster and is now a voter", self._node.name)
+
+
+def _identity(directory: Path) -> tuple[int, int] | None:
+    """Return what changes when a disk is mounted over a directory."""
+    with suppress(FileNotFoundError):
+        status = os.stat(directory)
+        return status.st_dev, status.st_ino
+    return None
 
 
 def lone_restart_wait_s(node: NodeConfig) -> float:

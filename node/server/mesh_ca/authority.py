@@ -53,9 +53,9 @@ ACKNOWLEDGEMENT_WAIT_S = 7 * 24 * 3600.0
 """How long after a rotation the old roots are kept for a linked cluster that has not stored the new one."""
 
 
-def previous_root(roots: tuple[CARoot, ...]) -> CARoot | None:
+def previous_root(roots: tuple[CARoot, ...], now: datetime) -> CARoot | None:
     """Return the root that an automatic rotation has replaced, until it expires. ``roots`` has the newest first."""
-    if len(roots) > 1 and roots[0].renewed_at and utc_now() < datetime.fromisoformat(roots[1].not_after):
+    if len(roots) > 1 and roots[0].renewed_at and now < datetime.fromisoformat(roots[1].not_after):
         return roots[1]
     return None
 
@@ -251,33 +251,34 @@ class MeshCa:
         added = next((stored for stored in roots if stored.id == root.id), None)
         return added or next((stored for stored in roots if stored.active), root)
 
-    async def retire_old_roots(self) -> None:
-        """Remove roots whose leaves have all expired, except the `previous_root`. The leader calls it regularly."""
+    async def retire_old_roots(self, trusted: datetime) -> list[str]:
+        """Remove roots whose leaves have all expired by a time, except the `previous_root`; return their IDs."""
         roots = self._roots().roots
         active = next((root for root in roots if root.active), None)
         if active is None or self._roots().is_migrating:
-            return
+            return []
         active_since = x509.load_pem_x509_certificate(active.root_cert.encode()).not_valid_before_utc
-        age_s = (utc_now() - active_since).total_seconds()
-        if age_s < 0:
+        if utc_now() < active_since:
             log.warning(
                 "ca: the active root is not valid until %s. If this server's clock is right, sidecars reject each "
                 "other until then: run `lictor ca rotate`",
                 rfc3339(active_since),
             )
         if active.renewed_at:
-            age_s = (utc_now() - datetime.fromisoformat(active.renewed_at)).total_seconds()
-        ended = [root for root in roots[1:] if root is not previous_root(roots)]
+            active_since = datetime.fromisoformat(active.renewed_at)
+        age_s = (trusted - active_since).total_seconds()
+        ended = [root for root in roots[1:] if root is not previous_root(roots, trusted)]
         if not ended or age_s < self.leaf_ttl_s() + RETIRE_MARGIN_S:
-            return
+            return []
         if behind := self._clusters_without(active):
             if age_s < ACKNOWLEDGEMENT_WAIT_S:
-                return
+                return []
             names = ", ".join(map(describe_cluster, behind))
             log.warning("ca: calls to and from %s will fail until the new root can be sent there", names)
         for root in ended:
             (await self._apply(RetireCARoot(root_id=root.id))).unwrap()
             log.warning("ca: retired root %s", root.id)
+        return [root.id for root in ended]
 
     def _clusters_without(self, root: CARoot) -> list[str]:
         """Return the linked clusters that have not acknowledged a root."""

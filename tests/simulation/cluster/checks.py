@@ -11,7 +11,10 @@ from tests.simulation.cluster.world import World
 from tests.simulation.system.kernel import KERNEL, sleep
 from tests.simulation.system.network import NETWORK, Packet
 
-ABOUT_THE_PAST = {"server-repaired", "audit-log-gap", "calls-were-denied", "frequent-elections", "server-stalls"}
+ABOUT_THE_PAST = {
+    *("server-repaired", "data-was-missing"),
+    *("audit-log-gap", "calls-were-denied", "frequent-elections", "server-stalls"),
+}
 """The findings that outlast a recovery."""
 ALL_IS_WELL = "All is well."
 BAD_CERTIFICATE = 19

@@ -287,7 +287,7 @@ def erase_disk(world: World, host: Host) -> None:
         world.registrations.forget(host)
         host.power_on()
         checks.check_convergence(world)
-        _add_services_again(world, host)
+        add_services_again(world, host)
 
 
 def damage_disk(world: World, host: Host) -> None:
@@ -393,7 +393,7 @@ def replace_leaked_node_ca(world: World, host: Host) -> None:
         eventually(Invariant.ALARM, partial(_require_locked_out, host))
         world.registrations.forget(host)
         world.insist(partial(installation.rejoin, host, server))
-        _add_services_again(world, host)
+        add_services_again(world, host)
     checks.check_convergence(world)
 
 
@@ -443,7 +443,7 @@ def start_instance(world: World, service: str) -> None:
     world.insist(partial(world.mesh.deploy, world.mesh.new_instance(host, service)))
 
 
-def _add_services_again(world: World, host: Host) -> None:
+def add_services_again(world: World, host: Host) -> None:
     for instance in (*world.mesh.instances("api"), *world.mesh.instances("web")):
         if instance.host is host:
             world.insist(partial(world.mesh.deploy, instance))

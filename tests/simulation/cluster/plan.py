@@ -15,6 +15,7 @@ from tests.simulation.cluster import (
     faults,
     guarantees,
     host_events,
+    misleading,
     operations,
     sizes,
     slowness,
@@ -27,6 +28,8 @@ FAULTS = {fault.__name__: fault for fault in faults.FAULTS}
 OPERATIONS = {operation.__name__: operation for operation in operations.OPERATIONS}
 HOST_EVENTS = {event.__name__: event for event in host_events.EVENTS}
 """Steps that ``ways`` and ``replay --steps`` take, but no seed draws."""
+MISLEADING = {step.__name__: step for step in misleading.STEPS}
+"""Steps that only ``replay --steps`` takes."""
 CHECKS = {
     check.__name__: check
     for check in (
@@ -67,7 +70,7 @@ class Step(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> Step:
         action, target, seed = text.split(":")
-        if action not in FAULTS | OPERATIONS | HOST_EVENTS | CHECKS:
+        if action not in FAULTS | OPERATIONS | HOST_EVENTS | MISLEADING | CHECKS:
             raise ValueError(action)
         return cls(action, Target(target), int(seed))
 

@@ -100,6 +100,13 @@ def hold_feature_level() -> None:
     feature_level.FeatureLevel._is_held = property(lambda level: remaining_hold_s(level._store) != 0)
 
 
+def count_down_hold_by(seconds: float) -> None:
+    """Let the week until an upgrade is finalized pass in fewer steps."""
+    from node.server.backend import feature_level
+
+    feature_level.HOLD_STEP_S = int(seconds)
+
+
 def lictor(arguments: Sequence[str]) -> int:
     """Run a command line in the current process, and return its exit code."""
     from cli.errors import UserFacingError

@@ -74,6 +74,30 @@ PLANTED = {
     "lock_delay_in_log_time": ("13 --steps check_lock_delay:leader:2", "a lock delay has its full length"),
     "evicted_request_ids": ("2 --steps check_retries:leader:1", "a write is applied once"),
 }
+MISLEADING = (
+    "28 unmount_disk:follower",
+    "28 unmount_disk:agent",
+    "28 unmount_two_disks:leader",
+    "28 unmount_all_disks:leader",
+    "2 unmount_all_disks:leader",
+    "5 unmount_all_disks:leader",
+    "5 lose_all_disks:follower",
+    "5 unmount_whole_directories:follower",
+    "5 boot_copies:leader",
+    "28 boot_copies:follower",
+    "5 reboot_beside_copy:follower",
+    "5 move_damaged_server:follower",
+    "28 lose_server_before_restart:leader",
+    "28 partition_few_hosts:leader",
+    "28 partition_all_hosts:leader",
+    "28 scale_down:leader",
+    "28 jump_clocks:leader",
+    "2 jump_clocks:leader",
+    "5 jump_backup_clock:agent",
+    "2 break_instance_for_long:agent",
+    "3 jump_clocks_before_finalizing:leader",
+)
+"""Seeds and steps. Seeds 28 and 3 have three servers from ``lictor setup``, 2 has one, and 5 has Consul's flags."""
 SLOWNESS = (
     "slow_disks:leader:9",
     "recurring_stalls:leader:7",
@@ -130,6 +154,12 @@ def test_no_seed_violates_an_invariant(simulate: Simulate) -> None:
 @pytest.mark.parametrize("finding", FOUND)
 def test_a_history_that_once_failed_passes(simulate: Simulate, finding: str) -> None:
     simulate(f"replay {FOUND[finding]}")
+
+
+@pytest.mark.parametrize("situation", MISLEADING)
+def test_no_automatic_action_is_misled(simulate: Simulate, situation: str) -> None:
+    seed, step = situation.split()
+    simulate(f"replay {seed} --steps {step}:1")
 
 
 @pytest.mark.parametrize("slowness", SLOWNESS)

@@ -27,6 +27,7 @@ class Invariant(Enum):
     LOCK_DELAY = "safety: a lock delay has its full length"
     REVOCATION = "safety: a deleted token is denied"
     FALSE_ALARM = "safety: a live node does not fail on a slow cluster"
+    NO_GUESS = "safety: nothing irreversible happens on a guess"
     NO_CRASH = "safety: no exception goes unhandled"
     AVAILABILITY = "liveness: hosts that reach a healthy majority work"
     PROGRESS = "liveness: a slow cluster serves requests by its deadline"
@@ -42,6 +43,7 @@ class Invariant(Enum):
     SYNC = "liveness: the catalog follows the agents"
     CANARY = "liveness: a bad canary is withdrawn"
     ALARM = "diagnosis: status reports a broken cluster"
+    REPORTED = "diagnosis: an automatic action, or its refusal, is reported"
     ALL_CLEAR = "diagnosis: status reports a recovered cluster as well"
     BOUNDED = "resources: tables, tasks and timers return to their size"
 

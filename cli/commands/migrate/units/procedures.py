@@ -17,7 +17,7 @@ from cli.commands.migrate.units.server import PROBE_S, Peer, missing_peers, star
 from cli.commands.setup.backups import ensure_recovery
 from cli.errors import CliError, Rejected, UserFacingError
 from cli.terminal.output import echo, note
-from node.api.client.liveness import is_alive
+from node.api.client.liveness import is_alive, restart_obstacle
 from node.backend.protocol.migration_rpcs import MigrationStatus, Part
 from node.host.directory import DATA_DIR
 from node.host.units import AGENT_UNIT
@@ -27,7 +27,7 @@ from node.migration.conclusion import EXIT_WAIT_S
 from node.migration.units import lictor_units, shared_token
 from node.migration.units.lictor_units import BESIDE_FILE, FILES, FOLLOWER_UNIT, own_api, shared_secret
 from node.migration.units.record import Record, read_record
-from node.migration.units.restart_order import TURN_S_MAX
+from node.migration.units.restart_order import OVERRIDE, TURN_S_MAX
 from raftstate.model.rows.catalog import PASSING, SERF_HEALTH
 from raftstate.model.rows.migration import copy_name
 
@@ -150,6 +150,8 @@ def _awaited_servers(alive_at: dict[str, float]) -> str:
         else:
             note(f"Warning: {name} is down. It takes over from Consul when it is back")
             api.catalog.deregister(copy_name(name))
+    if servers and (obstacle := restart_obstacle(api, servers[0])):
+        return f"{obstacle}. The servers continue once that has changed. {OVERRIDE}"
     return f"{', '.join(servers)} must take over from Consul" if servers else ""
 
 

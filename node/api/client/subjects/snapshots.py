@@ -37,9 +37,9 @@ class Snapshots(Subject):
         """The last backup, and the keys that a restore needs."""
         return self._read(f"{_SNAPSHOT}/status")
 
-    def record_backup(self, interval_s: float, *, encrypted: bool) -> None:
+    def record_backup(self, interval_s: float, *, encrypted: bool, removed: int = 0, foreign: int = 0) -> None:
         """Record a successful backup, unless the agent is too old for that."""
-        body = {"IntervalSeconds": interval_s, "Encrypted": encrypted}
+        body = {"IntervalSeconds": interval_s, "Encrypted": encrypted, "Removed": removed, "Foreign": foreign}
         self._sender.write("PUT", f"{_SNAPSHOT}/status", body, allow_404=True)
 
     def record_failure(self) -> None:

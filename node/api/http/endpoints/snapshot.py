@@ -106,6 +106,9 @@ class BackupBody(Wire, frozen=True):
     interval_seconds: Annotated[float, msgspec.Meta(ge=0)] = 0.0
     """When the next backup is due; 0 if that is unknown."""
     encrypted: bool = False
+    removed: Annotated[int, msgspec.Meta(ge=0, le=10**9)] = 0
+    foreign: Annotated[int, msgspec.Meta(ge=0, le=10**9)] = 0
+    """How many old backups were deleted, and how many stay because they may be another cluster's."""
 
 
 @routes.add("GET", "/v1/snapshot/status", response=ProtectionStatus)
@@ -118,7 +121,8 @@ async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def record(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Record a successful backup, for `lictor status` and the metrics (Lictor extension)."""
     body = await body_as(ctx, request, BackupBody)
-    await call_operator(ctx.unfiltered, RecordBackup(body.interval_seconds, body.encrypted))
+    backup = RecordBackup(body.interval_seconds, body.encrypted, ctx.agent.options.node, body.removed, body.foreign)
+    await call_operator(ctx.unfiltered, backup)
     return empty()
 
 

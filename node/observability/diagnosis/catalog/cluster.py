@@ -9,7 +9,10 @@ from node.observability.diagnosis.findings import DEGRADED, NOTE, STOPPED, UNVER
 
 _START = "on {node}: systemctl start lictor-agent"
 _START_LOCAL = "start its agent, or in a local cluster: lictor cluster up; if paused: lictor cluster resume"
-_RECOVER = "if their disks are lost: lictor operator raft recover -help"
+_RECOVER = (
+    "if their data directories are empty, mount their disks and restart them; if their disks are lost: lictor "
+    "operator raft recover -help"
+)
 _FORCE_LEAVE = (
     "if it is gone, or belongs to the cluster whose snapshot was restored here: lictor force-leave {node!q}"
 )
@@ -133,7 +136,17 @@ TWO_LEADERS = Code(
 SERVER_IN_OTHER_CLUSTER = Code(
     "server-in-other-cluster", "server", WARNING,
     "server {node} at {address} has the data of another cluster, such as this one before it was recovered",
-    "on {node}, stop the agent, and let it rejoin: lictor operator raft recover -config FILE -node {node!q}",
+    "on {node}, save that data, which may be its only copy: lictor snapshot save -stale FILE. If this cluster has "
+    "all that you need, stop the agent there, and let it rejoin: lictor operator raft recover -config FILE -node "
+    "{node!q}",
+    explained_by=[(ANYWHERE, [TWO_LEADERS])],
+)
+SERVER_HAS_EARLIER_DATA = Code(
+    "server-has-earlier-data", "server", DEGRADED,
+    "this cluster began without data, but server {node} at {address} has the data of another cluster. That may be "
+    "the real data, and its only copy",
+    "keep the data of {node}. If the other servers have started without their data disks, stop them, mount the "
+    "disks, and start them. Otherwise, see docs/tasks/operations.md#a-disk-was-not-mounted",
     explained_by=[(ANYWHERE, [TWO_LEADERS])],
 )
 SERVER_BEHIND = Code(
@@ -170,12 +183,13 @@ LINK_LOSSY = Code(
     "That slows writes, and can cause elections",
     "check the interfaces (ip -s link), the firewall and the path between these hosts",
 )
+_STRAYS = [TWO_LEADERS, SERVER_IN_OTHER_CLUSTER, SERVER_HAS_EARLIER_DATA]
 SERVER_DOWN = Code(
     "server-down", "server", WARNING,
     "server {node} is down; the cluster is still available, and needs {quorum} of {servers} servers for quorum",
     f"{_START}; {_START_FAILS}; {_AGENT_LOG}; {_EXPEL}",
     {Case.LOCAL: _START_LOCAL},
-    explained_by=[(ANYWHERE, [QUORUM_LOST]), (NODE, [TWO_LEADERS, SERVER_IN_OTHER_CLUSTER])],
+    explained_by=[(ANYWHERE, [QUORUM_LOST]), (NODE, _STRAYS)],
 )
 SERVER_NOT_VOTING = Code(
     "server-not-voting", "non-voter", WARNING,

@@ -12,6 +12,7 @@ import msgspec
 
 from node.backend.fairness.subtasks import gather
 from node.backend.overload.callers import load_request
+from node.backend.protocol.action_rpcs import ActionReport, GetActions
 from node.backend.protocol.audit_log_rpcs import GetAuditLogStatus, ServerStatus
 from node.backend.protocol.ca_rpcs import CaSchedule, GetCaSchedules, GetExternalCa
 from node.backend.protocol.consensus_rpcs import Consensus, GetConsensus
@@ -153,8 +154,10 @@ async def collect_mesh(collector: Collector, no_leader: str = "", *, probe: bool
     if no_leader or not collector.sees_everything:
         return replace(evidence, gaps=["there is no leader" if no_leader else RESTRICTED]), census
     evidence = await _without_remote_entries(collector, evidence)
-    evidence, (schedules, reviewers) = await gather(_declared(collector, evidence), _expiries(collector))
-    evidence = replace(evidence, ca_schedules=schedules, reviewer_expiries=reviewers)
+    evidence, (schedules, reviewers), actions = await gather(
+        _declared(collector, evidence), _expiries(collector), _actions(collector)
+    )
+    evidence = replace(evidence, ca_schedules=schedules, reviewer_expiries=reviewers, actions=actions)
     return (await with_probes(collector, evidence) if probe else evidence), census
 
 
@@ -289,6 +292,10 @@ async def _with_voters(collector: Collector, servers: Servers, down: set[str]) -
 
 async def _consensus(collector: Collector) -> Consensus:
     return msgspec.convert(await _for_operators(collector, GetConsensus()) or {}, Consensus)
+
+
+async def _actions(collector: Collector) -> ActionReport:
+    return msgspec.convert(await _for_operators(collector, GetActions()) or {}, ActionReport)
 
 
 async def _load(collector: Collector) -> Load:

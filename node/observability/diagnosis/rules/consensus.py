@@ -78,8 +78,9 @@ def repaired_servers(evidence: Evidence) -> Iterator[Finding]:
 @rule
 def stray_servers(evidence: Evidence) -> Iterator[Finding]:
     """Servers that have split off into another cluster."""
+    for_follower = codes.SERVER_HAS_EARLIER_DATA if evidence.actions.began_empty else codes.SERVER_IN_OTHER_CLUSTER
     for server in evidence.consensus.strays:
-        code = codes.TWO_LEADERS if server.is_leader else codes.SERVER_IN_OTHER_CLUSTER
+        code = codes.TWO_LEADERS if server.is_leader else for_follower
         yield code(node=server.node, address=server.address, leader=evidence.consensus.leader)
 
 

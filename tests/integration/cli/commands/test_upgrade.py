@@ -28,6 +28,7 @@ class Cluster:
     def __init__(self) -> None:
         self.silent: set[str] = set()
         self.critical: dict[str, str] = {}
+        self.last_contact: dict[str, str] = {}
         self.datacenter, self.trust_domain = "dc1", "one.consul"
         self.ids = {name: f"id-of-{name}" for name in NODES}
 
@@ -49,7 +50,12 @@ class Cluster:
         if path == "/v1/operator/raft/configuration":
             return {"Servers": [{"Node": name, "Leader": name == "server-1"} for name in NODES if name != "web"]}
         if path == "/v1/operator/autopilot/health":
-            return {"Healthy": True, "FailureTolerance": 1, "Servers": [{"Name": "server-1", "Healthy": True}]}
+            servers = [
+                {"Name": name, "Healthy": True, "Voter": True, "LastContact": self.last_contact.get(name, "20ms")}
+                for name in NODES
+                if name != "web"
+            ]
+            return {"Healthy": True, "FailureTolerance": 1, "Servers": servers}
         if path == "/v1/agent/self":
             return {"Config": {"Datacenter": self.datacenter}, "DebugConfig": {}, "Member": {"Tags": {}}}
         node = path.rpartition("/")[2]
@@ -78,6 +84,16 @@ def run(fake: FakeAgent, *words: str) -> int:
 def test_servers_are_upgraded_first_with_the_leader_last_among_them() -> None:
     members = [Member(name, "", role, "", name == "server-1") for name, role in NODES.items()]
     assert [one.name for one in upgrade_order(members)] == ["server-2", "server-3", "server-1", "web"]
+
+
+def test_no_server_restarts_just_after_another_has_lost_power(
+    fake: FakeAgent, cluster: Cluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(upgrade, "SPARE_WAIT_S", 0.0)
+    cluster.last_contact["server-3"] = "2500ms"
+    assert run(fake, "--", "touch done") == 1
+    assert "would lose the quorum without server-3" in capsys.readouterr().err
+    assert not Path("done").exists()
 
 
 def test_each_node_gets_the_command_and_a_dry_run_only_shows_it(

@@ -11,7 +11,6 @@ import pytest
 from cli.command_table import TOP_LEVEL_COMMANDS, load
 from cli.commands.connect.proxy import entry_from_flags, proxy
 from cli.commands.members.rtt import distance_s
-from cli.commands.snapshot.command import prune
 from cli.errors import UsageError
 from cli.main import main
 from cli.terminal.flags import Args, parse
@@ -101,23 +100,6 @@ def test_rtt_is_the_distance_of_stored_coordinates(capsys: pytest.CaptureFixture
 def test_an_adjustment_that_would_make_the_rtt_negative_is_ignored() -> None:
     one = {"Vec": VEC, "Height": 0.001, "Adjustment": -0.5}
     assert distance_s(one, one) == pytest.approx(0.002)
-
-
-def test_a_renamed_snapshot_is_not_pruned(tmp_path: Path) -> None:
-    for name in ("lictor-0.5-20260101T000000.000000Z.snap", "lictor-20260102T000000.000000Z.snap"):
-        (tmp_path / name).touch()
-    prune(tmp_path, 1)
-    assert len(list(tmp_path.iterdir())) == 2
-
-
-def test_old_snapshots_are_removed_and_other_files_stay(tmp_path: Path) -> None:
-    names = [f"lictor-2026010{day}T000000.000000Z.snap" for day in range(1, 6)]
-    for name in (*names, "mine.snap"):
-        (tmp_path / name).touch()
-    prune(tmp_path, 2)
-    assert sorted(file.name for file in tmp_path.iterdir()) == [*names[3:], "mine.snap"]
-    prune(tmp_path, 0)
-    assert len(list(tmp_path.iterdir())) == 3
 
 
 def typed(*argv: str) -> Args:

@@ -40,6 +40,15 @@ def test_a_full_file_is_renamed_and_the_oldest_are_removed(tmp_path: Path) -> No
     assert rotated(tmp_path / "logs") == ["3333", "4444"]
 
 
+def test_a_clock_that_goes_back_does_not_remove_the_newest_file(tmp_path: Path) -> None:
+    (tmp_path / "lictor-29990101T000000.000000.log").write_text("0000")
+    file = RotatedFile(LogFile(f"{tmp_path}/", rotate_bytes=4, files_max=1))
+    for text in ("1111", "2"):
+        add(file, text)
+    file.close()
+    assert rotated(tmp_path) == ["1111"]
+
+
 def test_rotation_removes_no_other_file(tmp_path: Path) -> None:
     (tmp_path / "lictor-access.log").write_text("mine")
     file = RotatedFile(LogFile(f"{tmp_path}/", rotate_bytes=4, files_max=-1))

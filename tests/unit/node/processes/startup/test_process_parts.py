@@ -142,6 +142,8 @@ def test_a_dead_server_is_removed_only_if_enough_remain() -> None:
     assert removable(status(*THREE, ("s9", False)), {"s9": 61.0}, after_s=60) == "s9", "a learner holds no vote"
     behind = {"s2": 0, "s3": 9999, "s4": 9999, "s5": 9999}
     assert removable(status(*FIVE, lag=behind), {"s5": 61.0}, after_s=60) is None, "no majority would follow the log"
+    responding = replace(status(*FIVE), last_contact_s={"s5": 0.1})
+    assert removable(responding, {"s5": 1e9}, after_s=60) is None, "only its heartbeats are missing"
 
 
 @pytest.mark.parametrize(

@@ -17,6 +17,7 @@ from node.config.settings import Liveness
 from node.errors import NoLeader
 from node.server.duties import leader_duties, liveness
 from node.server.duties.leader_duties import SLOW_TICK_S, LeaderDuties
+from raftstate.clock import utc_now
 from raftstate.model.rows import new_defaults
 from raftstate.model.rows.acl import Token
 from raftstate.model.rows.certificates import CARoot
@@ -38,7 +39,7 @@ _commands = msgspec.msgpack.Decoder(any_command())
 class Server:
     """A replica and its backend, with the node ``n1``."""
 
-    id = node = host_id = "server-1"
+    id = node = host_id = cluster_id = "server-1"
     members = tuple
     leaf_ttl_s = 3600.0
 
@@ -54,12 +55,15 @@ class Server:
         self.follower_stall_s = lambda: 0.0
         self.is_secondary = False
         self.require_agreed_clock = AsyncMock()
+        self.actions = AsyncMock()
         self.duties = LeaderDuties(
             self,
             self,
             AsyncMock(leaf_ttl_s=lambda: self.leaf_ttl_s),
             Liveness(node_ttl_s=NODE_TTL_S, deregister_after_s=DEREGISTER_AFTER_S),
             require_agreed_clock=self.require_agreed_clock,
+            trusted_time=utc_now,
+            actions=self.actions,
             is_secondary=lambda: self.is_secondary,
         )
 
@@ -309,3 +313,5 @@ async def test_only_an_ephemeral_host_is_expelled_when_it_stays_down(
         assert is_banned(server.store, host_id, "n1") == ephemeral
         assert (token.accessor_id not in server.store.tokens.rows) == ephemeral
         assert len(server.store.revocations.rows) == revocations
+        kinds = [call.args[0] for call in server.actions.record.await_args_list]
+        assert ("expel-host" in kinds, "deregister-node" in kinds) == (ephemeral, not (ephemeral or leaves_catalog))

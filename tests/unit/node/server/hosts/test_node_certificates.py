@@ -25,6 +25,7 @@ from node.security.tls.join_tokens import create_token
 from node.server.hosts.agent_reports import LaggingNodes
 from node.server.hosts.join_tokens import JoinTokens
 from node.server.hosts.node_certificates import NodeCertificates
+from raftstate.clock import utc_now
 from raftstate.model.rows.kv import KVEntry
 from raftstate.state.commands import KVCas
 from raftstate.state.machine import StateMachine
@@ -48,13 +49,17 @@ class Log:
         return Applied(1, True)
 
 
+def clock_at(time: datetime.datetime) -> Any:
+    return SimpleNamespace(now=lambda: time, likeliest=lambda: time)
+
+
 def certificates(tls_dir: Path) -> NodeCertificates:
     log = Log()
     file = tls_dir / "cluster.toml"
     file.write_text('[nodes.s]\nrole = "server"\n')
     config = msgspec.structs.replace(load_config(file), tls_dir=tls_dir)
     stored = JoinTokens(
-        config, cast(Any, SimpleNamespace(store=log.store())), cast(Any, None), log.apply, cast(Any, None)
+        config, cast(Any, SimpleNamespace(store=log.store())), cast(Any, None), log.apply, cast(Any, None), utc_now
     )
     return NodeCertificates(
         config, KeyRing(CLUSTER_KEY), store=log.store, apply=log.apply, alive=lambda node: False, stored=stored
@@ -91,22 +96,20 @@ async def test_the_status_of_a_rotation_names_the_nodes_that_it_waits_for(tmp_pa
     servers.ca()
     behind = LaggingNodes(quiet_s=5.0)
     behind.report("s", ["web"], now=100.0)
-    await servers.advance_rotation(behind, ["s"], now=101.0)
+    await servers.advance_rotation(behind, ["s"], now=101.0, clock=clock_at(utc_now()))
     assert await servers.status(GetRotationStatus()) == {"Step": "trust", "WaitsFor": ["web"], "OldTrustedUntil": ""}
-    await servers.advance_rotation(behind, ["s", "dead"], now=101.0)
+    await servers.advance_rotation(behind, ["s", "dead"], now=101.0, clock=clock_at(utc_now()))
     assert (await servers.status(GetRotationStatus()))["WaitsFor"] == ["web", "dead"]
     behind.report("s", [], now=102.0)
     behind.report("s", [], now=106.0)
-    await servers.advance_rotation(behind, ["s"], now=108.0)
+    await servers.advance_rotation(behind, ["s"], now=108.0, clock=clock_at(utc_now()))
     status = await servers.status(GetRotationStatus())
     assert (status["Step"], status["WaitsFor"]) == ("retire", [])
     kept = datetime.datetime.fromisoformat(status["OldTrustedUntil"]) - datetime.datetime.now(datetime.UTC)
     assert datetime.timedelta(hours=71) < kept < datetime.timedelta(hours=73)
 
 
-async def test_a_rotation_waits_a_week_for_another_datacenter(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_rotation_waits_a_week_for_another_datacenter(tmp_path: Path) -> None:
     create_node_ca(tmp_path)
     servers = certificates(tmp_path)
     await servers.share_key()
@@ -116,8 +119,7 @@ async def test_a_rotation_waits_a_week_for_another_datacenter(
     nodes.report("s", [], now=100.0)
     for days, step, waits_for in ((0, "trust", 1), (6.9, "trust", 1), (7.1, "retire", 0)):
         timestamp = started_at + datetime.timedelta(days=days)
-        monkeypatch.setattr("node.server.hosts.node_certificates.utc_now", lambda timestamp=timestamp: timestamp)
         nodes.report("s", [], 104.0)
-        await servers.advance_rotation(nodes, ["s"], 106.0, ["datacenter dc2"])
+        await servers.advance_rotation(nodes, ["s"], 106.0, clock_at(timestamp), ["datacenter dc2"])
         status = await servers.status(GetRotationStatus())
         assert (status["Step"], status["WaitsFor"]) == (step, ["datacenter dc2"] * waits_for)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from node.server.membership.bootstrap import BOOTSTRAPPED, EMPTY, JOINING, MEMBER, BootstrapStatus, Step, decide
 from raftstate.raft.membership import Member
@@ -64,6 +65,15 @@ def test_empty_servers_wait_while_the_one_with_state_is_down() -> None:
     disks: dict[str, BootstrapStatus | None] = {"a": BLANK, "b": BLANK, "c": None}
     assert step_of("a", disks).action == "wait"
     assert "may hold existing state" in step_of("a", disks).reason
+
+
+@pytest.mark.parametrize("memory", [{"was_member": True}, {"former_members": MEMBERS}])
+def test_one_host_that_remembers_a_cluster_stops_all_until_any_has_permission(memory: dict[str, object]) -> None:
+    disks: dict[str, BootstrapStatus | None] = {"a": BLANK, "b": BLANK, "c": replace(BLANK, **memory)}
+    assert [step_of(name, disks).action for name in NAMES] == ["ask"] * 3
+    assert step_of("b", disks | {"a": NEW}).action == "ask", "an older release bootstraps without asking"
+    disks["b"] = replace(BLANK, may_start_over=True)
+    assert [step_of(name, disks).action for name in NAMES] == ["bootstrap", "wait", "wait"]
 
 
 def test_a_server_that_the_cluster_does_not_know_joins_it() -> None:

@@ -20,6 +20,6 @@ async def test_only_a_recent_and_unfinished_repair_delays_the_next(votes_again, 
     log = Log()
     log.do(KVSet(KEY, msgspec.json.encode([RepairRecord("a", "damage", time.time() - age_s)])))
     replica = AsyncMock(machine=log.machine, members=lambda: (Member("a", voter=votes_again), Member("b")))
-    admission = RepairAdmission(replica, AsyncMock(return_value=Mock()))
+    admission = RepairAdmission(replica, AsyncMock(return_value=Mock()), AsyncMock(), AsyncMock())
     assert await admission.begin(BeginRepair("b", "damage")) == awaited
     assert replica.membership.remove.called == (not awaited)
