@@ -78,7 +78,7 @@ CATALOG = {
     "acl": Published(0.1, ["control_plane.guarded_write"]),
     "audit_log": Published(1.2, [f"{_WRITES} --kills 0 --audit-log"]),
     "history": Published(1.5, ["control_plane.history", f"{_WRITES} --kills 0 --history"]),
-    "federation": Published(2.5, ["networks.federation --reads 60"], "root consul"),
+    "federation": Published(5, ["networks.federation --reads 60"], "root consul"),
     "wide_service": Published(0.2, ["control_plane.wide_service"]),
     "growth": Published(2, ["control_plane.growth"]),
     "large_state": Published(1.5, ["control_plane.loop_stalls --rows 1000000"]),

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import gzip
 import json
 import subprocess
 import sys
@@ -195,16 +196,12 @@ async def _park(cluster: Cluster, count: int, seconds: float) -> dict[str, float
     idle = (cpu_s([process.pid]) - cpu_before) / seconds
     memory = process.memory_info().rss
     request = get_request(f"/v1/health/service/web?stale&index={index}&wait=590s")
-    answers = 0
+    bodies: list[bytes] = []
     done = asyncio.Event()
 
-    size = 0
-
     def answered(body: bytes) -> None:
-        nonlocal answers, size
-        assert b'"Port":7,' in body, "an answer without the change"
-        answers, size = answers + 1, len(body)
-        if answers == count:
+        bodies.append(body)
+        if len(bodies) == count:
             done.set()
 
     loop = asyncio.get_running_loop()
@@ -217,7 +214,7 @@ async def _park(cluster: Cluster, count: int, seconds: float) -> dict[str, float
     cpu_before = cpu_s([process.pid])
     await asyncio.sleep(seconds)
     parked = (cpu_s([process.pid]) - cpu_before) / seconds
-    assert answers == 0, "a parked query was answered while nothing changed"
+    assert not bodies, "a parked query was answered while nothing changed"
     each = f"{grown / count / 1024:.1f} KiB each"
     print(f"{count:,} parked: {each}, {parked:.2%} of a core while nothing changes (idle agent: {idle:.2%})")
     words = [sys.executable, "-c", _PROBE, host, str(port), "5"]
@@ -230,7 +227,10 @@ async def _park(cluster: Cluster, count: int, seconds: float) -> dict[str, float
     await asyncio.to_thread(cluster.put, "client-1", "/v1/catalog/register", body)
     await asyncio.wait_for(done.wait(), 60)
     took = time.perf_counter() - began
-    print(f"a change reached all {count:,} after {took:.2f} s ({size:,} bytes each)", end="")
+    for response in set(bodies):
+        rows = json.loads(response if response.startswith(b"[") else gzip.decompress(response))
+        assert 7 in [row["Service"]["Port"] for row in rows], "a response without the change"
+    print(f"a change reached all {count:,} after {took:.2f} s ({len(bodies[0]):,} bytes each)", end="")
     longest = float((await probe.communicate())[0])
     used = cpu_s([process.pid]) - cpu_before
     print(f", {used:.2f} CPU-s of the agent; another client meanwhile waited {longest * 1000:.0f} ms at most")

@@ -33,6 +33,7 @@ from node.security.tls.certificates import ensure_local_pki
 from node.server.node import ServerNode
 from raftstate.state import commands as c
 from raftstate.storage.disk import RealDisk
+from raftstate.storage.journal import Journal
 from raftstate.storage.snapshots import SnapshotStore
 
 TICK_S = 0.001
@@ -154,7 +155,7 @@ class Child:
 
 
 def seed(config: ClusterConfig, rows: int) -> None:
-    """Give server-1 a snapshot to begin with."""
+    """Give server-1 a snapshot to begin with, and a log that continues from it."""
     machine, index = filled(rows)
     node = config.node("server-1")
     store = SnapshotStore(RealDisk(), str(node.data_dir / "raft" / "snapshots"))
@@ -163,6 +164,10 @@ def seed(config: ClusterConfig, rows: int) -> None:
         for chunk in snapshot:
             writer.write(chunk)
     writer.commit()
+    journal = Journal(RealDisk(), str(node.data_dir / "raft" / "journal"))
+    journal.setCurrentTerm(1, None)
+    journal.reset_to(index, 1)
+    journal.close()
 
 
 def toml(ports: list[int]) -> str:
