@@ -48,7 +48,8 @@ def test_status_does_not_advise_recovery_while_an_election_waits_for_disks(mesh:
     leader, followers = mesh.leader, mesh.followers
     hung_disks = [server.slow_disk(3600) for server in followers]
     leader.kill()
-    until(lambda: {code for code, _ in findings(followers[0])} >= {"election-slow", "server-disk-slow"}, "the causes")
+    until(lambda: {code for code, _ in findings(followers[0])} >= {"quorum-lost", "server-disk-slow"}, "the causes")
+    assert "do not recover the cluster" in followers[0].run("status -json", check=False).stdout
     for fault in hung_disks:
         fault.undo()
     until(lambda: writes(client), "a write")

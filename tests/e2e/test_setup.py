@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import operator
+import re
 import socketserver
 from collections.abc import Iterator
 from contextlib import closing
@@ -191,7 +192,29 @@ def test_removing_a_service_from_a_server_deletes_its_token(mesh: Mesh) -> None:
     with pytest.raises(Rejected):
         server.api(secret).get("/v1/acl/token/self")
     assert not (server.directory / "tokens/service/cart").exists()
-    (server.directory / "run/lictor-sidecar@cart.pid").unlink()
+    assert not (server.directory / "run/lictor-sidecar@cart.pid").exists()
+
+
+def test_a_missing_upstream_is_added_as_why_advises(mesh: Mesh) -> None:
+    server = mesh.server
+    sidecar_port, port = free_ports(2)
+    server.shell(f"lictor services add shop -sidecar-port {sidecar_port}")
+    advice = server.shell("lictor why shop api", status=13)
+    assert "lictor services add shop -id shop -upstream api:PORT" in advice
+    add = f"lictor services add shop -id shop -upstream api:{port}"
+    assert "lictor intentions create shop api" in server.shell(add)
+    server.shell("lictor intentions create shop api")
+    assert "intentions create" not in server.shell(f"lictor services add shop -upstream api:{port}")
+    assert wait_until(lambda: is_allowed(port), PATIENCE_S)
+    server.shell("lictor services remove shop; lictor intentions delete shop api")
+
+
+def test_a_second_bootstrap_names_the_reset_file_that_allows_it(mesh: Mesh) -> None:
+    server = mesh.server
+    advice = server.shell("lictor acl bootstrap >/dev/null 2>&1 || true; lictor acl bootstrap", status=1)
+    index, file = re.findall(r"write (\d+) to (\S+),", advice)[0]
+    Path(file).write_text(index)
+    server.shell("lictor acl bootstrap >/dev/null")
 
 
 def test_the_audit_log_names_the_token_of_a_registration(mesh: Mesh) -> None:

@@ -46,6 +46,7 @@ IN_OTHER_FILES = {
     Advice("paths.TARGET_NOT_EXPORTED", "services export"): "tests/e2e/test_peer_routing.py",
     Advice("instances.REDIRECTION_MISSING", "connect redirect-traffic"): "tests/hosts/test_permissive.py",
     Advice("instances.REDIRECTION_INCOMPLETE", "connect redirect-traffic"): "tests/hosts/test_permissive.py",
+    Advice("paths.NO_UPSTREAM", "services add"): "tests/e2e/test_setup.py",
     Advice("cluster._EXPEL", "expel"): "tests/e2e/test_setup.py",
     Advice("cluster.NODE_EXPELLED", "setup join"): "tests/e2e/test_setup.py",
     Advice("cluster.SERVER_NOT_VOTING", "operator autopilot health"): "tests/e2e/test_raft_operators.py",

@@ -7,15 +7,17 @@ import re
 from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, READ_FLAGS, Api
+from cli.api.host_defaults import data_dir
 from cli.commands.acl import resources as acl_resources
 from cli.commands.acl import tokens as acl_tokens
 from cli.commands.acl.rows import WRITE_FLAGS, print_row, print_rows, variables
 from cli.commands.acl.template_file import templated_policies
-from cli.errors import CliError, UsageError
+from cli.errors import CliError, Rejected, UsageError
 from cli.terminal.flags import Args, Commands, Flag
 from cli.terminal.input.files import resolve_text_argument
 from cli.terminal.output import called_as_consul, echo
 from cli.terminal.rows import Columns, or_dash
+from node.host.directory import HostDirectory
 
 if TYPE_CHECKING:
     from node.api.client.results import PolicyTemplateRow
@@ -36,7 +38,23 @@ def bootstrap(args: Args) -> None:
     This works only once, and only on an agent's host. Save the SecretID: you need it to create other tokens.
     """
     body = {"BootstrapSecret": _bootstrap_secret(args.positional[0])} if args.positional else {}
-    print_row(Api.of(args).acl.bootstrap(body), args)
+    try:
+        print_row(Api.of(args).acl.bootstrap(body), args)
+    except Rejected as error:
+        # Consul sends the same message, and has no field for the index.
+        if (index := re.search(r"\(reset index: (\d+)\)", str(error))) and not called_as_consul():
+            error.args = (f"{error}\n{_reset_advice(index[1])}",)
+        raise
+
+
+def _reset_advice(index: str) -> str:
+    """Return how to allow another bootstrap. It names the file if this host was set up as a server."""
+    states = [raft.parent for raft in HostDirectory(data_dir()).states.glob("*/raft")]
+    if len(states) == 1:
+        place = f"{states[0]}/acl-bootstrap-reset, readable by the agent's user, and repeat this command"
+    else:
+        place = "acl-bootstrap-reset beside raft in a server's data directory, and repeat this command on that server"
+    return f"If all management tokens are lost, write {index} to {place}"
 
 
 def _bootstrap_secret(argument: str) -> str:

@@ -18,7 +18,7 @@ from cli.errors import UsageError
 from cli.local.cluster.call_faults import CallFault, CallFaults, isolation
 from cli.local.cluster.datacenters import full_name
 from cli.local.cluster.processes import DEAD, PAUSED
-from cli.local.cluster.slowness import DELAY_S_MAX, DISK_S_MAX, FULL_SPEED, bandwidth
+from cli.local.cluster.slowness import DELAY_S_MAX, DISK_S_MAX, FULL_SPEED, bandwidth, expand_servers
 from cli.local.cluster.supervisor import STOP_TIMEOUT_S, Supervisor
 from cli.terminal.flags import Args, Commands, Flag, duration, whole_number
 from cli.terminal.output import echo, note
@@ -107,7 +107,8 @@ _SLOWNESS_FIELDS = {"disk": "disk_s", "bandwidth": "bits_per_s", "delay": "delay
     Flag("delay", "add this much latency to each Raft link in each direction, up to 10s", "TIME", duration),
     *DIR_AND_TOKEN_FLAGS,
     arguments="NAME…",
-    details="An omitted flag keeps its value, and 0 restores the full speed. So does lictor cluster heal.",
+    details="The NAME servers, or server, stands for all of them.\n"
+    "An omitted flag keeps its value, and 0 restores the full speed. So does lictor cluster heal.",
     example="-disk 400ms server-1 server-2",
 )
 def slow(args: Args) -> None:
@@ -118,6 +119,8 @@ def slow(args: Args) -> None:
     for flag, limit_s in (("disk", DISK_S_MAX), ("delay", DELAY_S_MAX)):
         if args.seconds(flag, 0.0) > limit_s:
             raise UsageError(f"-{flag}: the limit is {limit_s:g}s")
+    if not federation_of(args):
+        args = args.with_positional(*expand_servers(args.positional, supervisor_of(args).servers))
     for (supervisor, name), label in targets_of(args):
         if label != name and supervisor.config.datacenter in args.positional and name not in supervisor.servers:
             continue  # the argument is a whole datacenter

@@ -193,7 +193,7 @@ def _add(args: Args, definition: Definition) -> None:
     await_ready(supervisor, unit, lambda: _sidecar_problem(api, sidecar_id))
     echo(f"Service {name} is registered. Its sidecar accepts calls on port {sidecar_port}")
     for upstream in upstreams_of(fetch_registration(api, sidecar_id)):
-        _print_upstream(name, upstream)
+        _print_upstream(api, name, upstream)
     if supervisor.note:
         note(f"Note: {supervisor.note}")
 
@@ -216,7 +216,7 @@ def _choose_ports(api: Api, definition: Definition, sidecar_port: int, held: set
     return sidecar_port
 
 
-def _print_upstream(service: str, upstream: UpstreamRow) -> None:
+def _print_upstream(api: Api, service: str, upstream: UpstreamRow) -> None:
     destination = upstream["DestinationName"]
     address = f"{upstream.get('LocalBindAddress') or '127.0.0.1'}:{upstream.get('LocalBindPort')}"
     if peer := upstream.get("DestinationPeer"):
@@ -225,7 +225,17 @@ def _print_upstream(service: str, upstream: UpstreamRow) -> None:
         return
     datacenter = f"@{upstream['Datacenter']}" if upstream.get("Datacenter") else ""
     echo(f"  {destination}{datacenter} is at {address}")
-    echo(f"  To allow these calls, run on a server: lictor intentions create {service} {destination}")
+    if datacenter or not _may_call(api, service, destination):
+        echo(f"  To allow these calls, run on a server: lictor intentions create {service} {destination}")
+
+
+def _may_call(api: Api, service: str, destination: str) -> bool:
+    """Whether the intentions are known to allow these calls, or some of their requests."""
+    try:
+        result = api.intentions.check(service, destination).fetch()
+    except UserFacingError:
+        return False
+    return result["Allowed"] or "ByRequest" in result
 
 
 @commands.add("services remove", JSON_FLAG, DATA_DIR_FLAG, *_FLAGS, arguments="ID", example="web")

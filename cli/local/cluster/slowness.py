@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -70,3 +70,11 @@ def incoming_links(server: str, servers: Sequence[str], slow: Mapping[str, Slown
         if peer != server and (bits_per_s or delay_s):
             links[peer] = {"BytesPerSecond": bits_per_s / 8, "DelaySeconds": delay_s}
     return links
+
+
+def expand_servers(words: Iterable[str], servers: Sequence[str]) -> list[str]:
+    """Replace ``server`` and ``servers`` with the names of all servers, unless one of them has that name."""
+    names: list[str] = []
+    for word in words:
+        names += servers if word in ("server", "servers") and word not in servers else [word]
+    return names

@@ -79,6 +79,9 @@ class Case(StrEnum):
     OTHER = "other"
     REGISTERED = "registered"
 
+    # What a node reports about itself
+    ELECTING = "electing"
+
     # Why a gateway drops connections
     PROXY_PROTOCOL = "proxy-protocol"
     UNKNOWN_SNI = "unknown-sni"

@@ -7,6 +7,7 @@ import shlex
 from collections.abc import Callable, Container, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import IntEnum, StrEnum
+from functools import cache
 from string import Formatter
 from typing import Any
 
@@ -98,6 +99,9 @@ class Code:
 
     The templates may use the finding's arguments and the fields of its subject. ``{name!q}`` quotes a value for a
     shell, a list is joined into a phrase, and ``{callers}`` is the sources of all findings that were merged.
+
+    A placeholder that is a word of its own is never left blank. So attach an optional phrase to its neighbor, as in
+    ``fails{effect}``.
     """
 
     id: str
@@ -210,6 +214,9 @@ class Finding:
     def format(self, template: str) -> str:
         """Fill in one of its code's templates."""
         values = {**vars(self.subject), "callers": self.sources or (self.subject.source,), **self.args}
+        for name, is_argument in _whole_words(template).items():
+            if values[name] in _BLANK:
+                values[name] = name.upper() if is_argument else UNKNOWN_VALUE
         return _TAKES_ACCOUNTS.sub(_with_accounts, _TEMPLATES.vformat(template, (), values))
 
     def within(self, context: str) -> Finding:
@@ -225,7 +232,21 @@ class _Templates(Formatter):
 
 
 _TEMPLATES = _Templates()
+UNKNOWN_VALUE = "(unknown)"
+_BLANK: tuple[object, ...] = ("", None, (), [])
+_WHOLE_WORD = re.compile(r"(?<![^ (])\{(\w+)(!q)?\}(?![\w{])")
 _TAKES_ACCOUNTS = re.compile(r"lictor (?:why|intentions (?:create|delete|get|check))(?: (?!lictor)[^\s;]+)+")
+
+
+@cache
+def _whole_words(template: str) -> dict[str, bool]:
+    """Return the placeholders that a sentence needs, each with whether it is a command's argument."""
+    if _WHOLE_WORD.fullmatch(template):
+        return {}
+    words: dict[str, bool] = {}
+    for name, conversion in _WHOLE_WORD.findall(template):
+        words[name] = words.get(name, False) or bool(conversion)
+    return words
 
 
 def _with_accounts(command: re.Match[str]) -> str:

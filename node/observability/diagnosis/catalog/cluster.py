@@ -91,7 +91,8 @@ NODE_CUT_OFF = Code(
 )
 NODE_REJECTED = Code(
     "node-rejected", "quorum", STOPPED,
-    "{node} reaches {servers}, but one side rejects the other's certificate, so requests through {node} fail",
+    "{node} reaches {servers}, but one side rejects the other's certificate, so requests through {node} fail"
+    "{probes}",
     "compare the hosts' clocks, and read the cause in the servers' logs; see docs/tasks/node-certificates.md",
     explained_by=[(NODE, [NODE_EXPELLED])],
 )
@@ -110,21 +111,17 @@ SERVERS_LOOK_EXPIRED = Code(
     "correct this host's clock, preferably with NTP. If it is right, check the servers' clocks and logs",
 )
 _REJECTED = [NODE_REJECTED, NODE_CERTIFICATE_EXPIRED, SERVERS_LOOK_EXPIRED]
-ELECTION_SLOW = Code(
-    "election-slow", "quorum", STOPPED,
-    "a majority of the servers is running with its data ({servers}), but has not elected a leader yet. Writes fail "
-    "until it has; mesh traffic is not affected",
-    "check the servers' disks and CPU load, and the network and the firewall between their RPC ports. They elect a "
-    "leader automatically, so do not recover the cluster",
-    explained_by=[(ANYWHERE, [NODE_EXPELLED, NODE_CUT_OFF])],
-)
 QUORUM_LOST = Code(
     "quorum-lost", "quorum", STOPPED,
-    "{reason}. Writes will fail until a majority of the servers is running; mesh traffic is not affected",
+    "{reason}. Writes will fail until {condition}; mesh traffic is not affected{probes}",
     "on each of them: systemctl start lictor-agent; if they are running, check the network and the firewall between "
     "this host and their RPC port; " + _RECOVER,
-    {Case.LOCAL: f"{_START_LOCAL}; {_RECOVER}"},
-    explained_by=[(ANYWHERE, [NODE_EXPELLED, NODE_CUT_OFF, *_REJECTED, LEADER_CANNOT_COMMIT, ELECTION_SLOW])],
+    {
+        Case.LOCAL: f"{_START_LOCAL}; {_RECOVER}",
+        Case.ELECTING: "check the servers' disks and CPU load, and the network and the firewall between their RPC "
+        "ports. They elect a leader automatically, so do not recover the cluster",
+    },
+    explained_by=[(ANYWHERE, [NODE_EXPELLED, NODE_CUT_OFF, *_REJECTED, LEADER_CANNOT_COMMIT])],
 )
 TWO_LEADERS = Code(
     "two-leaders", "quorum", STOPPED,

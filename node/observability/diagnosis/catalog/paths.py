@@ -54,7 +54,9 @@ NO_UPSTREAM = Code(
     "no-upstream", "upstream", STOPPED,
     "the sidecar of {source} has no upstream for {service}",
     "restart it with -upstreams {service!q} in addition to its current upstreams (or add the upstream to its "
-    "registration), and point the application at the address printed by `lictor connect env -service-id {id!q}`",
+    "registration), and point the application at the address printed by `lictor connect env -service-id {id!q}`. "
+    "If you have added it with `services add`, run this on {node} instead, with an -upstream for each of its current "
+    "upstreams too: lictor services add {source!q} -id {id!q} -upstream {upstream!q}",
     {Case.PORT: "its port {port} needs an upstream of its own: restart the sidecar with {service}:{port} in "
      "-upstreams"},
 )

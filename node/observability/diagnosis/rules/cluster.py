@@ -100,8 +100,6 @@ def nodes(evidence: Evidence) -> Iterator[Finding]:
     """Servers and agents that are down. A server is a problem if it stays down, and no other may fail."""
     servers = evidence.servers
     case = Case.LOCAL if evidence.is_local else Case.USUAL
-    if servers.lost_quorum:
-        yield codes.QUORUM_LOST(case=case, reason=servers.lost_quorum)
     critical = {
         item.node: item for item in evidence.checks if (item.check_id, item.status) == (SERF_HEALTH, CRITICAL)
     }

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from node.backend.protocol.consensus_rpcs import ACCEPTING, SLOW_AFTER_S, VOTING, Consensus, ServerState
+from node.observability.diagnosis.cases import Case
 from node.observability.diagnosis.catalog import cluster as codes
 from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import Finding
 from node.observability.diagnosis.rules import duration, one_line, percent, rule
 from raftstate.model.values.times import expiry_date
+from raftstate.model.values.wording import join_names
 
 UNCOMMITTED_S_MAX = 4.0
 
@@ -53,11 +55,27 @@ def slow_servers(evidence: Evidence) -> Iterator[Finding]:
 
 
 @rule
-def slow_election(evidence: Evidence) -> Iterator[Finding]:
-    """Servers that have a quorum, but no leader yet. To recover the cluster then would lose writes."""
+def missing_leader(evidence: Evidence) -> Iterator[Finding]:
+    """No leader. If the servers have a quorum and have yet to elect one, to recover the cluster would lose writes."""
+    if not evidence.servers.lost_quorum:
+        return
     voting = [server.node for server in evidence.probed_servers if server.state in VOTING]
     if 2 * len(voting) > len(evidence.probed_servers):
-        yield codes.ELECTION_SLOW(servers=voting)
+        reason = f"a majority of the servers is running with its data ({join_names(voting)}), but has no leader yet"
+        yield codes.QUORUM_LOST(case=Case.ELECTING, reason=reason, condition="they have elected one", probes="")
+        return
+    yield codes.QUORUM_LOST(
+        case=Case.LOCAL if evidence.is_local else Case.USUAL,
+        reason=evidence.servers.lost_quorum,
+        condition="a majority of the servers is running",
+        probes=_probe_errors(evidence),
+    )
+
+
+def _probe_errors(evidence: Evidence) -> str:
+    """Quote why the servers cannot be reached. That tells a stopped agent from a firewall or a wrong address."""
+    errors = [f"{item.node} ({one_line(item.error)})" for item in evidence.probed_servers if item.error]
+    return f". {evidence.node} cannot connect to {join_names(errors)}" if errors else ""
 
 
 @rule
@@ -110,7 +128,7 @@ def excluded_node(evidence: Evidence) -> Iterator[Finding]:
     elif servers := names(ServerState.LOOKS_EXPIRED):
         yield codes.SERVERS_LOOK_EXPIRED(node=evidence.node, servers=servers, now=expiry_date(evidence.now))
     elif servers := names(ServerState.REJECTS, ServerState.UNTRUSTED):
-        yield codes.NODE_REJECTED(node=evidence.node, servers=servers)
+        yield codes.NODE_REJECTED(node=evidence.node, servers=servers, probes=_probe_errors(evidence))
 
 
 @rule

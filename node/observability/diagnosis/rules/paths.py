@@ -166,7 +166,10 @@ def _routing_faults(evidence: Evidence, path: Path, callers: Sequence[ProxyState
         yield _unregistered(evidence, path, destination)
     if not path.has_upstream:
         by_port: dict[str, Any] = {"case": Case.PORT, "port": path.port} if path.port else {}
-        yield codes.NO_GATEWAY_ROUTE(**args) if path.is_gateway else codes.NO_UPSTREAM(**args, **by_port)
+        if path.is_gateway:
+            yield codes.NO_GATEWAY_ROUTE(**args)
+        else:
+            yield codes.NO_UPSTREAM(node=path.callers[0].node, upstream=f"{destination}:PORT", **args, **by_port)
     if any(destination in proxy.needs.unreadable and not _declares_upstream(proxy, destination) for proxy in callers):
         yield codes.SERVICE_UNREADABLE(**args)
     if path.uses_envoy and path.is_external:

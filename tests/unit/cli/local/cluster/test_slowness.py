@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cli.local.cluster.slowness import Slowness, bandwidth, incoming_links
+from cli.local.cluster.slowness import Slowness, bandwidth, expand_servers, incoming_links
 
 
 @pytest.mark.parametrize(
@@ -28,3 +28,9 @@ def test_a_link_is_as_slow_as_the_slower_of_its_ends() -> None:
         "d": {"BytesPerSecond": 1e6, "DelaySeconds": 0.0},
     }
     assert set(incoming_links("d", "abcd", slow)) == {"a", "b"}
+
+
+def test_server_stands_for_all_servers_unless_one_has_that_name() -> None:
+    assert expand_servers(["server"], ["server-1", "server-2"]) == ["server-1", "server-2"]
+    assert expand_servers(["servers", "leader"], ["a", "b"]) == ["a", "b", "leader"]
+    assert expand_servers(["server"], ["server", "second"]) == ["server"]

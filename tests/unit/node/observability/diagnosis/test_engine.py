@@ -159,3 +159,9 @@ def test_refused_connections_are_a_warning_if_the_caller_reports_no_failure(obse
         "connections-retried" if level == WARNING else "app-not-listening",
         level,
     )
+
+
+def test_a_value_that_a_sentence_needs_is_never_blank() -> None:
+    code = Code("a", "a", WARNING, "{node}: port {port} fails{effect}: {error}", "{hint}run: kill {pid!q}")
+    finding = code(node="a", port="", effect="", error=[], hint="", pid="")
+    assert (finding.text, finding.remedy) == ("a: port (unknown) fails: (unknown)", "run: kill PID")

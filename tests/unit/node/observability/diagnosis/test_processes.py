@@ -54,7 +54,7 @@ def test_a_proxy_that_is_down_keeps_its_code_and_gets_the_cause(unit, remedy):
         ("up rejects", "quorum-lost"),
         ("up up", "quorum-lost"),
         ("electing unreachable", "quorum-lost"),
-        ("electing electing", "election-slow"),
+        ("electing electing", "quorum-lost"),
         ("bans has-leader", "node-expelled"),
         ("has-leader unreachable", "node-cut-off"),
         ("untrusted rejects", "node-rejected"),
@@ -66,7 +66,7 @@ def test_recovery_is_advised_only_if_the_others_may_be_lost(states, code):
     probed = [ProbedServer(name, "", ServerState(state)) for name, state in zip("bc", states.split(), strict=True)]
     (problem,) = diagnose(node="a", probed_servers=probed, servers=Servers(lost_quorum="no leader")).problems
     assert problem.code == code
-    assert ("raft recover" in problem.remedy) == (code == "quorum-lost")
+    assert ("raft recover" in problem.remedy) == (code == "quorum-lost" and states != "electing electing")
 
 
 def test_slow_disks_and_links_are_named_with_and_without_a_leader():
@@ -76,7 +76,16 @@ def test_slow_disks_and_links_are_named_with_and_without_a_leader():
     assert "between server b and the leader a is slow" in link.text
     probed = [ProbedServer("a", "", ServerState.ELECTING), ProbedServer("b", "", ServerState.SLOW_DISK)]
     found = diagnose(node="a", probed_servers=probed, servers=Servers(lost_quorum="no leader")).problems
-    assert [(problem.code, problem.node) for problem in found] == [("election-slow", ""), ("server-disk-slow", "b")]
+    assert [(problem.code, problem.node) for problem in found] == [("quorum-lost", ""), ("server-disk-slow", "b")]
+    assert "a majority of the servers is running with its data (a and b)" in found[0].text
+    assert "do not recover the cluster" in found[0].remedy
+
+
+def test_a_lost_quorum_quotes_why_each_server_cannot_be_reached():
+    errors = {"b": "Connection refused", "c": "no response"}
+    probed = [ProbedServer(name, "", ServerState.UNREACHABLE, error) for name, error in errors.items()]
+    (problem,) = diagnose(node="a", probed_servers=probed, servers=Servers(lost_quorum="no leader")).problems
+    assert problem.text.endswith("a cannot connect to b (Connection refused) and c (no response)")
 
 
 def test_lossy_links_are_listed_under_their_common_end():
