@@ -42,6 +42,7 @@ class ServerJob(Job):
     KEY_REPAIR = "key-repair", Scope.PROCESS
     SECURING = "securing", Scope.PROCESS
     EXPULSION = "expulsion", Scope.PROCESS
+    DOWN_REPORTS = "down-reports", Scope.PROCESS
     OWN_EXPULSION = "own-expulsion", Scope.PROCESS
     CA_ROTATION = "ca-rotation", Scope.PROCESS
     CERTIFICATE_RECORDS = "certificate-records", Scope.PROCESS

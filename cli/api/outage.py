@@ -9,23 +9,22 @@ from pathlib import Path
 from cli.api.client import Api
 from cli.api.connection import setting
 from cli.api.host_defaults import data_dir, is_host_agent, is_set_up
-from cli.errors import NoAgent, NoLeader, Rejected, UserFacingError
+from cli.errors import AgentDown, NoAgent, NoLeader, Rejected, UserFacingError
 from cli.terminal.flags import Args
 from node.api.client.errors import NoResponse
 from node.host.directory import DATA_DIR, UNIT_RECORDS, HostDirectory
 from node.observability.diagnosis.findings import Finding, Reason
 from raftstate.model.reason_codes import TOKEN_NOT_FOUND, TOKEN_UNVERIFIED
 
-NODE = "this host"
 WAIT_S = 6.0
 
 
 def explain(error: UserFacingError, args: Args, *more_directories: Path) -> Finding | Reason | None:
     """Return the cause of a request's error, if it is known. The agent's records may be in ``more_directories``."""
     if isinstance(error, NoAgent):
-        return _agent_failure(args, *more_directories)
+        return _agent_failure(error, args, *more_directories)
     if isinstance(error, NoResponse):
-        finding = _agent_failure(args, *more_directories)
+        finding = _agent_failure(error, args, *more_directories)
         may_be_waiting = finding is None or finding.code.id == "agent-unresponsive"
         return (missing_leader(Api.of(args)) or finding) if may_be_waiting else finding
     is_token_lost = isinstance(error, Rejected) and error.reason in (TOKEN_NOT_FOUND, TOKEN_UNVERIFIED)
@@ -43,7 +42,7 @@ def missing_leader(api: Api) -> Reason | None:
     return None
 
 
-def _agent_failure(args: Args, *more_directories: Path) -> Finding | None:
+def _agent_failure(error: UserFacingError, args: Args, *more_directories: Path) -> Finding | None:
     """Return what is known about the agent that a command cannot reach; None if it is not this host's."""
     address = setting(args, "http-addr")
     is_own = not address or is_host_agent(address)
@@ -51,17 +50,13 @@ def _agent_failure(args: Args, *more_directories: Path) -> Finding | None:
     directories = [directory for directory in candidates if os.path.isdir(directory)]
     if is_own and data_dir() == DATA_DIR and (is_set_up() or UNIT_RECORDS.exists()):
         directories.insert(0, UNIT_RECORDS)
-    return _failure_in(directories) if directories else None
+    host = HostDirectory(data_dir())
+    is_from_setup = is_own and (host.is_set_up() or os.path.exists(host.unfinished_setup))
+    if not (directories or is_from_setup):
+        return None
+    from cli.api.local_agent import explain_agent, explain_host, recorded_agent  # slow imports
 
-
-def _failure_in(directories: list[Path]) -> Finding | None:
-    from node.host.process_state.status import AGENT  # slow imports, which most runs do not need
-    from node.host.process_state.survey import survey
-    from node.observability.diagnosis.catalog.processes import AGENT_UNRESPONSIVE
-    from node.observability.diagnosis.rules.processes import failure
-
-    for directory in directories:
-        for status in survey(directory):
-            if status.name == AGENT:
-                return failure(NODE, status) or AGENT_UNRESPONSIVE(node=NODE)
-    return None
+    status = recorded_agent(directories)
+    if is_from_setup and (status or isinstance(error, AgentDown)):
+        return explain_host(host, status)
+    return explain_agent(status) if status else None

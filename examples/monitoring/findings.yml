@@ -28,27 +28,22 @@ groups:
         expr: 'lictor_finding{code="node-rejected", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.node }} reaches <servers>, but one side rejects the other's certificate, so requests through {{ $labels.node }} fail", action: "lictor status shows the details; compare the hosts' clocks, and read the cause in the servers' logs; see docs/tasks/node-certificates.md"}
+        annotations: {summary: "{{ $labels.node }} reaches <servers>, but one side rejects the other's certificate, so requests through {{ $labels.node }} fail<probes>", action: "lictor status shows the details; compare the hosts' clocks, and read the cause in the servers' logs; see docs/tasks/node-certificates.md"}
       - alert: LictorFindingNodeCertificateExpired
         expr: 'lictor_finding{code="node-certificate-expired", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "the certificate of {{ $labels.node }} has expired according to <servers>, so requests through {{ $labels.node }} fail. This host's clock reads <now>", action: "lictor status shows the details; correct any wrong clock, here or on the servers. If no renewal follows, the agent's log says why: see docs/tasks/node-certificates.md#expired-certificates"}
+        annotations: {summary: "the certificate of {{ $labels.node }} has expired according to <servers>, so requests through {{ $labels.node }} fail. This host's clock reads <now><renewal>", action: "lictor status shows the details; correct any wrong clock, here or on the servers. The agent keeps trying to renew the certificate: see docs/tasks/node-certificates.md#expired-certificates"}
       - alert: LictorFindingServersLookExpired
         expr: 'lictor_finding{code="servers-look-expired", severity="problem"}'
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "the clock of {{ $labels.node }} reads <now>, by which the certificates of <servers> have expired, so requests through {{ $labels.node }} fail", action: "lictor status shows the details; correct this host's clock, preferably with NTP. If it is right, check the servers' clocks and logs"}
-      - alert: LictorFindingElectionSlow
-        expr: 'lictor_finding{code="election-slow", severity="problem"}'
-        for: 1m
-        labels: {severity: critical}
-        annotations: {summary: "a majority of the servers is running with its data (<servers>), but has not elected a leader yet. Writes fail until it has; mesh traffic is not affected", action: "lictor status shows the details; check the servers' disks and CPU load, and the network and the firewall between their RPC ports. They elect a leader automatically, so do not recover the cluster"}
       - alert: LictorFindingQuorumLost
         expr: 'lictor_finding{code="quorum-lost", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "<reason>. Writes will fail until a majority of the servers is running; mesh traffic is not affected", action: "lictor status shows the details; on each of them: systemctl start lictor-agent; if they are running, check the network and the firewall between this host and their RPC port; if their data directories are empty, mount their disks and restart them; if their disks are lost: lictor operator raft recover -help"}
+        annotations: {summary: "<reason>. Writes will fail until <condition>; mesh traffic is not affected<probes>", action: "lictor status shows the details; on each of them: systemctl start lictor-agent; if they are running, check the network and the firewall between this host and their RPC port; if their disks are lost: lictor operator raft recover -help"}
       - alert: LictorFindingTwoLeaders
         expr: 'lictor_finding{code="two-leaders", severity="problem"}'
         for: 1m
@@ -58,12 +53,7 @@ groups:
         expr: 'lictor_finding{code="server-in-other-cluster", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "server {{ $labels.node }} at <address> has the data of another cluster, such as this one before it was recovered", action: "lictor status shows the details; on {{ $labels.node }}, save that data, which may be its only copy: lictor snapshot save -stale FILE. If this cluster has all that you need, stop the agent there, and let it rejoin: lictor operator raft recover -config FILE -node {{ $labels.node }}"}
-      - alert: LictorFindingServerHasEarlierData
-        expr: 'lictor_finding{code="server-has-earlier-data", severity="problem"}'
-        for: 1m
-        labels: {severity: critical}
-        annotations: {summary: "this cluster began without data, but server {{ $labels.node }} at <address> has the data of another cluster. That may be the real data, and its only copy", action: "lictor status shows the details; keep the data of {{ $labels.node }}. If the other servers have started without their data disks, stop them, mount the disks, and start them. Otherwise, see docs/tasks/operations.md#a-disk-was-not-mounted"}
+        annotations: {summary: "server {{ $labels.node }} at <address> has the data of another cluster, such as this one before it was recovered", action: "lictor status shows the details; on {{ $labels.node }}, stop the agent, and let it rejoin: lictor operator raft recover -config FILE -node {{ $labels.node }}"}
       - alert: LictorFindingServerBehind
         expr: 'lictor_finding{code="server-behind", severity="problem"}'
         for: 1m
@@ -73,17 +63,17 @@ groups:
         expr: 'lictor_finding{code="server-down", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "server {{ $labels.node }} is down; the cluster is still available, and needs <quorum> of <servers> servers for quorum", action: "lictor status shows the details; on {{ $labels.node }}: systemctl start lictor-agent; if it does not stay up, `lictor status` there shows why; if it is running, check its log and port 8300; if it has been replaced or will not return, revoke its credentials: lictor expel {{ $labels.node }}"}
+        annotations: {summary: "server {{ $labels.node }} is down; the cluster is still available, and needs <quorum> of <servers> servers for quorum<said>", action: "lictor status shows the details; on {{ $labels.node }}: systemctl start lictor-agent; if it does not stay up, `lictor status` there shows why; if it is running, check its log and port 8300; if it has been replaced or will not return, revoke its credentials: lictor expel {{ $labels.node }}"}
       - alert: LictorFindingServerRemoved
         expr: 'lictor_finding{code="server-removed", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "server {{ $labels.node }} is down and is not a Raft peer, so it does not count toward the quorum", action: "lictor status shows the details; if it has been replaced or will not return, revoke its credentials: lictor expel {{ $labels.node }}; if it is gone, or belongs to the cluster whose snapshot was restored here: lictor force-leave {{ $labels.node }}; otherwise, on {{ $labels.node }}: systemctl start lictor-agent"}
+        annotations: {summary: "server {{ $labels.node }} is down and is not a Raft peer, so it does not count toward the quorum<said>", action: "lictor status shows the details; if it has been replaced or will not return, revoke its credentials: lictor expel {{ $labels.node }}; if it is gone, or belongs to the cluster whose snapshot was restored here: lictor force-leave {{ $labels.node }}; otherwise, on {{ $labels.node }}: systemctl start lictor-agent"}
       - alert: LictorFindingAgentDown
         expr: 'lictor_finding{code="agent-down", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "the agent on {{ $labels.node }} is not responding, so its services are marked critical: <output>", action: "lictor status shows the details; on {{ $labels.node }}: systemctl start lictor-agent; if it does not stay up, `lictor status` there shows why; if it is running, check its log and port 8300; if it has been replaced or will not return, revoke its credentials: lictor expel {{ $labels.node }}"}
+        annotations: {summary: "the agent on {{ $labels.node }} is not responding, so its services are marked critical: <output><said>", action: "lictor status shows the details; on {{ $labels.node }}: systemctl start lictor-agent; if it does not stay up, `lictor status` there shows why; if it is running, check its log and port 8300; if it has been replaced or will not return, revoke its credentials: lictor expel {{ $labels.node }}"}
       - alert: LictorFindingClockSkew
         expr: 'lictor_finding{code="clock-skew", severity="problem"}'
         for: 1m
@@ -199,6 +189,11 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "<proxy> cannot accept or open connections: <error>", action: "lictor status shows the details; on {{ $labels.node }}: check the free memory, fs.file-max and fs.epoll.max_user_watches"}
+      - alert: LictorFindingAgentOutOfFiles
+        expr: 'lictor_finding{code="agent-out-of-files", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "the agent on {{ $labels.node }} is out of file descriptors, so its health checks and new connections fail: its limit is <detail>", action: "lictor status shows the details; on {{ $labels.node }}: find the clients that hold its connections, or raise its open file limit (LimitNOFILE in its systemd unit, or ulimit -Hn) and restart it"}
       - alert: LictorFindingInstanceAgentDown
         expr: 'lictor_finding{code="instance-agent-down", severity="problem"}'
         for: 1m

@@ -6,6 +6,7 @@ Envoy and sidecars of older releases cannot run probes. The agent then uses the 
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 from collections.abc import Sequence
 
@@ -97,6 +98,7 @@ async def _connect(callee: Endpoint) -> ProbeResult:
     except TimeoutError:
         return ProbeResult("timeout", f"no response within {CONNECT_TIMEOUT_S:g} s", address)
     except OSError as error:
-        return ProbeResult("refused", os.strerror(error.errno) if error.errno else str(error), address)
+        cause = "no-descriptors" if error.errno in (errno.EMFILE, errno.ENFILE) else "refused"
+        return ProbeResult(cause, os.strerror(error.errno) if error.errno else str(error), address)
     writer.transport.abort()
     return ProbeResult("", "", address)

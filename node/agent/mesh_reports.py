@@ -27,7 +27,7 @@ from node.agent.streams.probes import SidecarProbes
 from node.agent.streams.traffic import REPORT_INTERVAL_S, TrafficReports
 from node.backend.interface import Backend
 from node.backend.protocol.access_settings import AccessDefaults
-from node.backend.protocol.consensus_rpcs import ProbedServer
+from node.backend.protocol.consensus_rpcs import ProbedServer, Renewal
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.reports import (
     CALLS_MAX,
@@ -44,6 +44,7 @@ from node.backend.protocol.reports import (
 )
 from node.config.trusted_network import trusts_network
 from node.errors import BadRequest, NodeError, Refused
+from node.host.process_state.status import Condition
 from node.tasks import Tasks
 from proxy.net.jobs import rounds
 from proxy.telemetry.failing_targets import FailingTargets
@@ -88,6 +89,7 @@ class MeshReports:
         self.processes = ProcessMonitor(self._report_now)
         self.packet_loss = PacketLoss()
         self.probe_servers: Callable[[], Awaitable[Sequence[ProbedServer]]] | None = None
+        self.renewal: Callable[[], Renewal] = Renewal
         traffic.on_calls = self._queue_calls
         traffic.on_failure = self._report_now
 
@@ -115,6 +117,10 @@ class MeshReports:
         self._traffic.watch(Watch(instructions.every_s, instructions.taps, breakdowns=instructions.breakdowns))
         for request in instructions.probes:
             self._tasks.spawn(self._probe(request))
+
+    def own_conditions(self) -> Sequence[Condition]:
+        """Return what this agent knows to be wrong with itself."""
+        return self.processes.own_conditions()
 
     def _report_now(self) -> None:
         """Send an extra report if a user is watching, unless an earlier extra report still awaits its response."""

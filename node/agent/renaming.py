@@ -13,7 +13,7 @@ from typing import Protocol
 
 from node.backend.acl.tokens import using_token
 from node.backend.interface import Backend
-from node.errors import NodeError
+from node.errors import NodeError, Refused
 from node.tasks import Tasks
 from raftstate.state.commands import RenameNode
 
@@ -51,6 +51,8 @@ class NodeRenamer:
         self.done = False
         self.old_name = ""
         """The old name, while the catalog still uses it."""
+        self.refusal = ""
+        """Why the servers have rejected the last attempt."""
         self._tasks = Tasks("renaming")
 
     @property
@@ -77,7 +79,9 @@ class NodeRenamer:
                 await self._rename(on_change)
                 self.done = True
                 self.old_name = ""
+                self.refusal = ""
             except (NodeError, OSError) as error:
+                self.refusal = str(error) if isinstance(error, Refused) else ""
                 if last_error != str(error):
                     last_error = str(error)
                     log.warning(

@@ -111,6 +111,7 @@ class AntiEntropy:
         """Whether the catalog has no other host under this node's name. False until the first comparison."""
         self.conflicting_host_id = ""
         """The node ID of the other host that has this node's name."""
+        self._conflicting_address = ""
         self._pushed_at = float("-inf")
         """Loop time of our latest write."""
         self._recompare_timer: asyncio.TimerHandle | None = None
@@ -157,6 +158,17 @@ class AntiEntropy:
     def has_leader(self) -> bool:
         """Whether a push can succeed now."""
         return self._backend.contact().known_leader
+
+    @property
+    def name_problem(self) -> str:
+        """Why this host cannot use its node name; empty if it can."""
+        if self.conflicting_host_id:
+            cause = f"another live host, at {self._conflicting_address}, has it"
+        elif not (cause := self._renaming.refusal):
+            return ""
+        old_name = self._renaming.old_name
+        effect = f"keeps its old name {old_name}" if old_name else "registers nothing"
+        return f"the host at {self._node_row().address} {effect}, and cannot use the name {self._local.node}: {cause}"
 
     def denied_services(self) -> list[str]:
         """Describe each registered service that ACLs keep out of the catalog."""
@@ -406,6 +418,7 @@ class AntiEntropy:
             self._tasks.spawn(self._remove_other_host(other))
         elif self.conflicting_host_id != other.id:
             self.conflicting_host_id = other.id
+            self._conflicting_address = other.address
             log.warning(
                 "node %s: another live host, at %s, has this name, so this agent registers nothing until that host "
                 "fails or leaves; to keep both, rename one of them",

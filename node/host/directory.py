@@ -51,6 +51,7 @@ class HostDirectory:
         self.initial_token = path / "token"
         self.api_address = path / "http-addr"
         """The API's TCP address, which ``lictor setup`` writes."""
+        self.unfinished_setup = path / "unfinished-setup"
         self.socket = path / "agent.sock"
         self.process_records = path / "run" / RECORDS_NAME
 

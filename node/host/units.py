@@ -15,9 +15,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
 
-from node.host.directory import DATA_DIR, RECORD_VARIABLE, HostDirectory
+from node.host.directory import DATA_DIR, RECORD_VARIABLE, UNIT_RECORDS, HostDirectory
 from node.host.errors import HostError
 from node.host.installation import LICTOR
+from node.host.process_state.records import read_runs
 from node.host.systemctl import run_systemctl
 from node.host.users import User, as_owner
 from node.waiting import polls, wait_until
@@ -88,8 +89,16 @@ class Systemd:
         done = run_systemctl(*words, unit.name)
         if done.returncode:
             raise HostError(
-                f"systemctl {words[0]} {unit.name} failed: {done.stderr.strip()}. See {self.log_of(unit)}"
+                f"systemctl {words[0]} {unit.name} failed: {_recorded_error(unit) or done.stderr.strip()}. "
+                f"See {self.log_of(unit)}"
             )
+
+
+def _recorded_error(unit: Unit) -> str:
+    """Return the error with which a unit of systemd has last exited, unless it has started since."""
+    runs = read_runs(UNIT_RECORDS / unit.name.removesuffix(".service"))
+    finished = [run for run in runs if run.is_serving or not run.is_alive]
+    return finished[-1].error if finished else ""
 
 
 class Background:
@@ -217,6 +226,8 @@ def await_ready(supervisor: Supervisor, unit: Unit, problem: Callable[[], str]) 
         elif not retried_at:
             retried_at = time.monotonic() + RETRY_S
         if time.monotonic() > (retried_at or deadline):
+            if isinstance(supervisor, Systemd):
+                text = _recorded_error(unit) or text
             raise HostError(f"{unit.name} is not ready: {text}. See {supervisor.log_of(unit)}")
 
 

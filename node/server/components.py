@@ -15,6 +15,7 @@ from node.backend.interface import Applied
 from node.backend.protocol import audit_log_rpcs, ca_rpcs, canary_rpcs, history_rpcs, key_rpcs, migration_rpcs
 from node.backend.protocol.access_settings import AccessDefaults
 from node.backend.protocol.declarations import OperatorRpc, encode_rpc
+from node.backend.protocol.down_rpcs import GetDownReports, ReportDown
 from node.backend.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.backend.protocol.host_rpcs import (
     GetServiceToken,
@@ -98,6 +99,7 @@ from node.server.duties.external_checks import ExternalChecks
 from node.server.duties.leader_duties import LeaderDuties
 from node.server.duties.load_monitor import LoadMonitor
 from node.server.hosts.agent_reports import AgentReports, TokenRequirement
+from node.server.hosts.down_reports import DownReports
 from node.server.hosts.host_admission import HostAdmission
 from node.server.hosts.https_certificates import HttpsCertificates
 from node.server.hosts.join_tokens import JoinTokens
@@ -207,6 +209,18 @@ def make_load_monitor(core: ServerCore) -> LoadMonitor:
     monitor = LoadMonitor(core.node.name, core.replica, core.nodes, core.peers)
     core.handlers.add(GetLoad, monitor.report)
     return monitor
+
+
+def make_down_reports(core: ServerCore) -> DownReports:
+    """Return the service that keeps why nodes are down."""
+
+    def is_alive(node: str) -> bool:
+        return core.replica.leader is not None and core.nodes.is_alive(node)  # only a leader updates that
+
+    reports = DownReports(is_alive, core.nodes.server_names, core.config.liveness.node_ttl_s)
+    core.handlers.add(ReportDown, reports.record)
+    core.handlers.add(GetDownReports, reports.reports)
+    return reports
 
 
 def add_audit_log(core: ServerCore, local: AuditLog) -> None:

@@ -597,6 +597,7 @@ class ServerNode:
             ServerJob.LOCK_DELAYS: lock_delays.run,
             ServerJob.REQUEST_EXPIRY: partial(expire_requests, self.replica, self.duties.write),
             ServerJob.LOAD_MONITOR: components.make_load_monitor(core).run,
+            ServerJob.DOWN_REPORTS: components.make_down_reports(core).run,
             ServerJob.SERVER_CLOCKS: partial(self.clocks.run, clock),
             ServerJob.TRUSTED_TIME: self.trusted_time.run,
             ServerJob.CA_ROTATION: partial(rotation.run, lambda: self.duties.leading),

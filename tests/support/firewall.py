@@ -17,9 +17,9 @@ class Firewall:
         self._namespace = NAMESPACE.readlink()
 
     @contextmanager
-    def blocking(self, port: int) -> Iterator[None]:
-        """Silently drop all TCP packets to a port."""
-        chain = f"chain input {{ type filter hook input priority 0; tcp dport {port} drop; }}"
+    def blocking(self, port: int, protocol: str = "tcp") -> Iterator[None]:
+        """Silently drop all packets of one protocol to a port."""
+        chain = f"chain input {{ type filter hook input priority 0; {protocol} dport {port} drop; }}"
         self._nft(f"table inet test {{\n{chain}\n}}")
         try:
             yield

@@ -21,6 +21,8 @@ from node.config.node_name import default_node_name
 from node.config.resolve import Configuration, Rank, Source
 from node.config.state_ownership import load_config_of
 from node.host.directory import Author, HostDirectory
+from node.host.process_state.records import RECORDER
+from node.host.process_state.status import AGENT
 from node.processes.startup.installation import ClusterFile, Overlay
 from node.processes.startup.main import Hooks, run_agent
 
@@ -80,6 +82,9 @@ def run_with_token(args: Args, overrides: Source) -> int:
 
 
 def _run(file: Path, name: str, additions: _Additions, overrides: list[Source], placement: Path | None = None) -> int:
+    directory = HostDirectory(file.absolute().parent)
+    if directory.is_set_up() and not placement:
+        RECORDER.begin(directory.process_records / AGENT)  # so that an error in the file is recorded too
     renamed = {} if placement else load_config_of(file, name).renamed
     installation = ClusterFile(file, name, renamed, overrides, additions.read, placement)
     config = installation.local.cluster

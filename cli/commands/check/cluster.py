@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from cli.api.member_versions import EARLY_RELEASES, UNKNOWN, by_version, display_version, mixed_versions
+from cli.commands.check.diagnosis import SEE_STATUS
 from cli.commands.check.finding import FAILED, OK, SKIPPED, WARNING, Finding, pluralize
 from cli.terminal.output import name_list
 from raftstate.model.rows.catalog import NODE_WARNING
@@ -160,15 +161,25 @@ def processes(status: Status) -> Iterator[Finding]:
 def incoming(rows: Sequence[PortProbe]) -> Iterator[Finding]:
     """Evaluate ``/v1/mesh/ports``: whether other hosts can reach the sidecars of the agent's host."""
     closed_ports: dict[tuple[str, str], list[str]] = {}
+    untested: dict[tuple[str, str], list[str]] = {}
     for row in rows:
-        if row["Cause"]:
+        if row["Cause"] in ("refused", "timeout") and row["Address"]:
             closed_ports.setdefault((row["Address"], row["Text"]), []).append(row["From"])
+        elif row["Cause"]:
+            untested.setdefault((row["Instance"], row["Text"]), []).append(row["From"])
+    for (instance, text), nodes in untested.items():
+        yield Finding(
+            "sidecar ports",
+            FAILED,
+            f"{name_list(sorted(set(nodes)))} cannot test the sidecar of {instance}: {text}",
+            SEE_STATUS,
+        )
     for (address, text), nodes in closed_ports.items():
         port = address.rpartition(":")[2]
         hint = f"if its sidecar is running, open TCP port {port} to the other hosts; sidecars use 20000 and up"
         yield Finding(
             "sidecar ports", FAILED, f"{name_list(sorted(set(nodes)))} cannot reach {address}: {text}", hint
         )
-    if rows and not closed_ports:
+    if rows and not (closed_ports or untested):
         nodes = sorted({row["From"] for row in rows})
         yield Finding("sidecar ports", OK, f"{name_list(nodes)} can reach the sidecars of this host")

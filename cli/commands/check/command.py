@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
+from urllib.parse import urlsplit
 
 from cli.api.client import API_FLAGS, Api
 from cli.api.connection import setting
@@ -15,6 +16,7 @@ from cli.api.host_defaults import default_token_file
 from cli.api.outage import explain
 from cli.commands.check import cluster, host
 from cli.commands.check.diagnosis import diagnosed
+from cli.commands.check.dns import check_dns, check_dns_over_tcp
 from cli.commands.check.finding import FAILED, OK, SKIPPED, WARNING, Finding
 from cli.commands.check.transparent import transparent_proxy
 from cli.commands.observe.overview import mesh_status
@@ -39,11 +41,6 @@ if TYPE_CHECKING:
 
 
 _STYLES = {OK: "green", WARNING: "yellow", FAILED: "red", SKIPPED: "dim"}
-DNS_TIMEOUT_S = 3.0
-DNS_ACL_HINT = (
-    "ACLs hide what the agent's DNS token may not read; set one with service:read and node:read: "
-    "lictor acl set-agent-token dns SECRET"
-)
 
 T = TypeVar("T")
 
@@ -161,9 +158,17 @@ def _run_checks(args: Args, api: Api, config: ClusterConfig | None, node: NodeCo
             yield Finding("agent", WARNING, text, hint)
         yield from _check_cluster(api, agent_self, is_local=is_local)
         if is_local and (port := agent_self["DebugConfig"]["DNSPort"]):
-            address = node.dns_address if node is not None else LOOPBACK
-            has_acls = agent_self["DebugConfig"].get("ACLsEnabled", False)
-            yield check_dns(port, ANY_ADDRESS.get(address, address), has_acls=has_acls)
+            address = _dns_address(agent_self, node)
+            yield check_dns(port, address, has_acls=agent_self["DebugConfig"].get("ACLsEnabled", False))
+            yield from filter(None, [check_dns_over_tcp(port, address)])
+
+
+def _dns_address(agent_self: AgentSelf, node: NodeConfig | None) -> str:
+    """Return the address at which the agent says that it serves DNS. Agents of older releases do not say."""
+    address = node.dns_address if node is not None else LOOPBACK
+    if urls := agent_self["DebugConfig"].get("DNSAddrs"):
+        address = urlsplit(urls[0]).hostname or address
+    return ANY_ADDRESS.get(address, address)
 
 
 def _explained(finding: Finding, error: UserFacingError, args: Args, node: NodeConfig | None) -> Finding:
@@ -279,21 +284,3 @@ def _query(
         yield Finding(name, SKIPPED, str(error), hint)
     except UserFacingError as error:
         yield Finding(name, FAILED, str(error))
-
-
-def check_dns(port: int, address: str, *, has_acls: bool = False) -> Finding:
-    """Check that the agent's DNS resolves the servers."""
-    from dnslib import DNSRecord
-
-    try:
-        response = DNSRecord.parse(
-            DNSRecord.question("consul.service.consul").send(address, port, timeout=DNS_TIMEOUT_S)
-        )
-    except (OSError, ValueError) as error:
-        return Finding(
-            "dns", FAILED, f"DNS does not respond at {address}:{port}: {error}", "see the log of the agent"
-        )
-    if not response.rr:
-        hint = DNS_ACL_HINT if has_acls else "lictor members"
-        return Finding("dns", WARNING, f"DNS responds at {address}:{port}, but returns no servers", hint)
-    return Finding("dns", OK, f"DNS responds at {address}:{port}, and resolves the servers")

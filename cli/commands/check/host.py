@@ -148,7 +148,7 @@ def servers(
     With ``may_be_down`` (before installation), a refused connection counts as reachable.
     """
     with ThreadPoolExecutor(max(1, min(16, len(endpoints)))) as pool:
-        outcomes = list(pool.map(lambda item: _dial(item[1], item[2], timeout_s), endpoints))
+        outcomes = list(pool.map(lambda item: dial(item[1], item[2], timeout_s), endpoints))
     reachable_servers = []
     for (name, address, port), problem in zip(endpoints, outcomes, strict=True):
         where = f"{name} at {host_port(address, port)}"
@@ -168,7 +168,7 @@ def servers(
         yield Finding("servers", OK, f"this host can reach {', '.join(reachable_servers)}")
 
 
-def _dial(address: str, port: int, timeout_s: float) -> int:
+def dial(address: str, port: int, timeout_s: float) -> int:
     """Return the errno of a connection attempt, or 0 on success."""
     try:
         socket.create_connection((address, port), timeout_s).close()
@@ -213,7 +213,8 @@ def certificates(config: ClusterConfig, node: NodeConfig, now: datetime.datetime
         text = f"{files.cert(node.name)} cannot be verified with {files.ca}: {error or type(error).__name__}"
         return Finding("certificate", FAILED, text, create_command)
     renew = (
-        f"check the clock, and the agent's log for its renewal. If you issue certificates yourself: {create_command}"
+        "check the clock. A running agent renews it, and lictor status shows why it cannot. If you issue "
+        f"certificates yourself: {create_command}"
     )
     validity = _validity(certificate, "certificate", f"the certificate of {node.name}", renew, now)
     if validity.status != FAILED and (mismatch := datacenter_error(files, node.name, config.datacenter)):

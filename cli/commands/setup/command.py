@@ -19,7 +19,7 @@ from cli.commands.setup.directory import DATA_DIR_FLAG, directory_of
 from cli.commands.setup.dns import command as dns
 from cli.commands.setup.services import sidecar_units
 from cli.commands.setup.tokens import replace_management_token, valid_host_token
-from cli.errors import CliError, Rejected, UsageError, UserFacingError
+from cli.errors import CliError, NoAgent, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag, port
 from cli.terminal.input.files import read_text
 from cli.terminal.output import echo, note, print_json
@@ -41,6 +41,7 @@ from node.host.directory import DATA_DIR, Author, HostDirectory
 from node.host.files import update_private, write_public
 from node.host.host_tokens import DNS, MANAGEMENT, read_token, save_tokens, token_path
 from node.host.join_addresses import save_join_addresses
+from node.host.unfinished_setup import marking_setup
 from node.host.units import (
     AGENT_UNIT,
     BACKUP_UNIT,
@@ -92,7 +93,7 @@ def server(args: Args) -> None:
     """
     directory = directory_of(args)
     install.switch_to_installed(directory)
-    with reporting_changes(args, lambda: _state_of(directory)):
+    with reporting_changes(args, lambda: _state_of(directory)), marking_setup(directory, "server"):
         if _has_joined_as_server(args, directory):
             note("Note: this host is already a server of the cluster that it has joined")
             _resume(args, supervisor_of(directory), directory)
@@ -166,7 +167,7 @@ def join(args: Args) -> None:
     """
     directory = directory_of(args)
     install.switch_to_installed(directory)
-    with reporting_changes(args, lambda: _state_of(directory)):
+    with reporting_changes(args, lambda: _state_of(directory)), marking_setup(directory, "join"):
         _set_up_member(args, directory)
 
 
@@ -292,8 +293,7 @@ def _resume(args: Args, supervisor: Supervisor, directory: Path) -> bool:
         lockout.reject_copy(directory)
         with as_owner(directory):
             config, node = _load(args, directory)
-        lockout.reject_if_locked_out(config, node, directory)
-        api = _start_agent(supervisor, directory, node, has_joined=True)
+        api = _start_agent(supervisor, directory, node, joined=config)
     except (LockedOut, ClonedHost):
         if args.boolean("rejoin"):
             return False
@@ -336,7 +336,10 @@ def _ports(args: Args) -> dict[str, Any]:
 
 def _require_empty(directory: Path) -> None:
     if found := [name for name in ("data", "raft", "serf") if (directory / name).exists()]:
-        raise CliError(f"{directory / found[0]} holds a node's state: move it away, or choose another -data-dir")
+        raise CliError(
+            f"{directory / found[0]} holds a node's state: move it away, or choose another -data-dir. If this host "
+            "has only lost its cluster.toml, restore that file instead"
+        )
 
 
 def only_address(host: Interfaces) -> str:
@@ -411,9 +414,17 @@ def _configure_unit(directory: Path, name: str) -> None:
 
 
 def _start_agent(
-    supervisor: Supervisor, directory: Path, node: NodeConfig, *, restart: bool = False, has_joined: bool = False
+    supervisor: Supervisor,
+    directory: Path,
+    node: NodeConfig,
+    *,
+    restart: bool = False,
+    joined: ClusterConfig | None = None,
 ) -> Api:
-    """Start the agent, and wait until the cluster lists it as alive. Return its API, with the host's best token."""
+    """Start the agent, and wait until the cluster lists it as alive. Return its API, with the host's best token.
+
+    ``joined``: the configuration of a host that has joined earlier, and may have been locked out since.
+    """
     with as_owner(directory):
         if agent_address(directory) != node.http_endpoint:
             _require_free(node)
@@ -423,10 +434,16 @@ def _start_agent(
     if isinstance(supervisor, Systemd) and not has_run:  # afterwards, a new hostname renames the node
         _configure_unit(directory, node.name)
     unit = Unit(AGENT_UNIT, ("agent", *_agent_arguments(directory, node.name)))
+
+    def reject_if_locked_out() -> None:
+        lockout.reject_copy(directory)  # the agent may just have found that out
+        if joined is not None:
+            lockout.reject_if_locked_out(joined, node, directory)
+
     try:
         supervisor.start(unit, restart=restart)
     except UserFacingError:
-        lockout.reject_copy(directory)  # the agent may just have found that out
+        reject_if_locked_out()
         raise
 
     def problem() -> str:
@@ -435,11 +452,15 @@ def _start_agent(
         try:
             name = _catalog_name(api, directory, node) if has_run else node.name
             is_listed = is_alive(api, name)
-        except Rejected as error:
-            if has_joined and error.reason == TOKEN_NOT_FOUND:
+        except UserFacingError as error:
+            is_starting = isinstance(error, NoAgent) and not supervisor.failure(unit)
+            if not is_starting:
+                reject_if_locked_out()
+            if joined is not None and error.reason == TOKEN_NOT_FOUND:
                 raise LockedOut(lockout.TOKEN_DELETED) from None
             raise
         if not is_listed:
+            reject_if_locked_out()
             return "the cluster does not list it as alive"
         is_member = not node.is_server or node.rpc_endpoint in api.raft.voters().fetch()
         return "" if is_member else "it is not a voter yet"

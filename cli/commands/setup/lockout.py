@@ -6,7 +6,10 @@ import asyncio
 import tempfile
 from pathlib import Path
 
+from cli.api.client import Api
+from cli.api.host_defaults import trusted_address
 from cli.commands.setup.services import SHARED_DIRECTORY, sidecar_units
+from cli.errors import UserFacingError
 from cli.terminal.output import note
 from node.agent.servers.clone_guard import reject_known_copy
 from node.agent.servers.known_servers import KnownServers
@@ -14,7 +17,7 @@ from node.backend.protocol.consensus_rpcs import ACCEPTING, ServerState
 from node.backend.rpc.join import server_addresses
 from node.backend.rpc.server_probe import probe_context, probe_server
 from node.config.settings import ClusterConfig, NodeConfig
-from node.config.state_ownership import states_in
+from node.config.state_ownership import holds_server, states_in
 from node.errors import PkiError
 from node.host.directory import HostDirectory, StateDirectory
 from node.host.join_addresses import read_join_addresses
@@ -28,9 +31,7 @@ REJECTED = (
     "the servers reject this host's certificate. It was probably expelled, or another host has taken over its name: "
     "the servers' logs have the cause"
 )
-EXPIRED = (
-    "this host's certificate has expired, and was not renewed. If the clocks are right, the agent's log says why"
-)
+EXPIRED = "this host's certificate has expired, and its agent cannot renew it"
 OTHER_CA = (
     "the servers have another node CA than this host. Either it was off while a leaked CA was replaced, or for the "
     "whole of a rotation (72 hours by default), or the cluster was rebuilt"
@@ -39,6 +40,7 @@ TOKEN_DELETED = (
     "this host's ACL token no longer exists: it was deleted, or the cluster was rebuilt from an older backup"  # noqa: S105
 )
 PROBE_S = 2.0
+STATUS_S = 6.0
 
 
 def reject_copy(directory: Path) -> None:
@@ -49,7 +51,10 @@ def reject_copy(directory: Path) -> None:
 
 
 def reject_if_locked_out(config: ClusterConfig, node: NodeConfig, directory: Path) -> None:
-    """Raise LockedOut if at least one server is reachable, and this host cannot use any of them."""
+    """Raise LockedOut if at least one server is reachable, and this host cannot use any of them.
+
+    Call it only once the agent has tried, because it may renew the certificate or find other servers.
+    """
     files = TlsFiles(HostDirectory(directory).tls)
     with as_owner(directory):
         addresses = _known_servers(config, node, directory) - {node.rpc_endpoint}
@@ -63,9 +68,22 @@ def reject_if_locked_out(config: ClusterConfig, node: NodeConfig, directory: Pat
     )
     states = {asyncio.run(probe).state for probe in probes} - {ServerState.UNREACHABLE, ServerState.LOOKS_EXPIRED}
     if states == {ServerState.FINDS_EXPIRED}:
-        raise LockedOut(EXPIRED)
-    if states and states.isdisjoint(ACCEPTING):
+        if refusal := _refused_renewal():
+            raise LockedOut(f"{EXPIRED}: {refusal}")
+    elif states and states.isdisjoint(ACCEPTING):
         raise LockedOut(OTHER_CA if states == {ServerState.UNTRUSTED} else REJECTED)
+
+
+def _refused_renewal() -> str:
+    """Return why the servers have refused to renew the agent's certificate; empty if they have not."""
+    try:
+        status = Api(trusted_address(), wait_s=STATUS_S, token="").mesh.status().fetch()
+    except UserFacingError:
+        return ""
+    if "CertificateRenewal" not in status:  # up to 0.8.0; that agent was running before this command
+        return "if the clocks are right, its log says why"
+    renewal = status["CertificateRenewal"]
+    return renewal["Error"].partition(". ")[0] if renewal["IsRefused"] else ""  # without the servers' own advice
 
 
 def _known_servers(config: ClusterConfig, node: NodeConfig, directory: Path) -> set[str]:
@@ -86,4 +104,6 @@ def reset(supervisor: Supervisor, directory: Path) -> None:
         for path in (*HostDirectory(directory).identity, directory / SHARED_DIRECTORY):
             if path.exists():
                 path.rename(target / path.name)
-    note(f"Note: moved this host's old state and keys to {target}. Add its services again, then delete that")
+        was_server = any(map(holds_server, states_in(HostDirectory(target).states)))
+    disposal = "but keep that, because it may have the only copy of a cluster" if was_server else "then delete that"
+    note(f"Note: moved this host's old state and keys to {target}. Add its services again, {disposal}")

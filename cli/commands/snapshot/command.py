@@ -34,8 +34,10 @@ from cli.terminal.input.snapshot_files import read_snapshot, snapshot_blocks, wr
 from cli.terminal.output import called_as_consul, echo, note, print_json, print_table
 from cli.terminal.progress import Progress
 from node.api.client.client import ROUTES
+from node.api.client.errors import ApiError
 from node.host.pipes import rereadable
 from node.host.process_state.records import RECORDER
+from node.host.process_state.status import BACKUP_FAILING
 from proxy.logs.serving_output import serving_output
 from raftstate.model.reason_codes import UNSUPPORTED
 from raftstate.model.values.wording import join_names
@@ -188,6 +190,7 @@ def agent(args: Args) -> None:
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: stopped.set())
     RECORDER.ready()
+    has_failed = False
     while not stopped.is_set():
         wait_s = min(interval_s, RETRY_S)
         try:
@@ -199,9 +202,14 @@ def agent(args: Args) -> None:
                 with _recording_failure(Api.of(args)):
                     _run_on(path, args.value("then"), max(interval_s, INTERVAL_S))
             _record(Api.of(args), interval_s, pruned, encrypted=args.boolean("encrypt"))
+            has_failed = False
+            RECORDER.report()
         except UserFacingError as error:
             if not interval_s:
                 raise
+            if has_failed or not isinstance(error, ApiError):  # one request may meet a boot or an election
+                RECORDER.report(BACKUP_FAILING, str(error))
+            has_failed = True
             note(f"Snapshot failed: {error}. Retrying in {wait_s:g} s")
         if not interval_s:
             break

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import random
 from collections.abc import Awaitable, Callable
 
@@ -10,6 +11,7 @@ import msgspec
 
 from node.config.definitions.services_and_checks import MIN_INTERVAL_S, CheckDefinition
 from node.errors import reason_of
+from proxy.net.descriptors import EXHAUSTION
 from proxy.net.jobs import rounds
 from raftstate.metrics import counter
 from raftstate.model.rows.catalog import CRITICAL, WARNING
@@ -93,6 +95,8 @@ async def run_probe(probe: Probe, definition: CheckDefinition) -> CheckResult:
     except TimeoutError:
         return CheckResult(CRITICAL, truncate(f"{definition.target()}: timed out after {timeout_s:g} s"))
     except Exception as error:  # noqa: BLE001 - a probe that fails in any way is a critical check, not a dead runner
+        if isinstance(error, OSError) and error.errno == errno.EMFILE:
+            EXHAUSTION.record(error)
         return CheckResult(CRITICAL, truncate(f"{definition.target()}: {reason_of(error)}"))
     return CheckResult(result.status, truncate(result.output, RESULT_BYTES_MAX))
 

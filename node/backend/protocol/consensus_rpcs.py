@@ -76,6 +76,8 @@ class ServerState(StrEnum):
     """It is a voter with its data, and has no leader."""
     SLOW_DISK = "slow-disk"
     """Like `ELECTING`, and its disk is slow."""
+    NO_DATA = "no-data"
+    """It has no Raft data, and waits to join or to bootstrap."""
     BANS = "bans"
     """The node is `BANNED`."""
     FINDS_EXPIRED = "finds-expired"
@@ -89,7 +91,7 @@ class ServerState(StrEnum):
 
 
 VOTING = (ServerState.HAS_LEADER, ServerState.ELECTING, ServerState.SLOW_DISK)
-ACCEPTING = (ServerState.UP, *VOTING)
+ACCEPTING = (ServerState.UP, ServerState.NO_DATA, *VOTING)
 """The states of a server that runs, and accepts the node."""
 
 
@@ -100,6 +102,14 @@ class ProbedServer(Wire, frozen=True):
     address: str
     state: ServerState
     error: str = ""
+
+
+class Renewal(Wire, frozen=True):
+    """The last attempt of a node without a leader to renew its certificate."""
+
+    error: str = ""
+    is_refused: bool = False
+    """Whether the error is the servers' decision, and not an outage."""
 
 
 class Consensus(Wire, frozen=True):

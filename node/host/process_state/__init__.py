@@ -15,6 +15,9 @@ records, and a reboot voids them. Envoy records nothing. Where the records are d
 The agent reads the records and asks systemd once a minute, when a proxy comes or goes, and every few seconds while
 someone watches. It asks systemd through D-Bus. Without D-Bus, only the records count.
 
+A process that runs but cannot work says why with a `status.Condition`. If that may keep it from responding, as a lack
+of descriptors does, it also writes the condition to its record.
+
 A record is private to its user, and a unit shares it with the group ``lictor``. Tokens that may read the node and the
 service see the errors, in which UUIDs and keys are hidden.
 """

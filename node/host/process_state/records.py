@@ -12,6 +12,7 @@ import grp
 import json
 import os
 import re
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -36,6 +37,9 @@ class Run(NamedTuple):
     was_ready: bool = False
     error: str = ""
     token_file: str = ""
+    pid: int = 0
+    condition: tuple[str, str] = ("", "")
+    """The reason and the detail of what it last reported with `Recorder.report`."""
 
     @property
     def is_serving(self) -> bool:
@@ -65,7 +69,7 @@ def _files(folder: Path) -> list[Path]:
 
 
 def _read_run(path: Path) -> Run:
-    is_alive = _is_locked(path)  # first: a run writes its error before it exits
+    is_alive = is_locked(path)  # first: a run writes its error before it exits
     fields = {}
     for line in read_small_file(path).split("\n")[:-1]:
         fields.update(json.loads(line))
@@ -73,9 +77,10 @@ def _read_run(path: Path) -> Run:
     if not path.is_relative_to(UNIT_RECORDS) and fields["boot"] != _BOOT_ID.read_text():
         raise ValueError("the record is from an earlier boot")
     error = str(fields.get("error", ""))
-    return Run(
-        path, float(fields["started"]), is_alive, bool(fields["ready"]), error, str(fields.get("token_file", ""))
-    )
+    token_file = str(fields.get("token_file", ""))
+    pid = int(fields.get("pid", 0))
+    condition = (str(fields.get("reason", "")), str(fields.get("detail", "")))
+    return Run(path, float(fields["started"]), is_alive, bool(fields["ready"]), error, token_file, pid, condition)
 
 
 def _open_untrusted(path: str, flags: int) -> int:
@@ -89,7 +94,8 @@ def read_small_file(path: Path) -> str:
         return file.read(RECORD_BYTES_MAX)
 
 
-def _is_locked(path: Path) -> bool:
+def is_locked(path: Path) -> bool:
+    """Whether a process holds the exclusive lock on a file. Raises OSError."""
     with open(path, "rb", opener=_open_untrusted) as file:
         try:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -103,7 +109,7 @@ def forget(folder: Path, *, keep: int = 0) -> None:
     kept = {run.path for run in read_runs(folder)[::-1][:keep]}
     with suppress(OSError):
         for path in _files(folder):
-            if path not in kept and not _is_locked(path):
+            if path not in kept and not is_locked(path):
                 path.unlink()
         folder.rmdir()
 
@@ -127,6 +133,8 @@ class Recorder:
         self._is_ready = False
         self._path: Path | None = None
         self._descriptor = -1
+        self._kept_bytes = 0
+        """The record's length without the line of `report`."""
 
     def enable(self) -> None:
         """Begin at once if a supervisor has named the folder, so that even an invalid flag is recorded."""
@@ -151,7 +159,7 @@ class Recorder:
             if path.is_relative_to(UNIT_RECORDS):
                 _share_with_agent(self._descriptor)
             self._path = path
-            self._write(boot=_BOOT_ID.read_text(), started=boot_clock(), ready=self._is_ready)
+            self._write(boot=_BOOT_ID.read_text(), started=boot_clock(), ready=self._is_ready, pid=os.getpid())
             forget(folder, keep=RUNS_MAX)
 
     def uses_token_file(self, path: str) -> None:
@@ -163,6 +171,10 @@ class Recorder:
         """Record that the start has succeeded."""
         self._is_ready = True
         self._write(ready=True)
+
+    def report(self, reason: str = "", detail: str = "") -> None:
+        """Record what keeps this process from working, until the next call of any method. It opens no file."""
+        self._replace_last_line({"reason": reason, "detail": reportable(detail)})
 
     def end(self, error: str = "") -> None:
         """Record a fatal error, or a clean exit. Only the first call has an effect."""
@@ -179,9 +191,15 @@ class Recorder:
             forget(path.parent)
 
     def _write(self, **fields: object) -> None:
+        self._kept_bytes += self._replace_last_line(fields)
+
+    def _replace_last_line(self, fields: Mapping[str, object]) -> int:
+        """Write a line after those that are kept, and return its length."""
         if self._path is not None:
             with suppress(OSError):
-                os.write(self._descriptor, f"{json.dumps(fields)}\n".encode())
+                os.ftruncate(self._descriptor, self._kept_bytes)
+                return os.pwrite(self._descriptor, f"{json.dumps(fields)}\n".encode(), self._kept_bytes)
+        return 0
 
 
 RECORDER = Recorder()

@@ -17,6 +17,24 @@ CRASH_WINDOW_S = 15 * 60.0
 RECENT_S = 60.0
 
 
+# The reasons of a `Condition`.
+WAITING = "waiting"
+FROZEN = "frozen"
+OUT_OF_FILES = "out-of-files"
+DNS_BLOCKED = "dns-blocked"
+NAME_TAKEN = "name-taken"
+RAFT_DATA_LOST = "raft-data-lost"
+SETUP_UNFINISHED = "setup-unfinished"
+BACKUP_FAILING = "backup-failing"
+
+
+class Condition(Wire, frozen=True):
+    """Something that keeps a running process from doing its work."""
+
+    reason: str
+    detail: str
+
+
 class ProcessStatus(Wire, frozen=True):
     """The state of an agent, a proxy, or another of the package's units."""
 
@@ -42,6 +60,7 @@ class ProcessStatus(Wire, frozen=True):
     """For a sidecar or a gateway."""
     lost_socket: str = ""
     """The path of an agent's host socket, if that has been deleted."""
+    conditions: tuple[Condition, ...] = ()
 
     @property
     def instance(self) -> str:
@@ -51,5 +70,5 @@ class ProcessStatus(Wire, frozen=True):
     @property
     def is_healthy(self) -> bool:
         """Whether there is nothing to report."""
-        has_warning = self.next_start_error or self.disabled or self.lost_socket
+        has_warning = self.next_start_error or self.disabled or self.lost_socket or self.conditions
         return self.is_running and self.crashes < CRASHES_MIN and not has_warning

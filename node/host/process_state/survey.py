@@ -13,7 +13,16 @@ from msgspec.structs import replace
 from node.host.directory import DATA_DIR, UNIT_RECORDS
 from node.host.host_tokens import instances_with_tokens
 from node.host.process_state.records import Run, forget, read_runs, read_small_file, reportable
-from node.host.process_state.status import AGENT, CRASH_WINDOW_S, PROCESSES_MAX, RECENT_S, SIDECAR, ProcessStatus
+from node.host.process_state.status import (
+    AGENT,
+    CRASH_WINDOW_S,
+    FROZEN,
+    PROCESSES_MAX,
+    RECENT_S,
+    SIDECAR,
+    Condition,
+    ProcessStatus,
+)
 from node.host.process_state.unit_states import UnitState, read_units
 from raftstate.clock import boot_clock
 
@@ -32,6 +41,8 @@ def survey(directory: Path, check_command: CommandCheck = lambda arguments: "") 
         runs = read_runs(folder)
         unit = units.get(name)
         status = status_of(name, runs, unit, _last_exit(folder), boot_clock())
+        if name == AGENT and (frozen := next(filter(_is_frozen, runs), None)):
+            status = replace(status, conditions=(Condition(FROZEN, str(frozen.pid)),))
         if status.is_running:
             error = (_unit_error(unit, check_command) if unit and status.unit_state else "") or _token_error(runs)
             status = replace(status, next_start_error=reportable(error))
@@ -80,6 +91,7 @@ def status_of(name: str, runs: Sequence[Run], unit: UnitState | None, last_exit:
         exit=last_exit or (KILLED if last and last.was_ready else ""),
         crashes=sum(age_s < CRASH_WINDOW_S for age_s in crash_ages_s),
         crashed_recently=any(age_s < RECENT_S for age_s in crash_ages_s),
+        conditions=tuple(Condition(*run.condition) for run in runs if run.is_alive and run.condition[0]),
     )
     if unit is None or (unit.is_stopped and is_alive):  # it was started by hand
         return status
@@ -96,6 +108,13 @@ def status_of(name: str, runs: Sequence[Run], unit: UnitState | None, last_exit:
         is_expected=unit["UnitFileState"] == "enabled" or not unit.is_stopped,
         disabled=unit.disabled,
     )
+
+
+def _is_frozen(run: Run) -> bool:
+    """Whether a signal has stopped a run, which it cannot record itself."""
+    with suppress(OSError):
+        return run.is_alive and Path(f"/proc/{run.pid}/stat").read_bytes().rpartition(b") ")[2].startswith(b"T")
+    return False
 
 
 def _last_exit(folder: Path) -> str:

@@ -81,6 +81,11 @@ class Case(StrEnum):
 
     # What a node reports about itself
     ELECTING = "electing"
+    EXITED = "exited"
+    DAMAGED = "damaged"
+    NO_DATA = "no-data"
+    NO_DESCRIPTORS = "no-descriptors"
+    SET_UP = "set-up"
 
     # Why a gateway drops connections
     PROXY_PROTOCOL = "proxy-protocol"

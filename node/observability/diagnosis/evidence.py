@@ -12,13 +12,15 @@ from msgspec.structs import replace
 from node.backend.protocol.action_rpcs import ActionReport
 from node.backend.protocol.audit_log_rpcs import ServerStatus
 from node.backend.protocol.ca_rpcs import CaSchedule, ExternalCaStatus
-from node.backend.protocol.consensus_rpcs import Consensus, ProbedServer
+from node.backend.protocol.consensus_rpcs import Consensus, ProbedServer, Renewal
+from node.backend.protocol.down_rpcs import DownReport
 from node.backend.protocol.history_rpcs import HistoryStatus
 from node.backend.protocol.key_rpcs import ProtectionStatus
 from node.backend.protocol.load_rpcs import Load
 from node.backend.protocol.migration_rpcs import MigrationStatus
 from node.backend.protocol.operator_rpcs import PendingUpgrade
 from node.backend.protocol.reports import RouteTraffic
+from node.host.process_state.status import Condition
 from node.observability.diagnosis.clusters import Datacenters, Peerings
 from node.observability.diagnosis.declared import Declared, Key
 from node.observability.diagnosis.instances import InstanceStatus, instance_status
@@ -120,6 +122,12 @@ class Evidence:
     """The node whose agent has collected this."""
     probed_servers: Sequence[ProbedServer] = ()
     """Only if that agent has no leader."""
+    renewal: Renewal = field(default_factory=Renewal)
+    """Likewise."""
+    own_conditions: Sequence[Condition] = ()
+    """What that agent says about itself. Its report may not reach the servers, or another host's may replace it."""
+    down_reports: Mapping[str, DownReport] = field(default_factory=dict)
+    """By node. A report is valid only while its node is down."""
     consensus: Consensus = field(default_factory=Consensus)
     actions: ActionReport = field(default_factory=ActionReport)
     load: Load = field(default_factory=Load)

@@ -103,6 +103,8 @@ class InstanceStatus(Wire, frozen=True):
     """The kind, namespace and name of its pod or Service, if it has one."""
     unready_reason: str = ""
     """Why Kubernetes does not consider it ready."""
+    check_did_not_run: bool = False
+    """Whether ``check_error`` is only a lack of descriptors in the process that runs the check."""
 
     @property
     def display_name(self) -> str:
@@ -158,6 +160,7 @@ def instance_status(
         keeps_serving=_down_reason(token_check) is DownReason.STILL_SERVING,
         check_error=f"{failing.name!r}: {_output(failing)}" if failing else "",
         failing_check_name=failing.name if failing else "",
+        check_did_not_run=failing is not None and older.lacks_descriptors(failing),
         alias_error=_output(_failed_check(sidecars, ALIAS_CHECK_SUFFIX)),
         maintenance_check=next(iter(maintenance_checks), None),
         lacks_gateway=lacks_gateway,

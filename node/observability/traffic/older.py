@@ -1,11 +1,13 @@
 """Reason codes for what is reported only as text. Pure.
 
 Releases before 0.4.0 send no codes, and 0.5.0 only some. This is the only diagnostic module that reads message text.
-Current releases need it only for the details of a denial in another cluster, which a mux frame carries as text.
+Current releases need it only for the details of a denial in another cluster, which a mux frame carries as text,
+and for a health check's output.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -46,6 +48,7 @@ _WORDING = (
     (" answered with ", " responded with "),
     (" answered ", " responded with "),
 )
+_NO_DESCRIPTORS = re.compile(r"\S+: Too many open files( in system)?")
 _REVOKED = "our own identity is revoked: "
 _DOWN_PHRASES = {
     PORT_CONFLICT: DownReason.PORT_TAKEN,
@@ -71,6 +74,14 @@ _LINK_PHRASES = {NO_LINK: NoLink.link_reason, OTHER_CLUSTER: OtherCluster.link_r
 def refusal_kind(text: str) -> str:
     """Return the `RefusalKind` for the description of a rejection; empty if unknown. For proxies up to 0.5.0."""
     return next((kind for phrase, kind in _REFUSAL_PHRASES.items() if phrase in text), "")
+
+
+def lacks_descriptors(check: Check) -> bool:
+    """Whether a health check could not run for a lack of descriptors. All releases store that only as its output.
+
+    The output of a check that has run is the application's response or the script's, and may have any text.
+    """
+    return check.type != "ttl" and _NO_DESCRIPTORS.fullmatch(check.output) is not None
 
 
 def link_reason(text: str) -> str:

@@ -41,6 +41,7 @@ from node.errors import NodeError
 from node.host.dns_forwarding import forwarding_warning
 from node.host.host_tokens import DNS, read_token
 from node.host.installation import envoy_install_command, xds_available
+from node.host.process_state.status import NAME_TAKEN
 from node.jobs import AgentJob, ServerJob
 from node.migration.switch import MigrationSwitch
 from node.observability.audit_log.refusals import RefusalReports
@@ -215,8 +216,11 @@ class HostServices:
 
     @staticmethod
     async def _report_warnings(agent: LocalAgent, node_warnings: NodeWarnings) -> None:
-        """Report the node's warnings as health checks."""
+        """Report the node's warnings as health checks, and the agent's conditions, which affect no service."""
+        processes = agent.mesh_reports.processes
         for _ in rounds():
+            processes.check_descriptors()
+            processes.set_condition(NAME_TAKEN, agent.sync.name_problem)
             disk = await asyncio.to_thread(disk_warning, agent.options.node, agent.options.data_dir)
             for name, text in {**node_warnings.warnings(), "disk": disk}.items():
                 agent.set_node_warning(name, text, is_measurement=True)

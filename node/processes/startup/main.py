@@ -16,7 +16,7 @@ import msgspec
 
 from node.config.settings import ClusterConfig, NodeConfig
 from node.config.state_ownership import open_data_dir
-from node.errors import NodeError
+from node.errors import ClonedHost, NodeError
 from node.host.directory import HostDirectory, StateDirectory
 from node.host.inherited_listeners import LISTENERS
 from node.host.log_files import LogFile, add_log_files
@@ -26,6 +26,7 @@ from node.host.process_state.status import AGENT
 from node.host.process_state.survey import CommandCheck
 from node.host.reload import SUCCEEDED, ReloadReport
 from node.host.service_manager import notify_ready
+from node.processes.startup.down_reporter import DownReporter
 from node.processes.startup.installation import Installation
 from node.processes.startup.process import Extension, NodeProcess
 from node.tasks import Tasks
@@ -55,6 +56,17 @@ def run_agent(installation: Installation, hooks: Hooks) -> int:
     gc.disable()  # until the modules are loaded and frozen: collections take a third of the startup time
     importlib.import_module("proxy.net.light_aiohttp")
     _set_up_log(installation.local.cluster)
+    reporter = DownReporter(installation.local.cluster, installation.local.node)
+    try:
+        return _run_in_data_dir(installation, hooks, reporter)
+    except ClonedHost:
+        raise  # its name is another host's
+    except (NodeError, OSError) as error:
+        asyncio.run(reporter.exits(str(error)))
+        raise
+
+
+def _run_in_data_dir(installation: Installation, hooks: Hooks, reporter: DownReporter) -> int:
     with closing(open_data_dir(installation.local.cluster, installation.local.node)):
         locked_at = boot_clock()
         RECORDER.begin(_records_directory(installation.local.cluster, installation.local.node) / AGENT)
@@ -65,10 +77,10 @@ def run_agent(installation: Installation, hooks: Hooks) -> int:
         try:
             with WarningsTo(log.warning), asyncio.Runner(loop_factory=_loop_factory()) as runner:
                 try:
-                    return runner.run(_run(installation, hooks, locked_at))
+                    return runner.run(_run(installation, hooks, locked_at, reporter))
                 except DataDamaged as error:
-                    may_start = runner.run(_prepare_repair(installation, error))
-                return runner.run(_run(installation, hooks, locked_at)) if may_start else 0
+                    may_start = runner.run(_prepare_repair(installation, error, reporter))
+                return runner.run(_run(installation, hooks, locked_at, reporter)) if may_start else 0
         except RaftError as error:
             raise NodeError(str(error)) from error
 
@@ -93,7 +105,7 @@ def _set_up_log(config: ClusterConfig) -> None:
     )
 
 
-async def _run(installation: Installation, hooks: Hooks, locked_at: float) -> int:
+async def _run(installation: Installation, hooks: Hooks, locked_at: float, reporter: DownReporter) -> int:
     node = installation.local.node
     loop = asyncio.get_running_loop()
     stop_reason: asyncio.Future[signal.Signals | str] = loop.create_future()
@@ -122,25 +134,33 @@ async def _run(installation: Installation, hooks: Hooks, locked_at: float) -> in
         await process.start()
     except OSError as error:
         log.critical("cannot start: %s%s", error, remedy(error))
-        RECORDER.end(f"{error}{remedy(error)}")
-        return 1
+        return await _fail(f"{error}{remedy(error)}", reporter)
     if hooks.extension is not None:
         process.extend(hooks.extension)
     configure_garbage_collection(full=not node.is_server)
     _report_ready(node, hooks.ready_line)
     reason = await stop_reason
     await reloads.close()
-    return await _stop(process, reason)
+    return await _stop(process, reason, reporter)
 
 
-async def _prepare_repair(installation: Installation, damage: DataDamaged) -> bool:
+async def _fail(error: str, reporter: DownReporter) -> int:
+    """Record a fatal error that has been logged, and return the exit status."""
+    RECORDER.end(error)
+    await reporter.exits(error)
+    return 1
+
+
+async def _prepare_repair(installation: Installation, damage: DataDamaged, reporter: DownReporter) -> bool:
     """Let a damaged server rejoin at its next start; return False if a signal stops it first. Raises NodeError."""
     from node.server.membership.repair import Repair
 
     loop = asyncio.get_running_loop()
     loop.add_signal_handler(signal.SIGHUP, lambda: None)
+    reporter.damage = damage.damage
     try:
-        task = loop.create_task(Repair(installation.local.cluster, installation.local.node, damage).prepare())
+        repair = Repair(installation.local.cluster, installation.local.node, damage)
+        task = loop.create_task(repair.prepare(reporter.waits))
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, task.cancel)
         await task
@@ -148,6 +168,8 @@ async def _prepare_repair(installation: Installation, damage: DataDamaged) -> bo
         return False
     except OSError as error:
         raise NodeError(f"{damage}, and the repair failed: {error}{remedy(error)}") from error
+    reporter.damage = ""
+    RECORDER.report()
     return True
 
 
@@ -178,7 +200,7 @@ async def _reload(process: NodeProcess) -> None:
         report.finish(SUCCEEDED)
 
 
-async def _stop(process: NodeProcess, reason: signal.Signals | str) -> int:
+async def _stop(process: NodeProcess, reason: signal.Signals | str, reporter: DownReporter) -> int:
     failed = process.failed
     log.info("stopping: %s", reason if isinstance(reason, str) else f"{reason.name} received")
     if process.node.leave_on_terminate and reason is signal.SIGTERM:
@@ -192,8 +214,8 @@ async def _stop(process: NodeProcess, reason: signal.Signals | str) -> int:
         raise process.refusal
     if failed:
         log.critical("%s", reason)
-        RECORDER.end(str(reason))
-    return 1 if failed else 0
+        return await _fail(str(reason), reporter)
+    return 0
 
 
 _REMEDIES = {

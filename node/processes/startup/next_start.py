@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import socket
+from collections.abc import Callable
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -16,8 +17,9 @@ from node.errors import NodeError
 from node.host.directory import HostDirectory
 from node.host.free_ports import bind_error
 from node.host.process_state.records import RECORDER, reportable
-from node.host.process_state.status import AGENT, ProcessStatus
+from node.host.process_state.status import AGENT, RAFT_DATA_LOST, SETUP_UNFINISHED, Condition, ProcessStatus
 from node.host.process_state.survey import CommandCheck, prune, survey
+from node.host.unfinished_setup import unfinished_setup
 from node.processes.startup.installation import Installation
 from node.security.tls.contexts import TlsFiles, client_context, load_cluster_key
 from node.security.tls.expiry import datacenter_error
@@ -28,20 +30,35 @@ from raftstate.user_errors import UserFacingError
 
 
 def survey_host(
-    installation: Installation, config: ClusterConfig, node: NodeConfig, check_command: CommandCheck
+    installation: Installation,
+    config: ClusterConfig,
+    node: NodeConfig,
+    check_command: CommandCheck,
+    raft_loss: Callable[[], str],
 ) -> list[ProcessStatus]:
-    """Return the processes on the host of an agent that runs with this configuration. Blocks on I/O."""
+    """Return the processes on the host of an agent that runs with this configuration. Blocks on I/O.
+
+    ``raft_loss`` returns what a server has lost of its files.
+    """
     if RECORDER.directory is None:
         return []
     prune(RECORDER.directory)
+    loss = raft_loss()
     with WarningsTo(lambda text: None):  # a start or a reload logs them
         statuses = {status.name: status for status in survey(RECORDER.directory, check_command)}
         agent = statuses.get(AGENT, ProcessStatus(AGENT))
-        error = agent.next_start_error or next_start_error(installation, config, node)
+        error = loss or agent.next_start_error or next_start_error(installation, config, node)
     host = HostDirectory(config.host_directory)
     lost_socket = str(host.socket) if host.is_set_up() and not os.path.exists(host.socket) else ""
+    details = {RAFT_DATA_LOST: loss, SETUP_UNFINISHED: unfinished_setup(host.path)}
+    conditions = tuple(Condition(reason, detail) for reason, detail in details.items() if detail)
     statuses[AGENT] = replace(
-        agent, is_running=True, start_failed=False, next_start_error=error, lost_socket=lost_socket
+        agent,
+        is_running=True,
+        start_failed=False,
+        next_start_error=error,
+        lost_socket=lost_socket,
+        conditions=conditions,
     )
     return list(statuses.values())
 

@@ -14,16 +14,18 @@ from node.agent.servers.node import ClientNode
 from node.agent.servers.rediscovery import rejoin_replaced_cluster
 from node.backend.acl.tokens import AgentTokens
 from node.backend.interface import Backend
+from node.backend.protocol.consensus_rpcs import Renewal
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import GetKnownServers
 from node.backend.protocol.wire import Versions
 from node.config.explain import NodeSettings
 from node.config.reload import Changes, reloaded
 from node.config.resolve import Configuration
-from node.config.settings import ClusterConfig, NodeConfig
+from node.config.settings import ANY_ADDRESS, ClusterConfig, NodeConfig
 from node.config.shared import shared_values
 from node.errors import ClonedHost, NodeError
 from node.host.directory import StateDirectory
+from node.host.dns_port import dns_port_error
 from node.host.host_tokens import DNS, read_token
 from node.host.logs import set_log_level
 from node.host.process_state.survey import CommandCheck
@@ -36,6 +38,7 @@ from node.processes.startup.server_search import ServerSearch
 from node.security.join_port.discovery import AgentInfo
 from node.tasks import Tasks, supervisor
 from proxy.net.jobs import Job
+from raftstate.model.values.address import host_port, is_ip
 
 if TYPE_CHECKING:
     from node.agent.agent import LocalAgent
@@ -135,13 +138,29 @@ class NodeProcess:
     def _start_monitors(self, jobs: Tasks, member: ServerNode | ClientNode, agent: LocalAgent) -> None:
         """Start what the diagnosis needs to know about this host's processes, and its links to the servers."""
         reports = agent.mesh_reports
-        survey = partial(survey_host, self._installation, self.config, self.node, self._check_command)
-        jobs.start_job(AgentJob.PROCESS_MONITOR, partial(reports.processes.run, survey))
+        survey = partial(
+            survey_host, self._installation, self.config, self.node, self._check_command, self._raft_loss()
+        )
+        jobs.start_job(AgentJob.PROCESS_MONITOR, partial(reports.processes.run, survey, self._test_dns_port))
         jobs.start_job(AgentJob.PACKET_LOSS, partial(reports.packet_loss.run, member.server_sockets))
         probes = ServerProbes(self.config, self.node, member.backend)
         reports.probe_servers = probes.results
+        reports.renewal = lambda: Renewal(member.renewal.failure, member.renewal.is_refused)
         if self._server is not None:
             jobs.start_job(ServerJob.OWN_EXPULSION, partial(probes.watch_for_expulsion, self._server.on_expulsion))
+
+    def _raft_loss(self) -> Callable[[], str]:
+        if not self.node.is_server:
+            return lambda: ""
+        from node.processes.startup.raft_files import RaftFiles  # server-only modules
+
+        return RaftFiles(self.node.data_dir / "raft").loss
+
+    async def _test_dns_port(self) -> str:
+        ip = ANY_ADDRESS.get(self.node.dns_address, self.node.dns_address)
+        port = self.node.dns_port
+        error = await dns_port_error(ip, port) if port and is_ip(ip) else ""
+        return error and f"{host_port(ip, port)}: {error}"
 
     async def _update_tokens(self, tokens: AgentTokens | None) -> None:
         """A token that was removed from the configuration must be gone before the API and DNS are served."""

@@ -64,7 +64,10 @@ class NodeWarnings:
 
     def warnings(self) -> dict[str, str]:
         """Return the text of each possible warning by name; a text is empty if that warning does not apply."""
-        return {"certificate": self._renewal.warning, "clock": self._clock.warning}
+        certificate = self._renewal.warning
+        if certificate and self._renewal.failure:
+            certificate += f". Its renewal fails: {self._renewal.failure}"
+        return {"certificate": certificate, "clock": self._clock.warning}
 
     def wrong_datacenter(self) -> WrongDatacenter | None:
         """Return the error if the certificate is for another datacenter.

@@ -19,7 +19,7 @@ from typing import Any
 
 import msgspec
 
-from node.errors import NodeError, PkiError
+from node.errors import NodeError, PkiError, Refused
 from node.security.tls.contexts import TlsFiles
 from node.security.tls.expiry import (
     adopted_trust_version,
@@ -78,6 +78,8 @@ class CertificateRenewal:
         self.warning = ""
         self.failure = ""
         """Why the last renewal has failed."""
+        self.is_refused = False
+        """Whether the servers have rejected the last renewal."""
         self._warned_on: datetime.date | None = None
         self.wrong_datacenter: WrongDatacenter | None = datacenter_error(files, node, datacenter)
         """Set if the certificate in use is for another datacenter."""
@@ -140,9 +142,11 @@ class CertificateRenewal:
         try:
             await self._renew()
         except (NodeError, OSError) as error:
+            self.is_refused = isinstance(error, Refused)
             if str(error) != self.failure:
                 log.warning("cannot renew the node's certificate yet: %s", error)
             return str(error)
+        self.is_refused = False
         return ""
 
     def lockout(self) -> str:

@@ -113,6 +113,8 @@ class ConsensusMonitor:
         replica = self._replica
         if replica.leader is not None:
             return ServerState.HAS_LEADER
+        if not replica.started:
+            return ServerState.NO_DATA
         if not any(member.id == replica.id and member.voter for member in replica.current_members()):
             return ServerState.UP
         return ServerState.SLOW_DISK if replica.syncs.recent_sync_s() > SLOW_AFTER_S else ServerState.ELECTING

@@ -12,6 +12,7 @@ import random
 import shlex
 import shutil
 import time
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from node.backend.protocol.consensus_rpcs import BeginRepair
@@ -39,6 +40,9 @@ LEADER_WAIT_S = 120.0
 """The server exits if the others have no leader for this long, so that its service manager shows the failure."""
 _MANUAL = "docs/tasks/operations.md#damaged-data"
 
+OnWait = Callable[[str], Awaitable[None]]
+"""Called after each attempt, with the condition that the repair waits for."""
+
 
 class Repair:
     """The repair of one server, which holds its data directory's lock and has not started."""
@@ -56,13 +60,13 @@ class Repair:
         file = shlex.quote(str(config.path)) if config.path.suffix == ".toml" and config.path.is_file() else "FILE"
         self._recover = f"lictor operator raft recover -config {file} -node {node.name}"
 
-    async def prepare(self) -> None:
+    async def prepare(self, on_wait: OnWait | None = None) -> None:
         """Set the data aside once that is safe, so that the next start rejoins. Raises Refused, OSError."""
         self._reject_second_repair()
         context = client_context(self._files, self._id, ALPN_RPC)
         peers = PeerConnections(context, self._config.datacenter, by_address=True)
         try:
-            await self._await_removal(peers)
+            await self._await_removal(peers, on_wait)
         finally:
             await peers.close()
         await asyncio.to_thread(self._set_aside)
@@ -84,7 +88,7 @@ class Repair:
                     f"{self._recover}. See {_MANUAL}"
                 )
 
-    async def _await_removal(self, peers: PeerConnections) -> None:
+    async def _await_removal(self, peers: PeerConnections, on_wait: OnWait | None) -> None:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + LEADER_WAIT_S
         logged_reason = ""
@@ -103,6 +107,8 @@ class Repair:
             if reason != logged_reason:
                 log.warning("server: %s. %s does not vote, and waits until %s", self._error, self._node.name, reason)
                 logged_reason = reason
+            if on_wait is not None:
+                await on_wait(reason)
             await asyncio.sleep(RETRY_INTERVAL_S * random.uniform(0.5, 1.5))
 
     async def _ask_any(self, peers: PeerConnections, failures: list[str]) -> str | None:

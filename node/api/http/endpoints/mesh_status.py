@@ -102,6 +102,7 @@ async def _status(collector: Collector, request: web.Request, no_leader: str) ->
         "Events": await _events(collector, diagnosis) if "events" in request.query else (),
         "Datacenters": evidence.datacenters.rows() if evidence.datacenters is not None else (),
         "Peerings": evidence.peerings.rows(),
+        "CertificateRenewal": evidence.renewal,
         "DefaultIntentionPolicy": "allow" if collector.default_allow else "deny",
     }
     if evidence.migration is not None:

@@ -24,7 +24,7 @@ NODES_MAX = 3
 @routes.add("GET", "/v1/mesh/ports", response=list[PortProbe])
 async def ports(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Test connections from other hosts to this host's sidecars. No data is sent."""
-    local = ctx.agent.options.node
+    local = ctx.agent.renamer.old_name or ctx.agent.options.node
     rows = [item.row for item in ctx.agent.local.services.values()]
     ingress_gateways = {row.id for row in rows if row.kind in GATEWAYS}  # they accept no calls from the mesh
     proxies = [row.proxy for row in rows if row.kind == KIND_CONNECT_PROXY]
@@ -33,7 +33,7 @@ async def ports(ctx: Context, request: web.Request) -> web.StreamResponse:
         for proxy in proxies
         if proxy is not None and proxy.destination_service_id not in ingress_gateways
     ][:PROBE_TARGETS_MAX]
-    nodes = await _other_nodes(ctx) if callees else []
+    nodes = await _other_nodes(ctx, local) if callees else []
     replies = await gather(*(_probe_from(ctx, node, callees) for node in nodes))
     probes = [
         PortProbe(
@@ -45,13 +45,12 @@ async def ports(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response(probes)
 
 
-async def _other_nodes(ctx: Context) -> list[str]:
+async def _other_nodes(ctx: Context, local: str) -> list[str]:
     """Return nodes of other hosts whose agents are alive."""
-    local = ctx.agent.node_row()
     checks = (await ctx.backend.query("health.agents", {}, mode="stale")).decode(list[Check])
     alive = {row.node for row in checks if row.status == PASSING}
     nodes = (await ctx.backend.query("catalog.nodes", {}, mode="stale")).decode(list[Node])
-    return sorted(node.node for node in nodes if node.node in alive and node.node != local.node)[:NODES_MAX]
+    return sorted(node.node for node in nodes if node.node in alive and node.node != local)[:NODES_MAX]
 
 
 async def _probe_from(ctx: Context, node: str, callees: list[tuple[str, str, str]]) -> AgentProbeReply:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NotRequired, TypedDict
 
-from node.backend.protocol.consensus_rpcs import ProbedServer
+from node.backend.protocol.consensus_rpcs import ProbedServer, Renewal
 from node.backend.protocol.migration_rpcs import MigrationStatus
 from node.backend.protocol.operator_rpcs import PendingUpgrade
 from node.observability.diagnosis.clusters import DatacenterRow, PeeringSummary
@@ -155,6 +155,8 @@ class MeshStatus(TypedDict):
     Upgrade: NotRequired[PendingUpgrade]
     ProbedServers: NotRequired[list[ProbedServer]]
     """Only without a leader: how each server responds to this agent."""
+    CertificateRenewal: NotRequired[Renewal]
+    """Blank while this agent has a leader. Agents up to 0.8.0 omit it."""
     UnverifiedCalls: list[str]
     Restricted: bool
     """Whether some checks were skipped because the token may not read their data."""

@@ -19,6 +19,13 @@ _FORCE_LEAVE = (
 _EXPEL = "if it has been replaced or will not return, revoke its credentials: lictor expel {node!q}"
 _AGENT_LOG = "if it is running, check its log and port 8300"
 _START_FAILS = "if it does not stay up, `lictor status` there shows why"
+_KEEP_DATA = (
+    "keep every server's data directory, because a damaged one may have the only copy of the last writes. Damaged "
+    "servers repair themselves, one at a time, while the others have a leader. Fix any other error that is quoted, "
+    "and start the agents that are down; see docs/tasks/operations.md#damaged-data"
+)
+_AS_REPORTED = {Case.EXITED: "on {node}: fix that error, then start its agent again", Case.DAMAGED: _KEEP_DATA}
+"""The remedies for a node that has said why it is down."""
 _PROMOTE = "lictor operator federation promote -datacenter {secondary!q}"
 _OR_PROMOTE = "; or, to continue without {primary}, make {secondary} a primary: " + _PROMOTE
 _FEDERATION_STATUS = "lictor operator federation status -datacenter {secondary!q}"
@@ -99,8 +106,8 @@ NODE_REJECTED = Code(
 NODE_CERTIFICATE_EXPIRED = Code(
     "node-certificate-expired", "quorum", STOPPED,
     "the certificate of {node} has expired according to {servers}, so requests through {node} fail. This host's "
-    "clock reads {now}",
-    "correct any wrong clock, here or on the servers. If no renewal follows, the agent's log says why: see "
+    "clock reads {now}{renewal}",
+    "correct any wrong clock, here or on the servers. The agent keeps trying to renew the certificate: see "
     "docs/tasks/node-certificates.md#expired-certificates",
     explained_by=[(NODE, [NODE_EXPELLED])],
 )
@@ -120,6 +127,11 @@ QUORUM_LOST = Code(
         Case.LOCAL: f"{_START_LOCAL}; {_RECOVER}",
         Case.ELECTING: "check the servers' disks and CPU load, and the network and the firewall between their RPC "
         "ports. They elect a leader automatically, so do not recover the cluster",
+        Case.EXITED: "fix the errors with which the servers have exited, and start the agents that are down. They "
+        "elect a leader automatically, so recover the cluster only if their disks are lost",
+        Case.DAMAGED: _KEEP_DATA + ". If too few are intact, see docs/tasks/operations.md#lost-quorum",
+        Case.NO_DATA: "on the servers without data, mount the data disk or put the directory back, and restart the "
+        "agent. Keep the data of the others, which may be the only copy; " + _RECOVER,
     },
     explained_by=[(ANYWHERE, [NODE_EXPELLED, NODE_CUT_OFF, *_REJECTED, LEADER_CANNOT_COMMIT])],
 )
@@ -166,8 +178,13 @@ LINK_SLOW = Code(
 )
 SERVER_REPAIRED = Code(
     "server-repaired", "server", WARNING,
-    "server {node} found its Raft data damaged {age} ago, and {progress} the state from the leader: {damage}",
+    "server {node} found its Raft data damaged {age} ago, and {progress}: {damage}{said}",
     "check the disk of {node}; the damaged files are in raft.damaged in its data directory",
+    {
+        Case.SILENT: "on {node}: check the disk and its free space, and start the agent, which continues the repair; "
+        + _START_FAILS,
+        **_AS_REPORTED,
+    },
 )
 SERVERS_DISCONNECTED = Code(
     "servers-disconnected", "server", WARNING,
@@ -183,9 +200,9 @@ LINK_LOSSY = Code(
 _STRAYS = [TWO_LEADERS, SERVER_IN_OTHER_CLUSTER, SERVER_HAS_EARLIER_DATA]
 SERVER_DOWN = Code(
     "server-down", "server", WARNING,
-    "server {node} is down; the cluster is still available, and needs {quorum} of {servers} servers for quorum",
+    "server {node} is down; the cluster is still available, and needs {quorum} of {servers} servers for quorum{said}",
     f"{_START}; {_START_FAILS}; {_AGENT_LOG}; {_EXPEL}",
-    {Case.LOCAL: _START_LOCAL},
+    {Case.LOCAL: _START_LOCAL, **_AS_REPORTED},
     explained_by=[(ANYWHERE, [QUORUM_LOST]), (NODE, _STRAYS)],
 )
 SERVER_NOT_VOTING = Code(
@@ -195,9 +212,9 @@ SERVER_NOT_VOTING = Code(
 )
 SERVER_REMOVED = Code(
     "server-removed", "server", WARNING,
-    "server {node} is down and is not a Raft peer, so it does not count toward the quorum",
+    "server {node} is down and is not a Raft peer, so it does not count toward the quorum{said}",
     f"{_EXPEL}; {_FORCE_LEAVE}; otherwise, {_START}",
-    {Case.LOCAL: f"{_EXPEL}; {_FORCE_LEAVE}; otherwise, {_START_LOCAL}"},
+    {Case.LOCAL: f"{_EXPEL}; {_FORCE_LEAVE}; otherwise, {_START_LOCAL}", **_AS_REPORTED},
 )
 LAST_BACKUP = Code("last-backup", "backup", NOTE, "the last backup succeeded {age} ago")
 BACKUP_UPLOAD_FAILED = Code(
@@ -241,12 +258,13 @@ SECURE_UNFINISHED = Code(
 )
 AGENT_DOWN = Code(
     "agent-down", "agent", WARNING,
-    "the agent on {node} is not responding, so its services are marked critical: {output}",
+    "the agent on {node} is not responding, so its services are marked critical: {output}{said}",
     f"{_START}; {_START_FAILS}; {_AGENT_LOG}; {_EXPEL}",
     {
         Case.LOCAL: f"{_START_LOCAL}; {_AGENT_LOG}",
         Case.KUBERNETES: "in Kubernetes: kubectl describe pods -A -l app.kubernetes.io/name=lictor-agent. Meanwhile, "
         "the node's running pods keep their routes, and new ones wait in Init",
+        **_AS_REPORTED,
     },
 )
 NODE_DOWN = [AGENT_DOWN, SERVER_DOWN, SERVER_REMOVED]

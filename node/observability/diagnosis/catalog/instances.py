@@ -5,7 +5,17 @@ from __future__ import annotations
 from node.observability.diagnosis.cases import Case
 from node.observability.diagnosis.catalog import CALLER, NODE, PROXY, SERVICE, WHOLE_SERVICE
 from node.observability.diagnosis.catalog.cluster import NODE_DOWN
-from node.observability.diagnosis.findings import DEGRADED, FAILING, NOTE, STOPPED, UNKNOWN, UNVERIFIED, WARNING, Code
+from node.observability.diagnosis.findings import (
+    DEGRADED,
+    FAILING,
+    NOTE,
+    STOPPED,
+    UNKNOWN,
+    UNVERIFIED,
+    WARNING,
+    Code,
+    Relation,
+)
 from raftstate.model.values.pods import SIDECAR_CONTAINER
 
 EGRESS_REMEDY = (
@@ -30,18 +40,33 @@ _RESTART = {
     "directory. It retries automatically",
 }
 _REAUTHORIZE = "on {node}: restart it with a valid ACL token, or restore the permissions of the token that it used"
+_FREE_DESCRIPTORS = (
+    "find the clients that hold its connections, or raise its open file limit (LimitNOFILE in its systemd unit, or "
+    "ulimit -Hn) and restart it"
+)
+_NEEDS_AGENT = Relation(
+    "on the same node, if the check could not run",
+    NODE.symptom_keys,
+    NODE.cause_keys,
+    lambda _, symptom: symptom.case in (Case.NO_DESCRIPTORS, Case.PROXY),
+)
 
 # fmt: off
 OUT_OF_FILES = Code(
     "proxy-out-of-files", "sidecar", STOPPED,
     "{proxy} is out of file descriptors, so new connections hang or fail: its limit is {limit}",
-    "on {node}: find the clients that hold its connections, or raise its open file limit (LimitNOFILE in its systemd "
-    "unit, or ulimit -Hn) and restart it",
+    "on {node}: " + _FREE_DESCRIPTORS,
 )
 OUT_OF_RESOURCES = Code(
     "proxy-out-of-resources", "sidecar", STOPPED,
     "{proxy} cannot accept or open connections: {error}",
     "on {node}: check the free memory, fs.file-max and fs.epoll.max_user_watches",
+)
+AGENT_OUT_OF_FILES = Code(
+    "agent-out-of-files", "process", DEGRADED,
+    "the agent on {node} is out of file descriptors, so its health checks and new connections fail: its limit is "
+    "{detail}",
+    "on {node}: " + _FREE_DESCRIPTORS,
 )
 EXHAUSTED = [OUT_OF_FILES, OUT_OF_RESOURCES]
 BY_EXHAUSTION = [(SERVICE, EXHAUSTED), (CALLER, EXHAUSTED)]
@@ -100,8 +125,11 @@ CHECK_FAILING = Code(
         Case.REMOTE: "fix {id} in {place}",
         Case.PROXY: "its proxy has not refreshed this check: read its log on {node}",
         Case.EXTERNAL: "check {id} on its host; to see which agent runs the health check: lictor catalog external",
+        Case.NO_DESCRIPTORS: "the application was not tested, because the agent that runs the check is out of file "
+        "descriptors: " + _FREE_DESCRIPTORS,
     },
-    explained_by=[(PROXY, EXHAUSTED)],  # a proxy needs a connection to refresh its TTL check
+    # A proxy needs a connection to refresh its TTL check.
+    explained_by=[(PROXY, EXHAUSTED), (_NEEDS_AGENT, [AGENT_OUT_OF_FILES])],
 )
 APP_STARTING = Code(
     "app-starting", "warning", WARNING,

@@ -17,13 +17,23 @@ _QUOTED = Relation(
 )
 _LOG = "journalctl -u {unit!q}"
 _UNMASK = "on {node}: systemctl unmask {unit!q} && systemctl enable --now {unit!q}"
+_REPEAT_SETUP = "start it by repeating {setup}"
 
 # fmt: off
 START_FAILED = Code(
     "start-failed", "process", DEGRADED, "{process} on {node} fails to start{state}: {error}",
     "on {node}: fix that error, then run: systemctl restart {unit!q}; for its log: " + _LOG,
-    {Case.NO_UNIT: "on {node}: fix that error, then start it again", Case.MASKED: _UNMASK},
+    {
+        Case.NO_UNIT: "on {node}: fix that error, then start it again",
+        Case.SET_UP: "on {node}: fix that error, then " + _REPEAT_SETUP,
+        Case.MASKED: _UNMASK,
+    },
     explained_by=[(_QUOTED, PROXY_DOWN)],
+)
+CONFIGURATION_INVALID = Code(
+    "configuration-invalid", "process", WARNING,
+    "{process} on {node} is not running{state}, and its configuration is invalid: {error}",
+    START_FAILED.remedy, START_FAILED.cases,
 )
 CRASH_LOOP = Code(
     "crash-loop", "process", DEGRADED,
@@ -39,13 +49,17 @@ CRASH_LOOP = Code(
 PROCESS_STOPPED = Code(
     "process-stopped", "process", WARNING, "{process} on {node} is not running{state}: {error}",
     "on {node}: systemctl enable --now {unit!q}; if it is no longer needed, disable it",
-    {Case.NO_UNIT: "on {node}: start it again", Case.MASKED: _UNMASK},
+    {Case.NO_UNIT: "on {node}: start it again", Case.SET_UP: "on {node}: " + _REPEAT_SETUP, Case.MASKED: _UNMASK},
     explained_by=[(_QUOTED, PROXY_DOWN)],
 )
 NEXT_START_FAILS = Code(
     "next-start-fails", "process", WARNING, "{process} on {node} is running, but may not start again: {error}",
     "on {node}: undo or correct that change before the next restart, reboot or upgrade. The package's units need "
     "their keys, tokens and state to belong to the user lictor",
+    {
+        Case.NO_DATA: "do not stop this server yet, because its memory may have the only copy. First save the state "
+        "to another disk: lictor snapshot save FILE; then follow docs/tasks/operations.md#deleted-data",
+    },
 )
 UNIT_DISABLED = Code(
     "unit-disabled", "process", WARNING,
@@ -59,7 +73,35 @@ SOCKET_MISSING = Code(
 )
 AGENT_UNRESPONSIVE = Code(
     "agent-unresponsive", "process", WARNING,
-    "the agent on {node} is running, but does not respond: it is starting, frozen or waiting for the servers, or "
-    "has another API address",
-    "read its log (journalctl -u lictor-agent), and restart it if it is frozen",
+    "the agent on {node} is running, but does not respond, and has recorded no cause: it is starting or overloaded, "
+    "or has another API address, or a firewall blocks its port",
+    "read its log (journalctl -u lictor-agent), and restart it if it hangs",
+)
+AGENT_WAITING = Code(
+    "agent-waiting", "process", WARNING, "the agent on {node} has not finished its start: {detail}",
+    "keep its data directory, and start the other servers. It then continues automatically; see "
+    "docs/tasks/operations.md#damaged-data",
+)
+AGENT_FROZEN = Code(
+    "agent-frozen", "process", WARNING, "the agent on {node} is frozen: a signal has stopped its process {detail}",
+    "on {node}: kill -CONT {detail!q}",
+)
+DNS_BLOCKED = Code(
+    "dns-port-blocked", "process", WARNING,
+    "the agent on {node} listens for DNS, but its own queries do not get through to {detail}",
+    "on {node}: allow UDP and TCP to that port in the firewall; to list its rules: nft list ruleset, or iptables -S",
+)
+NAME_TAKEN = Code(
+    "node-name-taken", "process", WARNING, "{detail}",
+    "give one of the two hosts another hostname, or another -node, and restart its agent",
+)
+SETUP_UNFINISHED = Code(
+    "setup-unfinished", "process", WARNING,
+    "`setup {detail}` has failed or was interrupted on {node}, so the host may lack its tokens, its backups or the "
+    "recovery file",
+    "on {node}, with the same flags as before: {setup}. It keeps what is already done",
+)
+BACKUP_FAILING = Code(
+    "backup-failing", "process", WARNING, "the last backup on {node} has failed: {detail}",
+    "on {node}: fix that error; the backup is retried automatically",
 )

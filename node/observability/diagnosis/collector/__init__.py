@@ -16,11 +16,12 @@ import msgspec
 from node.backend.acl.reading import Reader
 from node.backend.fairness.subtasks import gather
 from node.backend.interface import Backend, Reads
-from node.backend.protocol.consensus_rpcs import ProbedServer
+from node.backend.protocol.consensus_rpcs import ProbedServer, Renewal
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.reports import AgentProbeReply, AgentProbeRequest, GetRouteTraffic, Probe, RouteTraffic
 from node.config.agent_options import AgentOptions
 from node.errors import NodeError, Refused, Unsupported
+from node.host.process_state.status import Condition
 from node.observability.diagnosis.evidence import ListenerKey, PathProbe
 from node.observability.traffic.snapshot import ProxyState, Traffic, decode_traffic
 from node.observability.traffic.view import MeshView
@@ -44,6 +45,9 @@ RESTRICTED = "access control hides part of the mesh from this token: it needs to
 
 class _Prober(Protocol):
     probe_servers: Callable[[], Awaitable[Sequence[ProbedServer]]] | None
+    renewal: Callable[[], Renewal]
+
+    def own_conditions(self) -> Sequence[Condition]: ...
 
     async def run_probes(self, request: AgentProbeRequest) -> tuple[ProbeResult, ...]: ...
 
@@ -146,6 +150,11 @@ class Collector:
         """Probe the servers, if they are this agent's. Any token may see them, as in the error for a lost quorum."""
         probe = self.agent.mesh_reports.probe_servers
         return () if self.is_remote or probe is None else await probe()
+
+    def own_conditions(self) -> Sequence[Condition]:
+        """Return what this agent says about itself, if it belongs to the datacenter and the token may read it."""
+        is_visible = not self.is_remote and self.may_read("node", self.agent.options.node)
+        return self.agent.mesh_reports.own_conditions() if is_visible else ()
 
     async def probe_listeners(self, gateways: Iterable[ProxyState]) -> dict[ListenerKey, ProbeResult]:
         """Connect to the listeners of these gateways."""

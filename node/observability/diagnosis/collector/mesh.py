@@ -15,8 +15,9 @@ from node.backend.overload.callers import load_request
 from node.backend.protocol.action_rpcs import ActionReport, GetActions
 from node.backend.protocol.audit_log_rpcs import GetAuditLogStatus, ServerStatus
 from node.backend.protocol.ca_rpcs import CaSchedule, GetCaSchedules, GetExternalCa
-from node.backend.protocol.consensus_rpcs import Consensus, GetConsensus
+from node.backend.protocol.consensus_rpcs import Consensus, GetConsensus, ProbedServer, Renewal
 from node.backend.protocol.declarations import A, OperatorRpc, call_operator
+from node.backend.protocol.down_rpcs import DownReport, GetDownReports
 from node.backend.protocol.external_rpcs import NO_AGENT, ExternalNode, ListExternal
 from node.backend.protocol.history_rpcs import GetHistoryStatus, HistoryStatus
 from node.backend.protocol.key_rpcs import GetProtection
@@ -82,6 +83,8 @@ REPLICATION_TIMEOUT_S = 3.0
 
 LOAD_TIMEOUT_S = 1.0
 """Less than `TIMEOUT_S`, so that the catalog is still examined if the servers do not respond."""
+DOWN_REPORTS_TIMEOUT_S = 0.7
+"""Short, because an agent that is cut off waits for all of it."""
 FAILED_NODES_MAX = 100
 """Maximum number of unresponsive nodes whose services are examined."""
 SERVICES_PER_READ = 100
@@ -132,8 +135,12 @@ async def collect_mesh(collector: Collector, no_leader: str = "", *, probe: bool
     ``probe``: test listeners, upstreams, applications, and paths whose calls have stalled.
     """
     is_local = is_loopback(collector.agent.options.address)
-    consensus = Consensus() if no_leader else await _consensus(collector)
-    probed_servers = await collector.probe_servers() if no_leader else ()
+    consensus = Consensus()
+    probed_servers: Sequence[ProbedServer] = ()
+    if no_leader:
+        probed_servers, down_reports = await gather(collector.probe_servers(), _down_reports(collector))
+    else:
+        consensus, down_reports = await gather(_consensus(collector), _down_reports(collector))
     if cannot_commit(consensus):  # a new leader serves no reads until it has committed an entry
         no_leader = "the leader cannot commit"
     evidence = Evidence(
@@ -142,6 +149,9 @@ async def collect_mesh(collector: Collector, no_leader: str = "", *, probe: bool
         consensus=consensus,
         node=collector.agent.options.node,
         probed_servers=probed_servers,
+        renewal=collector.agent.mesh_reports.renewal() if probed_servers else Renewal(),
+        own_conditions=collector.own_conditions(),
+        down_reports=down_reports,
         now=time.time(),
     )
     census = Census()
@@ -296,6 +306,15 @@ async def _consensus(collector: Collector) -> Consensus:
 
 async def _actions(collector: Collector) -> ActionReport:
     return msgspec.convert(await _for_operators(collector, GetActions()) or {}, ActionReport)
+
+
+async def _down_reports(collector: Collector) -> dict[str, DownReport]:
+    try:
+        async with asyncio.timeout(DOWN_REPORTS_TIMEOUT_S):
+            rows = msgspec.convert(await call_operator(collector.unfiltered, GetDownReports()), list[DownReport])
+    except (NodeError, TimeoutError):  # no server can be reached, or it runs 0.8.0
+        return {}
+    return {row.node: row for row in rows if collector.may_read("node", row.node)}
 
 
 async def _load(collector: Collector) -> Load:

@@ -19,6 +19,7 @@ from node.observability.diagnosis.catalog import instances
 from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import DEGRADED, STOPPED, WARNING, Finding
 from node.observability.diagnosis.rules import EXPIRY_WARNING_S, duration, one_line, rule
+from node.observability.diagnosis.rules.down_reports import as_reported
 from node.observability.traffic import older
 from raftstate.model.rows import peering
 from raftstate.model.rows.catalog import CRITICAL, NODE_WARNING, SERF_HEALTH
@@ -112,15 +113,15 @@ def nodes(evidence: Evidence) -> Iterator[Finding]:
             node in voters and len(voters - down) <= quorum and servers.silent_s.get(node, RESTART_S) >= RESTART_S
         )
         yield codes.SERVER_DOWN(
-            DEGRADED if is_risk else WARNING, case=case, node=node, quorum=quorum, servers=len(voters)
+            DEGRADED if is_risk else WARNING, quorum=quorum, servers=len(voters), **as_reported(evidence, node, case)
         )
     yield from (codes.SERVER_NOT_VOTING(node=node) for node in sorted(servers.non_voters - down))
     for node, check in critical.items():
         if node in servers.former:
-            yield codes.SERVER_REMOVED(case=case, node=node)
+            yield codes.SERVER_REMOVED(**as_reported(evidence, node, case))
         elif node not in servers.names:
             agent_case = Case.KUBERNETES if evidence.is_kubernetes_node(node) else case
-            yield codes.AGENT_DOWN(case=agent_case, node=node, output=one_line(check.output))
+            yield codes.AGENT_DOWN(output=one_line(check.output), **as_reported(evidence, node, agent_case))
     yield from (codes.AGENT_SILENT(node=node) for node in evidence.traffic.silent)
 
 

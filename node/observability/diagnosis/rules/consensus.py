@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterable, Iterator
+from functools import partial
 
-from node.backend.protocol.consensus_rpcs import ACCEPTING, SLOW_AFTER_S, VOTING, Consensus, ServerState
+from node.backend.protocol.consensus_rpcs import ACCEPTING, SLOW_AFTER_S, VOTING, Consensus, ProbedServer, ServerState
 from node.observability.diagnosis.cases import Case
 from node.observability.diagnosis.catalog import cluster as codes
-from node.observability.diagnosis.evidence import Evidence
+from node.observability.diagnosis.evidence import Evidence, Servers
 from node.observability.diagnosis.findings import Finding
 from node.observability.diagnosis.rules import duration, one_line, percent, rule
+from node.observability.diagnosis.rules.cluster import LAST_CONTACT_MAX_S
+from node.observability.diagnosis.rules.down_reports import as_reported, case_of, quote
 from raftstate.model.values.times import expiry_date
 from raftstate.model.values.wording import join_names
 
@@ -59,38 +62,62 @@ def missing_leader(evidence: Evidence) -> Iterator[Finding]:
     """No leader. If the servers have a quorum and have yet to elect one, to recover the cluster would lose writes."""
     if not evidence.servers.lost_quorum:
         return
-    voting = [server.node for server in evidence.probed_servers if server.state in VOTING]
+    voting = _names(evidence.probed_servers, *VOTING)
     if 2 * len(voting) > len(evidence.probed_servers):
         reason = f"a majority of the servers is running with its data ({join_names(voting)}), but has no leader yet"
         yield codes.QUORUM_LOST(case=Case.ELECTING, reason=reason, condition="they have elected one", probes="")
         return
-    yield codes.QUORUM_LOST(
-        case=Case.LOCAL if evidence.is_local else Case.USUAL,
-        reason=evidence.servers.lost_quorum,
-        condition="a majority of the servers is running",
-        probes=_probe_errors(evidence),
-    )
+    unreachable = _names(evidence.probed_servers, ServerState.UNREACHABLE)
+    reports = [evidence.down_reports[node] for node in unreachable if node in evidence.down_reports]
+    empty = _names(evidence.probed_servers, ServerState.NO_DATA)
+    case = Case.LOCAL if evidence.is_local else Case.USUAL
+    if reports:
+        case = case_of(max(reports, key=lambda report: bool(report.damage)))
+    elif empty and voting:  # otherwise they may be about to bootstrap
+        case = Case.NO_DATA
+    probes = "".join(map(quote, reports))
+    if empty:
+        probes += f". Running without Raft data: {join_names(empty)}"
+    probes += _probe_errors(evidence, except_for=[report.node for report in reports])
+    condition = "a majority of the servers is running"
+    yield codes.QUORUM_LOST(case=case, reason=evidence.servers.lost_quorum, condition=condition, probes=probes)
 
 
-def _probe_errors(evidence: Evidence) -> str:
+def _names(servers: Iterable[ProbedServer], *states: ServerState) -> list[str]:
+    return [server.node for server in servers if server.state in states]
+
+
+def _probe_errors(evidence: Evidence, except_for: Container[str] = ()) -> str:
     """Quote why the servers cannot be reached. That tells a stopped agent from a firewall or a wrong address."""
-    errors = [f"{item.node} ({one_line(item.error)})" for item in evidence.probed_servers if item.error]
+    failed = (server for server in evidence.probed_servers if server.error and server.node not in except_for)
+    errors = [f"{server.node} ({one_line(server.error)})" for server in failed]
     return f". {evidence.node} cannot connect to {join_names(errors)}" if errors else ""
 
 
 @rule
 def repaired_servers(evidence: Evidence) -> Iterator[Finding]:
-    """Servers that have replaced their damaged data within the last day."""
-    voters = evidence.servers.names - evidence.servers.non_voters
+    """Servers that have begun to replace their damaged data within the last day."""
+    servers = evidence.servers
     for repair in evidence.consensus.repairs:
-        if evidence.servers.names and repair.node not in evidence.servers.names | evidence.servers.former:
+        if servers.names and repair.node not in servers.names | servers.former:
             continue  # it has left the cluster
-        yield codes.SERVER_REPAIRED(
-            node=repair.node,
-            age=duration(max(0.0, evidence.now - repair.time)),
-            progress="has copied" if repair.node in voters else "is copying",
-            damage=one_line(repair.damage),
-        )
+        progress, is_stuck = _repair_progress(servers, repair.node)
+        args = as_reported(evidence, repair.node, Case.SILENT) if is_stuck else {"node": repair.node, "said": ""}
+        age = duration(max(0.0, evidence.now - repair.time))
+        yield codes.SERVER_REPAIRED(age=age, progress=progress, damage=one_line(repair.damage), **args)
+
+
+def _repair_progress(servers: Servers, node: str) -> tuple[str, bool]:
+    """Return what the leader sees of a repair, and whether the server takes no part in it."""
+    if not servers.silent_s:  # the leader's view of its peers is missing
+        return "has begun a repair", False
+    if node not in servers.silent_s:
+        return "has not rejoined Raft", True
+    if node not in servers.non_voters:
+        return "has copied the state from the leader", False
+    if servers.silent_s[node] > LAST_CONTACT_MAX_S:
+        return "has stopped responding before the end of its repair", True
+    return "is copying the state from the leader", False
 
 
 @rule
@@ -114,9 +141,7 @@ def excluded_node(evidence: Evidence) -> Iterator[Finding]:
     """A node without a leader whose servers are not down. To recover the quorum there would split the cluster."""
     others = [server for server in evidence.probed_servers if server.node != evidence.node]
 
-    def names(*states: ServerState) -> list[str]:
-        return [server.node for server in others if server.state in states]
-
+    names = partial(_names, others)
     if names(ServerState.BANS):
         yield codes.NODE_EXPELLED(node=evidence.node)
     if servers := names(ServerState.HAS_LEADER):
@@ -124,7 +149,10 @@ def excluded_node(evidence: Evidence) -> Iterator[Finding]:
     elif names(*ACCEPTING):
         return
     elif servers := names(ServerState.FINDS_EXPIRED):
-        yield codes.NODE_CERTIFICATE_EXPIRED(node=evidence.node, servers=servers, now=expiry_date(evidence.now))
+        error = one_line(evidence.renewal.error)
+        renewal = error and f". Its renewal fails: {error}"
+        now = expiry_date(evidence.now)
+        yield codes.NODE_CERTIFICATE_EXPIRED(node=evidence.node, servers=servers, now=now, renewal=renewal)
     elif servers := names(ServerState.LOOKS_EXPIRED):
         yield codes.SERVERS_LOOK_EXPIRED(node=evidence.node, servers=servers, now=expiry_date(evidence.now))
     elif servers := names(ServerState.REJECTS, ServerState.UNTRUSTED):

@@ -79,7 +79,7 @@ def _sidecar_down(instance: InstanceStatus, service: str, *, is_gateway: bool) -
         return codes.SIDECAR_DOWN(case=Case.SHARED, **args)
     if is_gateway:
         return codes.GATEWAY_DOWN(case=_restart_case(instance), **args)
-    is_app_down = bool(instance.check_error) and instance.maintenance_check is None
+    is_app_down = bool(instance.check_error) and instance.maintenance_check is None and not instance.check_did_not_run
     if is_app_down and instance.down_reason is not DownReason.HUNG:
         case = Case.NOMAD if instance.id.startswith("_nomad-") else Case.USUAL
         command = f": {instance.restart_command}" if instance.namespace_flags else ""
@@ -116,6 +116,8 @@ def unhealthy(instance: InstanceStatus, service: str) -> Finding | None:
 def _check_case(instance: InstanceStatus) -> Case:
     if instance.cluster:
         return Case.REMOTE
+    if instance.check_did_not_run:
+        return Case.NO_DESCRIPTORS
     if instance.failing_check_name == SIDECAR_CHECK:
         return Case.PROXY
     return Case.EXTERNAL if instance.is_external else Case.USUAL
@@ -161,7 +163,7 @@ def unavailable_instances(evidence: Evidence) -> Iterator[Finding]:
         finding = replace(finding, subject=replace(finding.subject, object=object_id(kind or SERVICE, service)))
         has_port = any(row.service.port for row in rows)
         if first.key in starting:
-            if finding.code is codes.CHECK_FAILING:
+            if finding.code is codes.CHECK_FAILING and not first.check_did_not_run:
                 finding = replace(finding, case=Case.STARTING)
             yield replace(finding, severity=WARNING).within(
                 f"{len(down)} of {len(statuses)} instances of {name} are starting"

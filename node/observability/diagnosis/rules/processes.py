@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
+from node.host.process_state import status as reasons
 from node.host.process_state.status import (
     AGENT,
     CRASH_WINDOW_S,
@@ -14,10 +15,12 @@ from node.host.process_state.status import (
     GATEWAY,
     SHARED_PROXY,
     SIDECAR,
+    Condition,
     ProcessStatus,
 )
 from node.observability.diagnosis.cases import Case
 from node.observability.diagnosis.catalog import processes as codes
+from node.observability.diagnosis.catalog.instances import AGENT_OUT_OF_FILES
 from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import DEGRADED, WARNING, Finding
 from node.observability.diagnosis.rules import duration, rule
@@ -28,21 +31,56 @@ _DESCRIPTIONS = {
     GATEWAY: "the gateway ",
     SHARED_PROXY: "the shared proxy",
 }
+_CONDITION_CODES = {
+    reasons.WAITING: codes.AGENT_WAITING,
+    reasons.FROZEN: codes.AGENT_FROZEN,
+    reasons.OUT_OF_FILES: AGENT_OUT_OF_FILES,
+    reasons.DNS_BLOCKED: codes.DNS_BLOCKED,
+    reasons.NAME_TAKEN: codes.NAME_TAKEN,
+    reasons.BACKUP_FAILING: codes.BACKUP_FAILING,
+}
 
 
 @rule
 def processes(evidence: Evidence) -> Iterator[Finding]:
-    """The processes that keep crashing, that should be running, or that would not start again."""
+    """The processes that keep crashing, that should be running, that cannot work, or that would not start again."""
+    reported = [(row.node, item) for row in evidence.traffic.processes for item in row.process.conditions]
+    reported += ((evidence.node, item) for item in evidence.own_conditions)
+    yield from filter(None, (described(node, condition) for node, condition in dict.fromkeys(reported)))
     for row in evidence.traffic.processes:
         status = row.process
         if (status.is_running or status.is_expected) and (finding := failure(row.node, status)):
             yield finding
-        if status.next_start_error:
+        if status.next_start_error and all(item.reason != reasons.RAFT_DATA_LOST for item in status.conditions):
             yield codes.NEXT_START_FAILS(error=status.next_start_error, **_about(row.node, status))
         if status.lost_socket:
             yield codes.SOCKET_MISSING(path=status.lost_socket, **_about(row.node, status))
         if status.is_running and status.disabled:
             yield codes.UNIT_DISABLED(disabled=status.disabled, **_about(row.node, status))
+
+
+def described(node: str, condition: Condition) -> Finding | None:
+    """Return the finding for what a process says about itself; None if only a newer release knows its reason."""
+    detail = condition.detail
+    if condition.reason == reasons.RAFT_DATA_LOST:
+        process = _DESCRIPTIONS[AGENT]
+        return codes.NEXT_START_FAILS(DEGRADED, case=Case.NO_DATA, node=node, process=process, error=detail)
+    if condition.reason == reasons.SETUP_UNFINISHED:
+        return codes.SETUP_UNFINISHED(
+            node=node, detail=detail, setup=setup_command(is_first_server=detail == "server")
+        )
+    code = _CONDITION_CODES.get(condition.reason)
+    return code(node=node, detail=detail) if code else None
+
+
+def setup_command(*, is_first_server: bool) -> str:
+    """Return the command that has set up a host, and that starts it again."""
+    return "lictor setup server" if is_first_server else "lictor setup join"
+
+
+def invalid_configuration(node: str, status: ProcessStatus, error: str) -> Finding:
+    """Return the finding for a process that is not running, and whose file cannot be loaded."""
+    return codes.CONFIGURATION_INVALID(error=error, **_about(node, status))
 
 
 def failure(node: str, status: ProcessStatus) -> Finding | None:

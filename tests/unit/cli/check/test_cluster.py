@@ -122,3 +122,10 @@ def test_a_problem_of_status_does_not_change_the_exit_code(measured: str, expect
     problem = {"Cause": "sidecar", "Level": 0, "Service": "web", "Node": "a", "Text": "crashes", "Remedy": "fix"}
     rows = diagnosed("sidecars", [Finding("sidecars", measured, "1 sidecar")], [problem])
     assert [row.status for row in rows] == expected
+
+
+@pytest.mark.parametrize(("cause", "address"), [("gone", ""), ("no-descriptors", "10.0.0.1:20000")])
+def test_a_probe_that_was_not_sent_blames_no_firewall(cause: str, address: str) -> None:
+    (finding,) = cluster.incoming([_port(cause, "why") | {"Address": address, "Instance": "web"}])
+    assert finding.text == "b cannot test the sidecar of web: why"
+    assert "port" not in finding.hint

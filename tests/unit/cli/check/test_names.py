@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import pytest
 from dnslib import RR, DNSRecord
 
-from cli.commands.check.command import check_dns
+from cli.commands.check.dns import check_dns
 from cli.commands.check.finding import FAILED, OK, WARNING
 from tests.support.ports import free_ports
 
@@ -44,3 +44,4 @@ def test_the_agents_dns() -> None:
         assert "set-agent-token dns" in check_dns(port, "127.0.0.1", has_acls=True).hint
     (closed,) = free_ports(1)
     assert check_dns(closed, "127.0.0.1").status == FAILED
+    assert f"allow UDP port {closed}" in check_dns(closed, "127.0.0.1").hint

@@ -5,6 +5,7 @@ from __future__ import annotations
 import grp
 import os
 from pathlib import Path
+from subprocess import CompletedProcess
 
 import pytest
 from hypothesis import given, settings
@@ -12,9 +13,11 @@ from hypothesis import strategies as st
 
 from cli.commands.agent.unit_options import rejection
 from node.config.state_ownership import states_in
+from node.host import units
 from node.host.directory import RECORD_VARIABLE
+from node.host.errors import HostError
 from node.host.process_state.records import RUNS_MAX, Recorder, Run, read_runs
-from node.host.process_state.status import CRASH_WINDOW_S, PROCESSES_MAX
+from node.host.process_state.status import CRASH_WINDOW_S, PROCESSES_MAX, Condition
 from node.host.process_state.survey import prune, status_of, survey
 from node.host.process_state.unit_states import UnitState
 from node.security.tls.join_tokens import create_token
@@ -185,3 +188,29 @@ def test_other_users_cannot_read_a_record(tmp_path, monkeypatch, directory, mode
     start(tmp_path / directory).end("password = hunter2")
     (record,) = tmp_path.rglob("*.run")
     assert record.stat().st_mode & 0o777 == mode
+
+
+def test_only_the_last_condition_of_a_live_run_is_kept(tmp_path):
+    recorder = start(tmp_path, ready=False)
+    for number in range(1000):
+        recorder.report("waiting", f"attempt {number}")
+    assert survey(tmp_path)[0].conditions == (Condition("waiting", "attempt 999"),)
+    recorder.ready()
+    assert survey(tmp_path)[0].is_healthy
+    recorder.report("out-of-files", "64")
+    kill(recorder)
+    (status,) = survey(tmp_path)
+    assert (status.conditions, status.exit) == ((), "it was killed")
+
+
+def test_a_unit_that_fails_to_start_has_its_error_quoted(tmp_path, monkeypatch):
+    monkeypatch.setattr(units, "UNIT_RECORDS", tmp_path)
+    monkeypatch.setattr(units, "run_systemctl", lambda *words: CompletedProcess(words, 1, "", "Job failed"))
+    start(tmp_path, ready=False).end("port 8300 is in use")
+    retry = start(tmp_path, ready=False)
+    with pytest.raises(HostError, match="port 8300 is in use"):
+        units.Systemd().start(units.Unit("lictor-agent"))
+    retry.ready()
+    with pytest.raises(HostError, match="Job failed"):
+        units.Systemd().start(units.Unit("lictor-agent"))
+    retry.end()

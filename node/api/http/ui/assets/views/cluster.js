@@ -127,6 +127,7 @@ const PROBED_STATES = {
   up: ["passing", "Up"],
   electing: ["passing", "Up"],
   "slow-disk": ["warning", "Up, with a slow disk"],
+  "no-data": ["warning", "Up, but has no data"],
   bans: ["warning", "Up, and has expelled this node"],
   rejects: ["warning", "Up, but rejects this node"],
   "finds-expired": ["warning", "Up, but finds this node's certificate expired"],
