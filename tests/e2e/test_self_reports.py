@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import resource
+import shlex
 import shutil
 import signal
 from collections.abc import Iterator
@@ -12,11 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from cli.local.chaos.system_faults import clock_skew_prefix
 from node.host.installation import LICTOR
 from node.host.units import AGENT_UNIT, Background, Unit
 from node.waiting import wait_until
-from tests.e2e.support_e2e import need
 from tests.e2e.test_raft_recover import damage
 from tests.support.firewall import private_network
 from tests.support.promises import PATIENCE_S
@@ -48,8 +47,10 @@ def agent_pid(host: SetUpHost) -> int:
 
 
 def start_agent(host: SetUpHost, name: str = "") -> None:
-    arguments = ("agent", "-config", str(host.directory / "cluster.toml"), "-node", name or host.name)
-    Background(host.directory).start(Unit(AGENT_UNIT, arguments))
+    """Start an agent by hand, without waiting for it. The locked PID file lets the host stop it."""
+    agent = f"{shlex.join(LICTOR)} agent -config lictor/cluster.toml -node {name or host.name}"
+    run = "lictor/run/lictor-agent"
+    host.shell(f"exec 9>{run}.pid; flock 9; {agent} >>{run}.log 2>&1 & echo $! >&9")
 
 
 def raft_of(host: SetUpHost) -> Path:
@@ -148,11 +149,11 @@ def test_a_blocked_dns_port_is_named(tmp_path: Path) -> None:
         says(server, "status", "All is well")
 
 
-@pytest.mark.external
 def test_setup_join_starts_a_host_whose_certificate_has_expired(tmp_path: Path) -> None:
-    need("faketime")
+    (past := tmp_path / "past").mkdir()
+    (past / "sitecustomize.py").write_text("import time\nnow = time.time\ntime.time = lambda: now() - 800 * 86400\n")
     with set_up_hosts(tmp_path, "server", "web") as (server, web):
-        server.program = web.program = (*clock_skew_prefix(-800 * 86400.0), *LICTOR)
+        server.program = web.program = ("env", f"PYTHONPATH={past}", *LICTOR)
         server.set_up_server()
         server.shell("lictor join-token create >join.token")
         web.join(server.home / "join.token")
