@@ -8,6 +8,7 @@ import resource
 import shlex
 import shutil
 import signal
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -22,6 +23,17 @@ from tests.support.promises import PATIENCE_S
 from tests.support.set_up_hosts import SetUpHost, set_up_hosts
 
 pytestmark = pytest.mark.slow
+
+IN_THE_PAST = """
+import sys, time
+now = time.time
+time.time = lambda: now() - 800 * 86400
+from node.host import installation
+installation.LICTOR = (sys.executable, __file__)
+from cli.main import main
+sys.exit(main())
+"""
+"""Runs ``lictor``, and the processes that it starts, with a clock that is behind by more than a certificate lasts."""
 
 
 @pytest.fixture
@@ -150,10 +162,9 @@ def test_a_blocked_dns_port_is_named(tmp_path: Path) -> None:
 
 
 def test_setup_join_starts_a_host_whose_certificate_has_expired(tmp_path: Path) -> None:
-    (past := tmp_path / "past").mkdir()
-    (past / "sitecustomize.py").write_text("import time\nnow = time.time\ntime.time = lambda: now() - 800 * 86400\n")
+    (past := tmp_path / "past.py").write_text(IN_THE_PAST)
     with set_up_hosts(tmp_path, "server", "web") as (server, web):
-        server.program = web.program = ("env", f"PYTHONPATH={past}", *LICTOR)
+        server.program = web.program = (sys.executable, str(past))
         server.set_up_server()
         server.shell("lictor join-token create >join.token")
         web.join(server.home / "join.token")
@@ -163,6 +174,7 @@ def test_setup_join_starts_a_host_whose_certificate_has_expired(tmp_path: Path) 
         web.shell("cp -a lictor/tls expired")
         server.set_up_server()
         assert "web is running as a client agent" in web.shell(f"lictor setup join {web.flags}")
+        assert "renewed the node's certificate" in (web.directory / "run/lictor-agent.log").read_text()
 
         web.stop()
         web.shell("cp -a expired/. lictor/tls")

@@ -19,10 +19,10 @@ from cli.commands.setup.directory import DATA_DIR_FLAG, directory_of
 from cli.commands.setup.dns import command as dns
 from cli.commands.setup.services import sidecar_units
 from cli.commands.setup.tokens import replace_management_token, valid_host_token
-from cli.errors import CliError, NoAgent, UsageError, UserFacingError
+from cli.errors import AgentDown, CliError, UsageError, UserFacingError
 from cli.terminal.flags import Args, Commands, Flag, port
 from cli.terminal.input.files import read_text
-from cli.terminal.output import echo, note, print_json
+from cli.terminal.output import echo, note, one_line, print_json
 from node.api.client.issued_tokens import create_host_token
 from node.api.client.liveness import is_alive
 from node.backend.rpc.join import server_addresses
@@ -453,7 +453,7 @@ def _start_agent(
             name = _catalog_name(api, directory, node) if has_run else node.name
             is_listed = is_alive(api, name)
         except UserFacingError as error:
-            is_starting = isinstance(error, NoAgent) and not supervisor.failure(unit)
+            is_starting = isinstance(error, AgentDown) and not supervisor.failure(unit)
             if not is_starting:
                 reject_if_locked_out()
             if joined is not None and error.reason == TOKEN_NOT_FOUND:
@@ -465,8 +465,24 @@ def _start_agent(
         is_member = not node.is_server or node.rpc_endpoint in api.raft.voters().fetch()
         return "" if is_member else "it is not a voter yet"
 
-    await_ready(supervisor, unit, problem)
+    try:
+        await_ready(supervisor, unit, problem)
+    except LockedOut:
+        raise
+    except UserFacingError:
+        if not supervisor.failure(unit):
+            _reject_missing_leader(Api(trusted_address(), token=token))
+        raise
     return Api(trusted_address(), token=token)
+
+
+def _reject_missing_leader(api: Api) -> None:
+    """Raise UserFacingError with the agent's own explanation, if it runs and has no leader."""
+    from cli.api.outage import missing_leader  # a slow import
+
+    if reason := missing_leader(api):
+        text = f"{AGENT_UNIT} is running, but is not ready: {one_line(reason.text)}"
+        raise CliError(f"{text}\nTo fix it: {one_line(reason.remedy)}")
 
 
 def _catalog_name(api: Api, directory: Path, node: NodeConfig) -> str:
