@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from cli.api.client import Api
 from cli.api.connection import setting
@@ -16,7 +17,10 @@ from node.host.directory import DATA_DIR, UNIT_RECORDS, HostDirectory
 from node.observability.diagnosis.findings import Finding, Reason
 from raftstate.model.reason_codes import TOKEN_NOT_FOUND, TOKEN_UNVERIFIED
 
-WAIT_S = 6.0
+if TYPE_CHECKING:
+    from node.api.client.results import MeshStatus
+
+WAIT_S = 10.0
 
 
 def explain(error: UserFacingError, args: Args, *more_directories: Path) -> Finding | Reason | None:
@@ -31,15 +35,20 @@ def explain(error: UserFacingError, args: Args, *more_directories: Path) -> Find
     return missing_leader(Api.of(args)) if is_token_lost or isinstance(error, NoLeader) else None
 
 
-def missing_leader(api: Api) -> Reason | None:
-    """Return why the agent has no leader. The token of an expelled host is deleted, but this needs none."""
+def status_in_outage(api: Api) -> MeshStatus | None:
+    """Return the agent's diagnosis, if it responds. The token of an expelled host is deleted, but this needs none."""
     with suppress(UserFacingError):
         for token in dict.fromkeys((api.token, "")):
             with suppress(Rejected):
-                problems = api.copy_with(token=token, wait_s=WAIT_S).mesh.status().fetch()["Troubles"]
-                reasons = (Reason(item["Cause"], item["Text"], item["Remedy"]) for item in problems)
-                return next((reason for reason in reasons if reason.cause == "quorum"), None)
+                return api.copy_with(token=token, wait_s=WAIT_S).mesh.status().fetch()
     return None
+
+
+def missing_leader(api: Api) -> Reason | None:
+    """Return why the agent has no leader."""
+    status = status_in_outage(api)
+    reasons = (Reason(item["Cause"], item["Text"], item["Remedy"]) for item in (status["Troubles"] if status else ()))
+    return next((reason for reason in reasons if reason.cause == "quorum"), None)
 
 
 def _agent_failure(error: UserFacingError, args: Args, *more_directories: Path) -> Finding | None:

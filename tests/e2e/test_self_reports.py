@@ -179,4 +179,5 @@ def test_setup_join_starts_a_host_whose_certificate_has_expired(tmp_path: Path) 
         web.stop()
         web.shell("cp -a expired/. lictor/tls")
         assert "a later certificate has replaced it" in web.shell("lictor setup join", status=1)
-        says(web, "status", "a later certificate has replaced it")
+        assert "its agent cannot renew it" in web.transcript
+        says(web, "check", "Its renewal fails", "a later certificate has replaced it")

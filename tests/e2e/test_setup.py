@@ -146,7 +146,6 @@ def test_flags_change_only_their_part_of_a_definition(mesh: Mesh) -> None:
     assert checks().keys() == {"ttl"}
     server.shell("lictor services deregister -id shop; lictor services remove shop")
     assert not is_listening(upstream_port)
-    (server.directory / "run/lictor-sidecar@shop.pid").unlink()  # other tests inspect each of these processes
 
 
 def test_a_host_has_only_the_rights_of_its_services(mesh: Mesh) -> None:
@@ -179,8 +178,7 @@ def test_a_server_allows_one_host_another_service(mesh: Mesh) -> None:
     assert json.loads(server.shell("lictor services disallow cart -node web-1 -json"))["Changed"]
     with pytest.raises(Rejected):
         server.api(web.token("service/cart")).get("/v1/acl/token/self")
-    for name in ("tokens/service/cart", "run/lictor-sidecar@cart.pid"):  # other tests inspect these
-        (web.directory / name).unlink()
+    (web.directory / "tokens/service/cart").unlink()  # other tests inspect the tokens
 
 
 def test_removing_a_service_from_a_server_deletes_its_token(mesh: Mesh) -> None:

@@ -5,6 +5,7 @@ A test of changed behavior belongs here only if the upgrade notes describe the c
 
 _IN_PROCESS = "it runs an older release beside the code in pytest's process, and never the current program"
 _INTERNAL = "it names internal modules, which have moved"
+_PID_FILE = "it deletes the PID file of a removed sidecar, which `services remove` has already done"
 _NO_APP = "it expects a healthy sidecar without an application, but its new cluster has the default wait-for-app"
 
 EXCLUSIONS = {
@@ -19,6 +20,9 @@ EXCLUSIONS = {
     "test_raft_recover.py::test_a_damaged_server_recovers_with_the_suggested_command": "the server repairs itself",
     "test_rollback.py": _IN_PROCESS,
     "test_settings.py::test_an_upgrade_and_its_rollback_keep_the_settings[kubernetes]": _INTERNAL,
+    "test_setup.py::test_a_server_allows_one_host_another_service": _PID_FILE,
+    "test_setup.py::test_flags_change_only_their_part_of_a_definition": _PID_FILE,
+    "test_setup.py::test_removing_a_service_from_a_server_deletes_its_token": _PID_FILE,
     "test_upgrade_preview.py": _IN_PROCESS,
 }
 """The reason for each file or test of ``tests/e2e``."""

@@ -13,6 +13,7 @@ from typing import Any
 from cli.api.changes import JSON_FLAG, reporting_changes
 from cli.api.client import Api
 from cli.api.host_defaults import DATA_DIR_VARIABLE, agent_address, trusted_address
+from cli.api.outage import missing_leader
 from cli.commands.setup import backups, https, install, lockout
 from cli.commands.setup.backups import RECOVERY_FILE
 from cli.commands.setup.directory import DATA_DIR_FLAG, directory_of
@@ -478,8 +479,6 @@ def _start_agent(
 
 def _reject_missing_leader(api: Api) -> None:
     """Raise UserFacingError with the agent's own explanation, if it runs and has no leader."""
-    from cli.api.outage import missing_leader  # a slow import
-
     if reason := missing_leader(api):
         text = f"{AGENT_UNIT} is running, but is not ready: {one_line(reason.text)}"
         raise CliError(f"{text}\nTo fix it: {one_line(reason.remedy)}")

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from cli.api.client import Api
 from cli.api.host_defaults import trusted_address
+from cli.api.outage import status_in_outage
 from cli.commands.setup.services import SHARED_DIRECTORY, sidecar_units
-from cli.errors import UserFacingError
 from cli.terminal.output import note
 from node.agent.servers.clone_guard import reject_known_copy
 from node.agent.servers.known_servers import KnownServers
@@ -20,6 +20,7 @@ from node.config.settings import ClusterConfig, NodeConfig
 from node.config.state_ownership import holds_server, states_in
 from node.errors import PkiError
 from node.host.directory import HostDirectory, StateDirectory
+from node.host.host_tokens import DNS, read_token
 from node.host.join_addresses import read_join_addresses
 from node.host.units import AGENT_UNIT, BACKUP_UNIT, LockedOut, Supervisor, Unit
 from node.host.users import as_owner
@@ -40,7 +41,6 @@ TOKEN_DELETED = (
     "this host's ACL token no longer exists: it was deleted, or the cluster was rebuilt from an older backup"  # noqa: S105
 )
 PROBE_S = 2.0
-STATUS_S = 6.0
 
 
 def reject_copy(directory: Path) -> None:
@@ -68,17 +68,17 @@ def reject_if_locked_out(config: ClusterConfig, node: NodeConfig, directory: Pat
     )
     states = {asyncio.run(probe).state for probe in probes} - {ServerState.UNREACHABLE, ServerState.LOOKS_EXPIRED}
     if states == {ServerState.FINDS_EXPIRED}:
-        if refusal := _refused_renewal():
+        if refusal := _refused_renewal(directory):
             raise LockedOut(f"{EXPIRED}: {refusal}")
     elif states and states.isdisjoint(ACCEPTING):
         raise LockedOut(OTHER_CA if states == {ServerState.UNTRUSTED} else REJECTED)
 
 
-def _refused_renewal() -> str:
+def _refused_renewal(directory: Path) -> str:
     """Return why the servers have refused to renew the agent's certificate; empty if they have not."""
-    try:
-        status = Api(trusted_address(), wait_s=STATUS_S, token="").mesh.status().fetch()
-    except UserFacingError:
+    with as_owner(directory):
+        token = read_token(directory, DNS)  # the agent knows this one without the servers
+    if (status := status_in_outage(Api(trusted_address(), token=token))) is None:
         return ""
     if "CertificateRenewal" not in status:  # up to 0.8.0; that agent was running before this command
         return "if the clocks are right, its log says why"

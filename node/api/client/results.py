@@ -500,6 +500,13 @@ class ClusterRelay(TypedDict):
     Problem: str
 
 
+class Condition(TypedDict):
+    """`node.host.process_state.status.Condition`."""
+
+    Reason: str
+    Detail: str
+
+
 class ConfigError(TypedDict):
     """`raftstate.model.proxy.observations.ConfigError`."""
 
@@ -1210,6 +1217,7 @@ class MeshStatus(TypedDict):
     """`node.api.http.responses.mesh.MeshStatus`."""
 
     Agents: int
+    CertificateRenewal: NotRequired[Renewal]
     Datacenters: NotRequired[list[DatacenterRow]]
     DefaultIntentionPolicy: NotRequired[str]
     Events: NotRequired[list[FindingEvent]]
@@ -1604,6 +1612,7 @@ class ProcessStatus(TypedDict):
     Disabled: str
     Service: str
     LostSocket: str
+    Conditions: NotRequired[list[Condition]]
 
 
 class ProviderRef(TypedDict):
@@ -1758,6 +1767,13 @@ class RemoteInfo(TypedDict):
     Datacenter: str
     Partition: str
     TrustDomain: NotRequired[str]
+
+
+class Renewal(TypedDict):
+    """`node.backend.protocol.consensus_rpcs.Renewal`."""
+
+    Error: str
+    IsRefused: bool
 
 
 class Replication(TypedDict):
