@@ -43,7 +43,7 @@ groups:
         expr: 'lictor_finding{code="quorum-lost", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "<reason>. Writes will fail until <condition>; mesh traffic is not affected<probes>", action: "lictor status shows the details; on each of them: systemctl start lictor-agent; if they are running, check the network and the firewall between this host and their RPC port; if their disks are lost: lictor operator raft recover -help"}
+        annotations: {summary: "<reason>. Writes will fail until <condition>; mesh traffic is not affected<probes>", action: "lictor status shows the details; on each of them: systemctl start lictor-agent; if they are running, check the network and the firewall between this host and their RPC port; if their data directories are empty, mount their disks and restart them; if their disks are lost: lictor operator raft recover -help"}
       - alert: LictorFindingTwoLeaders
         expr: 'lictor_finding{code="two-leaders", severity="problem"}'
         for: 1m
@@ -53,7 +53,12 @@ groups:
         expr: 'lictor_finding{code="server-in-other-cluster", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "server {{ $labels.node }} at <address> has the data of another cluster, such as this one before it was recovered", action: "lictor status shows the details; on {{ $labels.node }}, stop the agent, and let it rejoin: lictor operator raft recover -config FILE -node {{ $labels.node }}"}
+        annotations: {summary: "server {{ $labels.node }} at <address> has the data of another cluster, such as this one before it was recovered", action: "lictor status shows the details; on {{ $labels.node }}, save that data, which may be its only copy: lictor snapshot save -stale FILE. If this cluster has all that you need, stop the agent there, and let it rejoin: lictor operator raft recover -config FILE -node {{ $labels.node }}"}
+      - alert: LictorFindingServerHasEarlierData
+        expr: 'lictor_finding{code="server-has-earlier-data", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "this cluster began without data, but server {{ $labels.node }} at <address> has the data of another cluster. That may be the real data, and its only copy", action: "lictor status shows the details; keep the data of {{ $labels.node }}. If the other servers have started without their data disks, stop them, mount the disks, and start them. Otherwise, see docs/tasks/operations.md#a-disk-was-not-mounted"}
       - alert: LictorFindingServerBehind
         expr: 'lictor_finding{code="server-behind", severity="problem"}'
         for: 1m
