@@ -29,6 +29,11 @@ SILENCE_LATENCIES: Final = 4.0
 """They must also have waited for ``SILENCE_S_MIN``, and for this multiple of the instance's own latency."""
 
 
+def level_of(seconds: float) -> float:
+    """Return the level of a latency."""
+    return math.log(seconds + LATENCY_OFFSET_S)
+
+
 def latency_s(level: float) -> float:
     """Return the latency that a level represents."""
     return max(0.0, math.exp(level) - LATENCY_OFFSET_S)
@@ -63,13 +68,15 @@ class CallStats:
         """The same over more calls, however old they are."""
         self.served = Average(SERVED_SAMPLES_MAX)
         """The fraction of 2xx among its responses, not counting errors."""
+        self.was_served = True
+        """Whether the last of those responses was a 2xx."""
         self.level = Average(LATENCY_SAMPLES_MAX)
-        """Of the times until a successful response began."""
+        """Of the times until a successful response began, or until a TCP connection ended after a response."""
         self.last_level = 0.0
         self.variance = Average(OUTCOME_SAMPLES_MAX)
         """Of the steps between levels, so that a trend is not taken for noise. It includes long-lived requests."""
         self.at_once = Average(AT_ONCE_SAMPLES_MAX)
-        """The fraction of its responses that began within `AT_ONCE_S`, or of TCP connections that ended by then."""
+        """The fraction of those times that were below `AT_ONCE_S`."""
         self.unconfirmed = 0.0
         """The TCP connections that it has accepted since it last responded on one."""
         self.waiting_connections = 0
@@ -132,15 +139,9 @@ class CallStats:
         self.waiting_connections -= 1
         self.unconfirmed = 0.0
 
-    def record_answered_connection(self, started: float, now: float) -> None:
-        """Record that a TCP connection has ended after a response."""
-        self.at_once.add(1.0 if now - started < AT_ONCE_S else 0.0)
-        self._newest_answered = max(self._newest_answered, started)
-
     def record_latency(self, started: float, now: float) -> None:
-        """Record that a successful response has begun."""
+        """Record that a successful response has begun, or that a TCP connection has ended after a response."""
         self.end_silence()
-        self.at_once.add(1.0 if now - started < AT_ONCE_S else 0.0)
         level = math.log(now - started + LATENCY_OFFSET_S)
         if self.level.samples:
             step = level - self.last_level
@@ -148,6 +149,7 @@ class CallStats:
         if started > self._newest_answered:
             self._newest_answered = started
         if not self.is_long_lived(started):
+            self.at_once.add(1.0 if now - started < AT_ONCE_S else 0.0)
             self.level.add(level)
             self.last_level = level
 

@@ -10,8 +10,8 @@ from typing import Final
 
 ALLOWED_RATE: Final = 0.005
 """The fraction of the calls that may fail because calls are moved."""
-USUAL_RATE_FACTOR: Final = 1.5
-"""Errors that all instances have are allowed too. Their rate is an estimate, so it gets this margin."""
+USUAL_RATE_MARGIN: Final = 0.5
+"""The rate of the errors that all instances have is an estimate, so this part of it is allowed in addition."""
 BUDGET: Final = 4.0
 """The debt at which no call is moved any more. One further failure is remembered."""
 
@@ -32,16 +32,21 @@ class FailureBudget:
     def record_call(self) -> None:
         """Record a call to any instance."""
         if self._debt:
-            self._repay(ALLOWED_RATE + USUAL_RATE_FACTOR * self.usual_rate)
+            self._repay(ALLOWED_RATE + USUAL_RATE_MARGIN * self.usual_rate)
+
+    def excuse_usual_errors(self) -> None:
+        """Record that the call went to an instance that has received moved calls, where any failure counts."""
+        if self._debt:
+            self._repay(self.usual_rate)
 
     def record_failure(self) -> None:
         """Record a failure at an instance that has received moved calls."""
         self._debt = min(BUDGET + 1.0, self._debt + 1.0)
 
     def record_move(self, error_rate: float) -> None:
-        """Record that a call was moved away from an instance. Its error rate is an estimate, so only half counts."""
+        """Record that a call was moved away from an instance, where it might have failed."""
         if self._debt and error_rate > self.usual_rate:
-            self._repay((error_rate - self.usual_rate) / 2)
+            self._repay(error_rate - self.usual_rate)
 
     def _repay(self, failures: float) -> None:
         self._debt = max(0.0, self._debt - failures)

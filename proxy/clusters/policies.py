@@ -132,6 +132,8 @@ class Policies:
         load, other_load = _loads(instance, other)
         if (load - 1) / self._weight(instance, slow_start_now) < other_load / self._weight(other, slow_start_now):
             return instance
+        if self._shares.doubts_receiver(instance.standing, other.standing):
+            return instance
         share_min = self._shares.share_min
         if share_min and self._random() < share_min:
             return instance

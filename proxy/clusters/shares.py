@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from proxy.clusters.call_stats import AT_ONCE_S, FADE_S, CallStats, latency_s
+from proxy.clusters.call_stats import AT_ONCE_S, FADE_S, CallStats, latency_s, level_of
 from proxy.clusters.failure_budget import FailureBudget
 
 STANDARD_ERRORS: Final = 3.0
@@ -20,7 +20,7 @@ STANDARD_ERRORS: Final = 3.0
 SLOW_LEVEL: Final = 0.7
 """An instance may be twice as slow as the others."""
 SATURATED_LEVEL: Final = 0.4
-"""Instances that are 1.5 times slower again than they were, so three times, have a queue."""
+"""Nearby instances that are 1.5 times slower again, so three times, have a queue."""
 BROKEN_RATE: Final = 0.5
 RATE_NOISE: Final = 0.1
 """Instances whose rates of an outcome differ by less are alike."""
@@ -33,8 +33,6 @@ ERROR_PENALTY: Final = 20.0
 LATENCY_PENALTY: Final = 6.0
 """A share is ``exp(-penalty * excess)``: a tenth for 12% more errors, or for three times the latency."""
 SHARE_MIN: Final = 0.005
-RECOVERY_PER_S: Final = 0.2
-"""How fast a share grows after errors. Otherwise two overloaded instances would push all calls back and forth."""
 CHARGED_CALLS: Final = 8
 """After a moved call, so many outcomes of its receiver count against the budget: it may have taken their places."""
 SPILL_PER_S: Final = 1.0
@@ -59,6 +57,8 @@ class Standing:
         """The fraction of its calls that fail. A silent instance fails all."""
         self.is_broken = False
         """Whether it fails most of its calls, by more than a standard error."""
+        self.is_working = True
+        """Whether it is not broken, and does not seem to hang on TCP connections."""
         self.is_credible = True
         self.is_typical = True
         self.share = 1.0
@@ -122,13 +122,14 @@ class Reference:
         chance = STANDARD_ERRORS * math.sqrt(self.error_variance / errors.samples) + 1.0 / errors.samples
         return max(0.0, errors.value - self.error_rate - chance)
 
-    def excess_level(self, stats: CallStats) -> float:
+    def excess_level(self, item: Standing) -> float:
         """Return by how much an instance's level is too high. One slow response is always attributed to chance.
 
-        One quick response clears it, because its earlier ones may only have waited in a queue.
+        The client decides how long a TCP connection lasts, so that is never too long.
         """
-        excess = min(stats.level.value, stats.last_level) - self.level - SLOW_LEVEL
-        if excess <= 0.0 or stats.level.samples <= 1.0:
+        stats = item.stats
+        excess = stats.level.value - self.level - SLOW_LEVEL
+        if excess <= 0.0 or stats.level.samples <= 1.0 or item.is_tcp:
             return 0.0
         chance = STANDARD_ERRORS * self.deviation / math.sqrt(stats.level.samples - 1.0)
         return max(0.0, excess - chance)
@@ -157,8 +158,10 @@ class Shares:
         self._reference = Reference([])
         self._baseline = math.inf
         """The level of most nearby instances at their best: their latency without a queue."""
-        self._have_slowed = False
-        """Whether they are now far above it."""
+        self._quick_s = math.inf
+        """A latency below this is too good to be true, if it is also below `AT_ONCE_S`."""
+        self._quick_level = level_of(AT_ONCE_S)
+        """The level of the lower of the two."""
 
     # Recording calls
 
@@ -166,6 +169,7 @@ class Shares:
         """Record a response. ``is_error`` counts against the instance, and ``failed`` against the budget."""
         item.stats.end_silence()
         if not is_error:
+            item.stats.was_served = status < 300
             item.stats.served.add(1.0 if status < 300 else 0.0)
         self._record(item, is_error=is_error, failed=failed)
 
@@ -199,6 +203,7 @@ class Shares:
         self._budget.record_call()
         if item.charged_calls:
             item.charged_calls -= 1
+            self._budget.excuse_usual_errors()
             if failed:
                 self._budget.record_failure()
 
@@ -218,13 +223,14 @@ class Shares:
             item.stats.fade(factor)
             item.stats.age_load(now)
             item.assess(now)
+        _mark_working(group)
         self._update_baseline(near, elapsed_s)
         credible = self._find_credible(group)
         self._reference = Reference(credible)
         self._budget.usual_rate = min([item.stats.usual_errors.value for item in credible] or [0.0])
         self.share_min = self._budget.used**2
         for item in group:
-            self._judge(item, elapsed_s)
+            self._judge(item)
             item.share = self._share(item) if moves_calls else 1.0
         self.can_move_calls = self.share_min < 1.0 and any(item.is_typical for item in credible)
         if far:
@@ -238,48 +244,44 @@ class Shares:
         One that has yet to respond counts as the slowest, or the first responses would set the standard. The baseline
         rises only while all instances are slower, so one that stays slow never makes the others look too quick.
         """
-        levels = [item.stats.level.value for item in near if item.stats.level.samples > 1.0]
-        levels += [math.inf for item in near if item.stats.level.samples <= 1.0 and not item.is_broken]
-        if not levels:
-            return
-        if min(levels) > self._baseline + SLOW_LEVEL:
+        levels = [_known_level(item) for item in near]
+        if self._baseline + SLOW_LEVEL < min(levels) < math.inf:
             self._baseline += elapsed_s / BASELINE_FADE_S
-        median = _upper_median(levels)
-        self._baseline = min(self._baseline, median)
-        self._have_slowed = self._baseline + SLOW_LEVEL + SATURATED_LEVEL < median < math.inf
+        self._baseline = min(self._baseline, _upper_median(levels))
+        # While an instance gives no useful response at all, the others set a provisional standard.
+        current = [level for item, level in zip(near, levels, strict=True) if _responds(item, level)]
+        self._quick_s = latency_s(min(self._baseline, _upper_median(current or levels))) / 2
+        self._quick_level = level_of(min(AT_ONCE_S, self._quick_s))
 
     def _find_credible(self, group: list[Standing]) -> list[Standing]:
         """Mark and return the instances that work, and do not look quickly wrong."""
-        credible = [item for item in group if not item.is_broken]
-        if any(item.is_tcp for item in group):
-            credible = _credible_over_tcp(credible)
-        else:
-            served_min = _upper_median([item.stats.served.value for item in group]) / 2 - RATE_NOISE
-            credible = [item for item in credible if not self._looks_wrong(item.stats, served_min)]
+        served_min = _upper_median([item.stats.served.value for item in group]) / 2 - RATE_NOISE
         for item in group:
-            item.is_credible = False
-        for item in credible:
-            item.is_credible = True
-        return credible
+            item.is_credible = item.is_working and not self._looks_wrong(item.stats, served_min)
+        return [item for item in group if item.is_credible]
 
     def _looks_wrong(self, stats: CallStats, served_min: float) -> bool:
-        serves_few = stats.served.samples > 0.0 and stats.served.value < served_min
-        return serves_few or self._is_too_quick(stats)
+        """Whether an instance serves few calls, or responds at once, in under half the time that most ever needed."""
+        if stats.served.samples > 0.0 and stats.served.value < served_min:
+            return True
+        return stats.at_once.value > AT_ONCE_RATE and min(AT_ONCE_S, latency_s(stats.level.value)) < self._quick_s
 
-    def _is_too_quick(self, stats: CallStats) -> bool:
-        """Whether an instance responds at once, in under half the time that most have ever needed.
+    def doubts_receiver(self, source: Standing, target: Standing) -> bool:
+        """Whether only the target's last response looked wrong, and the source is typical too.
 
-        That is no reason for doubt once they have become much slower than they were: then they are at fault.
+        Those signs take a few responses to show, and an instance that has just gone wrong is always idle.
         """
-        if stats.at_once.value <= AT_ONCE_RATE or self._have_slowed:
-            return False
-        return latency_s(self._baseline) > 2 * min(AT_ONCE_S, latency_s(stats.level.value))
+        return (
+            self._last_looked_wrong(target.stats) and source.is_typical and not self._last_looked_wrong(source.stats)
+        )
 
-    def _judge(self, item: Standing, elapsed_s: float) -> None:
+    def _last_looked_wrong(self, stats: CallStats) -> bool:
+        return not stats.was_served or stats.last_level < self._quick_level
+
+    def _judge(self, item: Standing) -> None:
         reference = self._reference
-        for_errors = max(SHARE_MIN, math.exp(-ERROR_PENALTY * reference.excess_errors(item)))
-        for_latency = math.exp(-LATENCY_PENALTY * reference.excess_level(item.stats))
-        item.error_share = min(for_errors, item.error_share + RECOVERY_PER_S * elapsed_s)
+        item.error_share = math.exp(-ERROR_PENALTY * reference.excess_errors(item))
+        for_latency = math.exp(-LATENCY_PENALTY * reference.excess_level(item))
         item.deserved_share = max(SHARE_MIN, item.error_share * for_latency)
         fails_more = item.error_rate > reference.error_rate + RATE_NOISE
         item.is_typical = item.is_credible and item.deserved_share >= 1.0 and not (item.is_ejected or fails_more)
@@ -298,11 +300,7 @@ class Shares:
             reference.deviation = Reference(near).deviation
         worse = 0
         for item in near:
-            if (
-                item.is_silent
-                or reference.excess_errors(item)
-                or reference.excess_level(item.stats) > SATURATED_LEVEL
-            ):
+            if item.is_silent or reference.excess_errors(item) or reference.excess_level(item) > SATURATED_LEVEL:
                 worse += 1
         self.spill *= math.exp(-elapsed_s / SPILL_FADE_S)
         if 2 * worse > len(near):
@@ -321,7 +319,7 @@ class Shares:
     def _explain(self, item: Standing, working: Reference) -> str:
         if item.deserved_share < REDUCED_SHARE or (item.is_silent and self._reference.exists):
             fault = self._fault(item)
-        elif math.exp(-LATENCY_PENALTY * working.excess_level(item.stats)) < REDUCED_SHARE:
+        elif math.exp(-LATENCY_PENALTY * working.excess_level(item)) < REDUCED_SHARE:
             fault = working.describe_latency(item.stats)
         else:
             return ""
@@ -337,13 +335,20 @@ class Shares:
         return self._reference.describe_latency(item.stats)
 
 
-def _credible_over_tcp(working: list[Standing]) -> list[Standing]:
-    """Leave out the instances that may hang, and those whose connections end at once while another's do not."""
-    if not working:
-        return []
-    unconfirmed_max = UNCONFIRMED_FACTOR * max(1.0, min([item.stats.unconfirmed for item in working]))
-    responding = [item for item in working if item.stats.unconfirmed <= unconfirmed_max]
-    return [item for item in responding if item.stats.at_once.value < 1.0 - AT_ONCE_RATE] or responding
+def _mark_working(group: list[Standing]) -> None:
+    fewest = min([item.stats.unconfirmed for item in group if not item.is_broken] or [0.0])
+    unconfirmed_max = UNCONFIRMED_FACTOR * max(1.0, fewest)
+    for item in group:
+        item.is_working = not item.is_broken and item.stats.unconfirmed <= unconfirmed_max
+
+
+def _known_level(item: Standing) -> float:
+    return item.stats.level.value if item.stats.level.samples > 1.0 else math.inf
+
+
+def _responds(item: Standing, level: float) -> bool:
+    """Whether an instance works, or at least serves some calls."""
+    return item.is_working or (level < math.inf and not item.is_silent)
 
 
 def _cautious_error_rate(stats: CallStats) -> float:

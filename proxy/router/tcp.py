@@ -198,7 +198,7 @@ class AppConnection(SocketChannel):
             if changes is not None and changes.wants_sample:
                 changes.record_client(source_address(self), self.started)
         if self.sent and self.call.instance is not None:
-            self.call.instance.stats.record_answered_connection(self.started, time.monotonic())
+            self.call.instance.stats.record_latency(self.started, time.monotonic())
         if telemetry.observer is not None:
             instance = self.call.instance.key.instance if self.call.instance is not None else ""
             client = (

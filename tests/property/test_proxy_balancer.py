@@ -274,6 +274,18 @@ def test_a_busy_instance_passes_most_of_its_turns(is_tcp: bool) -> None:
     assert picks(made, 480)[busy.key.instance] == 240 / 16
 
 
+@pytest.mark.parametrize(("own_status", "turns"), [(200, 240), (302, 240 / 16)])
+def test_a_busy_instance_keeps_its_turns_if_only_the_other_has_just_redirected(own_status: int, turns: float) -> None:
+    made = balancer(*endpoints(2))
+    busy, idle = made.instances.values()
+    made.pick(0.0)
+    made.responded(busy, own_status, 0.0)
+    made.responded(idle, 302, 0.0)
+    busy.active = 1
+    busy.stats.request_started(0.0)
+    assert picks(made, 480)[busy.key.instance] == turns
+
+
 @pytest.mark.parametrize("weights", [(1, 1, 1), (1, 1, 2)])
 def test_callers_start_their_turns_at_different_instances(weights: tuple[int, ...]) -> None:
     instances = [Endpoint("n", "h", at, "s", f"s-{at}", weight=weight) for at, weight in enumerate(weights)]

@@ -112,7 +112,7 @@ class Mesh:
     def _disconnected(self, number: int, status: int, cluster: Cluster, instance: Instance, tried: set[Key]) -> None:
         instance.active -= 1
         if status not in (REFUSED, NO_RESPONSE, GAVE_UP):
-            instance.stats.record_answered_connection(self._calls[number].at, CLOCK.now)
+            instance.stats.record_latency(self._calls[number].at, CLOCK.now)
             return
         instance.stats.waiting_connections -= 1
         if status == REFUSED:

@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from tests.simulation.fleet import clock
-from tests.simulation.fleet.cases import NO_RESPONSE, App, Case, Fleet, Host, Rollout, generate
+from tests.simulation.fleet.cases import NO_RESPONSE, QUEUE, App, Case, Fleet, Host, Rollout, generate
 from tests.simulation.fleet.properties import HARM, MISSED_SLOW
 from tests.simulation.fleet.scoreboard import Scoreboard
 from tests.simulation.fleet.search import check, check_harm, check_situation, shrink, source
@@ -118,6 +118,24 @@ FOUND: dict[str, Case] = {
     "wrong instances that respond first": Fleet(
         (*[App(fault="wrong", status=200), App(0.43)] * 2, App(0.43, 2)), rate=77, callers=4, disturbance_s=10
     ),
+    "a queue at the only instance that does the work": Fleet(
+        (App(0.37, workers=19), App(fault="wrong", status=200)),
+        rate=27,
+        spread=1,
+        when_full=QUEUE,
+        timeout_s=23,
+        disturbance_s=19,
+        surge_s=1.6,
+    ),
+    "an outage while the other instance rejects connections": Fleet(
+        (App(0.44), App(fault="wrong", status=200)), rate=41, is_tcp=True, warm_s=4, disturbance_s=15, outage_s=4.9
+    ),
+    "an instance that goes wrong while many callers trust it": Fleet(
+        (App(0.78), App(0.78, fault="wrong", status=404)), rate=32, callers=10, spread=0.5, warm_s=5, disturbance_s=16
+    ),
+    "a database that is starting, and takes its time to say so": Fleet(
+        (App(30), App(distance_s=0.03, fault="wrong", status=200)), rate=10, is_tcp=True
+    ),
     "a pause that starts a storm of handshakes": Host(callers=3, instances=2, rate=20),
     "first handshakes that outlast the connect timeout": Host(
         callers=3, instances=2, rate=8, utilization=0.6, handshake_calls=24, pause_s=5
@@ -142,11 +160,15 @@ KNOWN_LOSSES: dict[str, Fleet] = {
         is_regular=True,
         spread=0.5,
     ),
+    "rejections that hide among the usual errors": Fleet(
+        (App(0.011, 0.21, workers=1), App(0.011, workers=1)), rate=22, spread=0.5, when_full=429, errors=0.11
+    ),
 }
 """These are harmed, as the limits in ``docs/design/load-balancing.md`` describe."""
 KNOWN_HARM_MAX = {
     "a restarted instance whose capacity is needed": 0.05,
     "moved connections that are rejected with a message": 0.13,
+    "rejections that hide among the usual errors": 0.055,
 }
 DISGUISED = Fleet((App(0.5), App(distance_s=0.1, fault="wrong", status=200)), rate=6, disturbance_s=10)
 

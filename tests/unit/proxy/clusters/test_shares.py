@@ -38,6 +38,50 @@ def test_a_quick_instance_is_trusted_if_the_other_was_as_quick():
     assert quick.is_typical
 
 
+def test_a_first_call_that_fails_does_not_let_a_quick_instance_set_the_standard():
+    shares = Shares()
+    working = Standing()
+    wrong = Standing()
+    respond(shares, working, [500])
+    respond(shares, wrong, [200] * 20, 0.001)
+    shares.update([working, wrong], [], 0.2)
+    respond(shares, working, [200] * 20)
+    shares.update([working, wrong], [], 0.4)
+    assert working.is_typical
+    assert not wrong.is_typical
+
+
+def connect(shares, item, count, duration_s=None):
+    """Record TCP connections. Without a duration, they get no response."""
+    for _ in range(count):
+        shares.record_connection(item)
+        item.stats.waiting_connections += 1
+        if duration_s is not None:
+            item.stats.record_first_bytes()
+            item.stats.record_latency(0.0, duration_s)
+
+
+def test_long_tcp_connections_do_not_count_against_their_instance():
+    shares = Shares()
+    group = [Standing(), Standing()]
+    connect(shares, group[0], 20, 30.0)
+    connect(shares, group[1], 20, 0.1)
+    shares.update(group, [], 0.2)
+    assert [item.share for item in group] == [1, 1]
+    assert shares.explain(group) == ["", ""]
+
+
+def test_short_tcp_connections_are_trusted_if_the_other_instance_hangs():
+    shares = Shares()
+    quick = Standing()
+    hung = Standing()
+    connect(shares, quick, 20, 0.001)
+    connect(shares, hung, 20)
+    shares.update([quick, hung], [], 0.2)
+    assert quick.is_typical
+    assert not hung.is_typical
+
+
 @pytest.mark.parametrize(("errors", "loses_calls"), [(2, False), (8, True)])
 def test_one_of_two_instances_loses_calls_if_it_clearly_fails_more(errors, loses_calls):
     shares = Shares()
