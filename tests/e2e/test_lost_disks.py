@@ -109,8 +109,8 @@ async def test_the_only_surviving_disk_is_used_once_an_operator_confirms(
     async with cluster(tmp_path, clients=1) as running:
         root = await write(running)
         old_id = running.servers["server-3"].replica.cluster_id
-        await lose_disks(running, ("server-1", "server-2"))
-        shutil.copytree(running.config.node("server-3").data_dir, tmp_path / "kept")
+        await lose_disks(running, ("server-2",))
+        shutil.move(running.config.node("server-1").data_dir, tmp_path / "kept")
         await asyncio.gather(*(running.start_server(name) for name in NAMES))
         await eventually(lambda: "run this on it: lictor operator raft recover" in caplog.text)
         assert [server.replica.leader for server in running.servers.values()] == [None] * 3
