@@ -9,6 +9,7 @@ from aiohttp import web
 from node.api.http.requests.context import DENIAL, Context
 from node.api.http.requests.permit import COMMAND_AUTHORIZED, PRINCIPAL, require_permissions
 from node.backend.acl.commands import (
+    STATIC_PERMISSIONS,
     list_permissions,
     reads_tree,
     required_permissions,
@@ -39,7 +40,9 @@ async def authorize_command(ctx: Context, request: web.Request, command: Any) ->
         return
     if ctx.is_remote:
         return  # that datacenter checks the command against rows that this agent may not read
-    require_permissions(request, *await required_permissions(command, _stored_rows(ctx)))
+    static = STATIC_PERMISSIONS.get(type(command))
+    permissions = static(command) if static else await required_permissions(command, _stored_rows(ctx))
+    require_permissions(request, *permissions)
 
 
 def rules_for_leader(ctx: Context, request: web.Request, command: Any) -> bytes:

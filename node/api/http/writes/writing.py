@@ -6,6 +6,7 @@ import asyncio
 import re
 import zlib
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Any, TypeVar
 
@@ -106,13 +107,17 @@ def _id_of_step(request: web.Request, step: str) -> str | None:
     return f"{id}/{step}" if id and step else id
 
 
-async def _in_turn(ctx: Context, request: web.Request, apply: Callable[[], Awaitable[T]]) -> T:
+def _in_turn(ctx: Context, request: web.Request, apply: Callable[[], Awaitable[T]]) -> Awaitable[T]:
     """Run a write; a large one when it is its caller's turn."""
     size = request.pop(_UNWRITTEN_BYTES, 0)
     if size > SMALL_BYTES_MAX and (work := scheduler().current) is not None:
-        async with ctx.home.large_writes.turn(work.party, size):
-            return await apply()
-    return await apply()
+        return _within(ctx.home.large_writes.turn(work.party, size), apply)
+    return apply()
+
+
+async def _within(turn: AbstractAsyncContextManager[Any], apply: Callable[[], Awaitable[T]]) -> T:
+    async with turn:
+        return await apply()
 
 
 async def read_body(request: web.Request, limit: int) -> bytes:
