@@ -177,7 +177,7 @@ while time.perf_counter() < ends:
     sock.sendall(b"GET /v1/health/service/local-0?stale HTTP/1.1\\r\\nHost: localhost\\r\\n\\r\\n")
     data = b""
     while b"\\r\\n\\r\\n" not in data or not data.endswith(b"]"):
-        data += sock.recv(65536)
+        data += sock.recv(65536) or sys.exit("the agent has closed the connection")
     longest = max(longest, time.perf_counter() - began)
     time.sleep(0.001)
 print(longest)
