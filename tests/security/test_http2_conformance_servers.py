@@ -49,6 +49,7 @@ from tests.support.http2_cases import (
     window,
 )
 from tests.support.sidecars import until
+from tests.support.virtual_time import in_virtual_time
 
 GREETS = SETTINGS + ACK
 OK = b"\x88"
@@ -268,6 +269,7 @@ SHORT_S = 0.03
 
 @both
 @pytest.mark.parametrize("said", [PREFACE[:5], PREFACE, PREFACE + SETTINGS, PREFACE + SETTINGS + OPEN])
+@in_virtual_time
 async def test_a_client_that_does_not_acknowledge_settings_is_disconnected(direction: str, said: bytes) -> None:
     async with staged(direction, settings_timeout_s=SHORT_S) as v:
         v.send(said)
@@ -277,6 +279,7 @@ async def test_a_client_that_does_not_acknowledge_settings_is_disconnected(direc
 
 @both
 @pytest.mark.parametrize("said", [b"", SETTINGS[:5], SETTINGS, SETTINGS + ANSWER])
+@in_virtual_time
 async def test_a_server_that_does_not_send_or_acknowledge_settings_is_disconnected(
     direction: str, said: bytes
 ) -> None:
@@ -292,6 +295,7 @@ async def test_a_server_that_does_not_send_or_acknowledge_settings_is_disconnect
 
 
 @both
+@in_virtual_time
 async def test_the_settings_timeout_stops_once_the_peer_responds(direction: str) -> None:
     async with staged(direction, settings_timeout_s=SHORT_S) as v:
         awaited = []
@@ -304,8 +308,7 @@ async def test_the_settings_timeout_stops_once_the_peer_responds(direction: str)
         v.far.peer.write(SETTINGS + ACK)
         v.far.peer.write(headers(OK, end=True))
         assert answers(v) == [(1, b"200")]
-        later = asyncio.get_running_loop().time() + 2 * SHORT_S
-        await until(lambda: asyncio.get_running_loop().time() > later)
+        await asyncio.sleep(2 * SHORT_S)
         v.send(PING)
         assert v.client.frames[6] == 1
         assert not v.far.over
