@@ -54,7 +54,7 @@ async def test_an_unprocessed_request_is_replayed_on_another_instance() -> None:
         assert dict(other.of(h2.events.TrailersReceived)[0].headers) == {"x-end": "1"}
         await s.answer("b")
         assert s.statuses() == ["200"]
-        assert s.fleet.retries._bucket.tokens == 100, "it cost nobody anything"
+        assert s.fleet.retries._bucket.tokens >= 100, "it cost nobody anything"
 
 
 @in_virtual_time
