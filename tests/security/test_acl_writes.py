@@ -185,7 +185,7 @@ async def test_the_leader_deletes_tokens_that_have_expired(tmp_path: Path) -> No
         for name, offset_s in (("past", -1), ("future", 3600), ("never", None)):
             ends = "" if offset_s is None else (now + datetime.timedelta(seconds=offset_s)).isoformat()
             await leader.backend.apply(c.UpsertToken(Token(name, hash_secret(name), expiration_time=ends)))
-        await leader.duties._delete_ended_tokens()
+        await leader.duties._delete_ended_tokens(datetime.datetime.now(datetime.UTC))
         rows = leader.replica.machine.store.tokens.rows  # type: ignore[attr-defined]
         await eventually(lambda: set(rows) == {"future", "never"})
 
@@ -200,7 +200,7 @@ async def test_a_pods_token_is_deleted_only_by_its_own_agent_or_with_its_node(tm
         assert await call_operator(made.clients["client-1"].backend, request) == ["kept"]
         for node in ("client-1", "n2"):
             await leader.backend.apply(c.RegisterNode(Node(node, "192.0.2.1")))
-        await leader.duties._delete_ended_tokens()
+        await leader.duties._delete_ended_tokens(datetime.datetime.now(datetime.UTC))
         await eventually(lambda: set(store.tokens.rows) == {"kept", "other"})
 
 
