@@ -135,7 +135,7 @@ class Liveness(msgspec.Struct, frozen=True):
     node_ttl_s: Annotated[float, Setting(0.2, 3600), CLUSTER_WIDE] = 5.0
     """A node becomes critical after this long without a heartbeat."""
     deregister_after_s: Annotated[float, Setting(60, YEAR_S, consul="reconnect_timeout")] = 72 * 3600.0
-    """A node is deregistered after being critical for this long."""
+    """A node is deregistered after being critical for this long, which is at least a minute."""
     remove_server_after_s: Annotated[float, Setting(1, YEAR_S)] = 72 * 3600.0
     """A dead server without a replacement is removed after this long, if three voters remain and most are healthy."""
 

@@ -150,6 +150,7 @@ def new_cluster(args: Args) -> None:
     node = load_placed(args.text("config"), args.text("node")).cluster.node(args.text("node"))
     allow_new_cluster(node)
     echo("The servers are starting a new, empty cluster. See: lictor operator raft list-peers")
+    echo("It has a new CA, so calls between sidecars can fail until you restore a backup.")
     echo("To bring back the data: lictor snapshot restore -foreign -recovery-file FILE BACKUP")
 
 

@@ -152,7 +152,8 @@ def _why_not_rejoined(server: str, failures: dict[str, NodeError]) -> str:
         f"{server} has no raft data and cannot rejoin, because the other servers have no leader ({errors}). If a "
         "data disk is not mounted, mount it, and restart that agent. Start the servers that still have their data. "
         "If too few are left for a quorum, stop the one with the newest state and run this on it: lictor operator "
-        "raft recover -config FILE -node NAME -peers NAME"
+        "raft recover -config FILE -node NAME -peers NAME. If no server has its data any more, see "
+        "docs/tasks/operations.md#all-disks-lost"
     )
 
 

@@ -93,7 +93,8 @@ NODE_CUT_OFF = Code(
     "the cluster has a leader according to {servers}, but {node} has no contact with it, so requests through {node} "
     "fail",
     "check that {node} and the servers can connect to each other's RPC port. If {node} is a server that was removed "
-    "from Raft, restart its agent to add it again",
+    "from Raft, restart its agent to add it again. If {node} may have the data of another cluster, keep that data, "
+    "and run lictor status on the leader",
     explained_by=[(NODE, [NODE_EXPELLED])],
 )
 NODE_REJECTED = Code(
