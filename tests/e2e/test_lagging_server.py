@@ -201,7 +201,7 @@ async def test_a_busy_agent_calls_the_leader_and_follows_it(tmp_path: Path) -> N
                         assert (await found.agent.apply(c.KVCas(f"new/{next(versions)}", b"", 0))).unwrap()
 
         await write_until_direct(found.leader)
-        assert (connections(found.follower), connections(found.leader)) == (1, 1)
+        await eventually(lambda: (connections(found.follower), connections(found.leader)) == (1, 1))
         (third,) = (server for server in found.made.servers.values() if server not in (found.leader, found.follower))
         writes = asyncio.create_task(write_until_direct(third))
         await call_operator(found.leader.backend, TransferLeader(third.node.name))

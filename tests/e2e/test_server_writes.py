@@ -24,7 +24,7 @@ async def test_a_write_has_the_same_outcome_at_every_node(tmp_path):
             assert (await backend.apply(KVCas("k", b"v", 0))).unwrap() is False
             assert (await backend.apply(SessionRenew("no-such-session"))).unwrap() is None
             assert "invalid session" in (await backend.apply(KVLock("k", b"v", "no-such-session"))).refusal.message
-            with pytest.raises(BadRequest, match="cannot be encoded"):
+            with pytest.raises(BadRequest, match="too large"):
                 await backend.apply(KVSet("k", b"v", flags=1 << 70))
             with pytest.raises(Refused) as refused:
                 await backend.apply(KVSet("k", bytes(4 << 20)))
