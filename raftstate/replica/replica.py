@@ -135,6 +135,8 @@ class Replica:
         that this host saw, which may be that of an earlier cluster.
         """
         await self._snapshot_manager.load(self._journal[0][1] if len(self._journal) else 0)
+        if self.watches is not None:  # a server that had to wait has opened views of the empty state
+            self.watches.notify_all()
         self._core = RaftCore(
             self.id,
             self._journal,

@@ -17,6 +17,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 ROOT = Path(__file__).parents[3]
 FOUND = {
+    "a server that starts late serves views of its empty state": "2349 --steps readdress_servers:oldest:283",
     "a server with an empty disk derives a node CA that was rotated": (
         "5 --steps rotate_node_ca:leader:1 erase_disk:follower:1"
     ),
