@@ -23,6 +23,7 @@ from raftstate.errors import (
 from raftstate.raft.core import Members, RaftConfig
 from raftstate.raft.election import CANDIDATE
 from raftstate.replica.replica import Replica
+from raftstate.replica.watch import Watches
 from raftstate.storage.disk_aio import DiskAio, SyncDone
 from tests.support.promises import PATIENCE_S, Since
 from tests.support.raft_cluster import FAST, ReplicaCluster
@@ -214,6 +215,21 @@ async def test_a_far_behind_server_gets_a_snapshot(tmp_path: Path) -> None:
         replica = await cluster.start(behind)
         await replica.reads.wait_applied(applied.index)
         assert registers(replica) == registers(leader)
+
+
+async def test_a_watcher_from_before_the_start_sees_the_loaded_snapshot(tmp_path: Path) -> None:
+    async with ReplicaCluster(tmp_path, 1, snapshot_entries=5) as cluster:
+        leader = await cluster.leader()
+        for number in range(10):
+            await cluster.apply(command(f"r{number}", f"k{number}", "v"))
+        await eventually(lambda: leader.status().snapshot_index > 3)
+        await leader.stop()
+        replica = cluster.replicas[leader.id] = cluster.make(leader.id)
+        seen = []
+        replica.watches = Watches()
+        replica.watches.listen([("untouched",)], lambda: seen.append(registers(replica).get("k0")))
+        await replica.start()
+        assert seen == ["v"]
 
 
 @pytest.mark.slow
