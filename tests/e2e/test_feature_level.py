@@ -13,6 +13,7 @@ from node.backend.protocol.operator_rpcs import FinalizeUpgrade
 from node.errors import Refused, Unsupported
 from node.server.backend.feature_level import HOLD_S, FeatureLevel
 from raftstate.model.levels import LEVEL
+from raftstate.model.rows.kv import Session
 from raftstate.state import commands as c
 from raftstate.state.levels import HOLD_KEY, remaining_hold_s
 from tests.support.cluster import Cluster, cluster
@@ -54,6 +55,17 @@ async def test_a_new_cluster_accepts_new_level_writes_immediately(tmp_path: Path
         for number, backend in enumerate(backends):
             (await backend.apply(c.KVSet(f"k{number}", b"", flags=7))).unwrap()
         await raised(running)
+
+
+async def test_a_new_clusters_first_session_has_the_current_level(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("node.server.backend.feature_level.CHECK_INTERVAL_S", 3600)
+    async with cluster(tmp_path, servers=3) as running:
+        leader = await running.leader()
+        assert leader.level.current < LEVEL
+        await leader.backend.apply(c.SessionCreate(Session(id="first", node=leader.node.name)))
+        assert leader.level.current == LEVEL
 
 
 async def test_new_level_writes_wait_for_the_last_server_and_name_it(

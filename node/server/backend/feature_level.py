@@ -12,6 +12,7 @@ import logging
 import random
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -75,6 +76,7 @@ class FeatureLevel:
         self._actions = actions
         self._at_own_level = False
         """Whether the cluster has reached this server's level. The level never decreases."""
+        self._has_tried = False
         self._counted_at = time.monotonic()
         """When this server started, or last saw the hold change."""
         self._counted_hold_s: int | None = None
@@ -176,6 +178,17 @@ class FeatureLevel:
             if last_level == LEVEL:
                 await self._replica.watches.until(lambda: self.current != LEVEL)
             await asyncio.sleep(CHECK_INTERVAL_S * random.uniform(0.5, 1.5))
+
+    @property
+    def is_raise_due(self) -> bool:
+        """Whether the level is not held, and this server has yet to try to raise it, as in a new cluster."""
+        return not self._has_tried and self.current < LEVEL and not self._is_held
+
+    async def try_raise(self) -> None:
+        """On the leader: raise the level now, instead of at the next check."""
+        with suppress(NodeError, RaftError):
+            await self._raise_level()
+        self._has_tried = True
 
     async def reach(self, request: RaiseFeatureLevel) -> int:
         """Raise the level if that is allowed; return the level that this server supports. Raises Refused."""

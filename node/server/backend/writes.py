@@ -233,9 +233,17 @@ class ServerWrites:
             return self._renew(name, request, remaining_s)
         if needs_admission(name):
             return self._admit(name, request, remaining_s)
+        if name == "SessionCreate" and self._level.is_raise_due:
+            return self._create_first_session(name, request, remaining_s)
         if name in _LOCKING and self._replica.machine.store.of(DelayedKeys).rows:
             return self._lock(name, request, remaining_s)
         return self._propose(name, request, remaining_s)
+
+    async def _create_first_session(self, name: str, request: ApplyRequest, remaining_s: float) -> bytes:
+        """A lock delay needs the current level for its full length, even in a cluster's first second."""
+        deadline = self._loop.time() + remaining_s
+        await self._level.try_raise()
+        return await self._propose(name, request, deadline - self._loop.time())
 
     async def _lock(self, name: str, request: ApplyRequest, remaining_s: float) -> bytes:
         deadline = self._loop.time() + remaining_s
