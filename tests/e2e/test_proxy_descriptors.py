@@ -27,7 +27,8 @@ def left(count: int) -> Iterator[None]:
         free.append(os.dup(0))
     for descriptor in free:
         os.close(descriptor)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (free[-1], hard))
+    limit = free[-1] if count else 0  # then a descriptor that an earlier test closes late is of no use either
+    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
     try:
         yield
     finally:
