@@ -141,22 +141,18 @@ class Background:
         self.start(unit, restart=True)
 
     def stop(self, unit: Unit) -> None:
-        """Stop a process if it is running, and delete its PID file. Raises UserFacingError."""
+        """Stop a process if it is running. Raises UserFacingError."""
         with self._open(unit, "pid") as pid_file:
-            if not _try_lock(pid_file):
-                self._terminate(unit, pid_file)
+            if _try_lock(pid_file):
+                return
+            pid_file.seek(0)
+            pid = pid_file.read().strip()
+            if not pid.isdigit() or int(pid) < 2:
+                raise HostError(f"{pid_file.name} has no process ID")
             with as_owner(self._directory):
-                Path(pid_file.name).unlink(missing_ok=True)
-
-    def _terminate(self, unit: Unit, pid_file: IO[str]) -> None:
-        pid_file.seek(0)
-        pid = pid_file.read().strip()
-        if not pid.isdigit() or int(pid) < 2:
-            raise HostError(f"{pid_file.name} has no process ID")
-        with as_owner(self._directory):
-            os.kill(int(pid), signal.SIGTERM)
-        if not wait_until(lambda: _try_lock(pid_file), STOP_S, what=f"{unit.name} to stop"):
-            raise HostError(f"{unit.name} (process {pid}) does not stop. See {self.log_of(unit)}")
+                os.kill(int(pid), signal.SIGTERM)
+            if not wait_until(lambda: _try_lock(pid_file), STOP_S, what=f"{unit.name} to stop"):
+                raise HostError(f"{unit.name} (process {pid}) does not stop. See {self.log_of(unit)}")
 
     def failure(self, unit: Unit) -> str:
         """Return the end of a process's log if it has exited; empty while it runs."""

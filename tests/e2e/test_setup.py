@@ -146,6 +146,7 @@ def test_flags_change_only_their_part_of_a_definition(mesh: Mesh) -> None:
     assert checks().keys() == {"ttl"}
     server.shell("lictor services deregister -id shop; lictor services remove shop")
     assert not is_listening(upstream_port)
+    (server.directory / "run/lictor-sidecar@shop.pid").unlink()  # other tests inspect each of these processes
 
 
 def test_a_host_has_only_the_rights_of_its_services(mesh: Mesh) -> None:
@@ -178,7 +179,8 @@ def test_a_server_allows_one_host_another_service(mesh: Mesh) -> None:
     assert json.loads(server.shell("lictor services disallow cart -node web-1 -json"))["Changed"]
     with pytest.raises(Rejected):
         server.api(web.token("service/cart")).get("/v1/acl/token/self")
-    (web.directory / "tokens/service/cart").unlink()  # other tests inspect the tokens
+    for name in ("tokens/service/cart", "run/lictor-sidecar@cart.pid"):  # other tests inspect these
+        (web.directory / name).unlink()
 
 
 def test_removing_a_service_from_a_server_deletes_its_token(mesh: Mesh) -> None:
@@ -190,7 +192,7 @@ def test_removing_a_service_from_a_server_deletes_its_token(mesh: Mesh) -> None:
     with pytest.raises(Rejected):
         server.api(secret).get("/v1/acl/token/self")
     assert not (server.directory / "tokens/service/cart").exists()
-    assert not (server.directory / "run/lictor-sidecar@cart.pid").exists()
+    (server.directory / "run/lictor-sidecar@cart.pid").unlink()
 
 
 def test_a_missing_upstream_is_added_as_why_advises(mesh: Mesh) -> None:
@@ -205,6 +207,7 @@ def test_a_missing_upstream_is_added_as_why_advises(mesh: Mesh) -> None:
     assert "intentions create" not in server.shell(f"lictor services add shop -upstream api:{port}")
     assert wait_until(lambda: is_allowed(port), PATIENCE_S)
     server.shell("lictor services remove shop; lictor intentions delete shop api")
+    (server.directory / "run/lictor-sidecar@shop.pid").unlink()
 
 
 def test_a_second_bootstrap_names_the_reset_file_that_allows_it(mesh: Mesh) -> None:
