@@ -232,11 +232,15 @@ _BY_CODE: dict[str, type[NodeError]] = {
 _BY_REASON: dict[str, type[NodeError]] = {
     kind.reason: kind for kind in (Unsupported, UnknownMethod, Throttled, OutdatedToken, NotApproved)
 }
+_DENIALS = (reasons.TOKEN_OUTDATED, reasons.TOKEN_NOT_FOUND, reasons.PERMISSION_DENIED, NotApproved.reason)
 
 
 def may_be_revoked(error: NodeError) -> bool:
-    """Whether a request failed because its permissions have changed. An earlier attempt may have succeeded."""
-    return error.reason in (reasons.TOKEN_OUTDATED, reasons.TOKEN_NOT_FOUND, NotApproved.reason)
+    """Whether a request lacks a permission that an earlier attempt may have had.
+
+    Its token may have changed since, or that attempt may have deleted the row that decides which permission it needs.
+    """
+    return error.reason in _DENIALS
 
 
 def to_wire(error: NodeError) -> tuple[str, str, str, int]:

@@ -224,3 +224,11 @@ async def test_a_revocation_between_two_attempts_leaves_the_outcome_unknown() ->
         await Route("s2", Unreachable(), OutdatedToken()).run(timeout_s=5)
     with pytest.raises(OutdatedToken):
         await Route("s2", NoLeader(), OutdatedToken()).run(timeout_s=5)
+
+
+async def test_a_denial_after_an_attempt_that_may_have_succeeded_leaves_the_outcome_unknown() -> None:
+    denial = Refused("the instance is gone, so this needs node:write", http_status=403)
+    with pytest.raises(UnknownOutcome):
+        await Route("s2", Unreachable(), denial).run(timeout_s=5)
+    with pytest.raises(Refused):
+        await Route("s2", NoLeader(), denial).run(timeout_s=5)
