@@ -206,9 +206,9 @@ class ServerBackend:
         has, except for a token that it knows to be outdated.
         """
         seen = self._seen.required_for(query)
-        if not self.lag.is_behind:
-            return max(seen, self._handed_over_index)
-        return 0 if self.lag.waits.is_cut_off and query != "acl.resolve" else seen
+        if self.lag.waits.is_cut_off:
+            return 0 if self.lag.is_behind and query != "acl.resolve" else seen
+        return seen if self.lag.is_behind else max(seen, self._handed_over_index)
 
     async def _hand_over(self, request: QueryRequest) -> QueryReply:
         """Have the leader serve a read or a wait in place of this server. Raises NodeError."""

@@ -22,7 +22,8 @@ class FarAhead:
         return encode(ApplyReply(9))
 
 
-async def test_only_writes_that_may_change_permissions_delay_a_token_check() -> None:
+def follower() -> tuple[ServerBackend, SimpleNamespace]:
+    """Return a server's backend and its replica, which has applied index 5."""
     reads = SimpleNamespace(stale_stamp=lambda: ReadStamp(replica.applied_index, True, 0))
     replica = SimpleNamespace(machine=StateMachine(), watches=Watches(), applied_index=5, reads=reads)
     route, unused = cast(Any, FarAhead()), cast(Any, None)
@@ -31,6 +32,19 @@ async def test_only_writes_that_may_change_permissions_delay_a_token_check() -> 
     backend = ServerBackend(
         cast(Any, replica), route, store_reads, writes, unused, unused, remote=unused, node="s1", datacenter="dc1"
     )
+    return backend, replica
+
+
+async def test_without_a_leader_a_stale_read_does_not_wait_for_what_the_leader_has_served() -> None:
+    backend, _ = follower()
+    backend._handed_over_index = 9
+    assert backend.query_now("kv.get", {"key": "a"}) is None
+    backend.lag.waits.set_cut_off(True)
+    assert backend.query_now("kv.get", {"key": "a"}) is not None
+
+
+async def test_only_writes_that_may_change_permissions_delay_a_token_check() -> None:
+    backend, replica = follower()
     await backend.apply(c.KVSet("a", b""))
     assert backend.query_now("kv.get", {"key": "a"}) is None, "older than the key that was written here"
     assert backend.query_now("acl.resolve", {}) is not None
