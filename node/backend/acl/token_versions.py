@@ -7,6 +7,7 @@ with its calls to the leader. If one differs from the leader's, the leader execu
 
 from __future__ import annotations
 
+import time
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from hashlib import blake2b
@@ -29,11 +30,13 @@ def version_of(grants: Grants) -> bytes:
 class TokenLookups:
     """The tokens that are looked up within a ``with`` block. A task that outlives the block sends no versions."""
 
-    __slots__ = ("_inherited", "_is_settled", "_reset", "at_leader", "versions")
+    __slots__ = ("_inherited", "_is_settled", "_reset", "at_leader", "elapsed_s", "versions")
 
-    def __init__(self, inherited: TokenVersions = (), *, at_leader: bool = False) -> None:
+    def __init__(self, inherited: TokenVersions = (), *, at_leader: bool = False, elapsed_s: float = 0.0) -> None:
         """``inherited``: those of the node that sent the request. ``at_leader``: whether to bypass local copies."""
         self.at_leader = at_leader
+        self.elapsed_s = elapsed_s
+        """How long the request's earlier runs have taken."""
         self.versions: dict[str, bytes] = {}
         """By the hash of the secret: the version that was looked up first."""
         self._inherited = inherited
@@ -65,6 +68,12 @@ def unconfirmed_versions() -> TokenVersions:
     return (*lookups._inherited, *lookups.versions.items())
 
 
+def remaining_wait_s(wait_s: float) -> float:
+    """Return what is left of a blocking query's wait, which must not start again when the request does."""
+    lookups = _current.get()
+    return wait_s if lookups is None else max(0.0, wait_s - lookups.elapsed_s)
+
+
 def record_write() -> None:
     """Record that the current request has had an effect. It is authorized now, and must not run again."""
     if (lookups := _current.get()) is not None:
@@ -77,8 +86,10 @@ async def with_current_tokens(request: Callable[[], Awaitable[T]], inherited: To
     Raises OutdatedToken if one of the ``inherited`` versions is outdated, which only their sender can correct.
     """
     rejected: list[dict[str, bytes]] = []
+    started_at = time.monotonic()
+    elapsed_s = 0.0
     while True:
-        with TokenLookups(inherited, at_leader=bool(rejected)) as lookups:
+        with TokenLookups(inherited, at_leader=bool(rejected), elapsed_s=elapsed_s) as lookups:
             try:
                 return await request()
             except OutdatedToken:
@@ -86,3 +97,4 @@ async def with_current_tokens(request: Callable[[], Awaitable[T]], inherited: To
                 rejected.append(lookups.versions)
                 if not may_help or lookups._is_settled or len(rejected) >= ATTEMPTS_MAX:
                     raise
+        elapsed_s = time.monotonic() - started_at

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from node.backend.acl.agent_calls import RpcAuthorizer
 from node.backend.acl.queries import QUERIES, query_spec
 from node.backend.acl.readable import visible_keys
-from node.backend.acl.token_versions import with_current_tokens
+from node.backend.acl.token_versions import remaining_wait_s, with_current_tokens
 from node.backend.fairness.pages import PagedRows, select
 from node.backend.fairness.scheduler import WAIT_S_MAX, Work, rejection
 from node.backend.fairness.usage import Party
@@ -110,7 +110,7 @@ class QueryRpc:
             request.params,
             mode,
             request.min_index,
-            request.wait_s,
+            remaining_wait_s(request.wait_s),
             request.seen_index,
             forwarded=is_forwarded,
         )

@@ -15,6 +15,7 @@ from aiohttp import web
 from multidict import MultiMapping
 
 from node.api.http.requests.errors import BadRequest
+from node.backend.acl.token_versions import remaining_wait_s
 from node.backend.interface import ReadMode
 from raftstate.model.values.durations import parse_duration_s
 
@@ -139,7 +140,7 @@ def read_options(query: MultiMapping[str], headers: Mapping[str, str]) -> ReadOp
     min_index = _index(query["index"]) if "index" in query else 0
     wait_s = _wait(query["wait"]) if "wait" in query else 0.0
     if min_index:
-        wait_s = min(wait_s or DEFAULT_WAIT_S, MAX_WAIT_S)
+        wait_s = remaining_wait_s(min(wait_s or DEFAULT_WAIT_S, MAX_WAIT_S))
         wait_s += random.uniform(0.0, wait_s / 16)
     else:
         wait_s = 0.0
