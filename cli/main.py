@@ -189,10 +189,11 @@ def _run_command(command: Command, args: Args) -> int:
         if error.status == 500 and args.text("datacenter") and error.reason == UNKNOWN_KIND:
             text = f"{error}: datacenter {args.text('datacenter')} runs Consul, which lacks this feature"
             raise Rejected(text, error.status, error.reason) from None
-        if error.reason != TOKEN_NOT_FOUND:
-            raise
-        from cli.api.connection import token_source
+        from cli.api.connection import token_source, with_token_advice
 
+        if error.reason != TOKEN_NOT_FOUND:
+            error.args = (with_token_advice(error, args),)
+            raise
         source = token_source(args)
         token = f"the token from {source}" if source else "the agent's default token"
         advice = (

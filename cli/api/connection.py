@@ -10,11 +10,12 @@ import base64
 import os
 import re
 
-from cli.api.host_defaults import default_token_file
-from cli.errors import CliError, UsageError
+from cli.api.host_defaults import data_dir, default_token_file
+from cli.errors import CliError, UsageError, UserFacingError
 from cli.terminal.flags import Args, Flag, go_bool
 from node.api.client.tls_settings import TlsSettings
 from node.host.text_files import NotText, read_text
+from raftstate.model.reason_codes import PERMISSION_DENIED
 
 AGENT = "agent"
 """The help group of the flags below, which every command that contacts an agent accepts."""
@@ -125,6 +126,22 @@ def token_source(args: Args) -> str:
         return "-token" if args.text("token") else _variable(_VARIABLES["token"])[0]
     path = _token_file(args)
     return f"the file {path}" if path else ""
+
+
+def with_token_advice(error: UserFacingError, args: Args) -> str:
+    """Return an error's text. If it denies the DNS token, which was only a fallback, explain that."""
+    is_proxy = args.text("sidecar-for") or args.text(GATEWAY_NAME)
+    if error.reason != PERMISSION_DENIED or is_proxy or setting(args, "token") or setting(args, "token-file"):
+        return str(error)
+    from node.host.host_tokens import DNS, MANAGEMENT, token_path
+
+    if _token_file(args) != str(token_path(data_dir(), DNS)):
+        return str(error)
+    return (
+        f"{str(error).rstrip('.')}. No token was given and none was found in {token_path(data_dir(), MANAGEMENT)}, "
+        "so this host's DNS token was used. Pass a token with -token-file FILE or LICTOR_HTTP_TOKEN. On a server, "
+        "put a management token back into that file; see docs/tasks/acl.md#recover-access"
+    )
 
 
 def _validate_token(token: str, what: str) -> str:

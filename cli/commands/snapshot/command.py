@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from cli.api.client import API_FLAGS, Api
+from cli.api.connection import with_token_advice
 from cli.commands.keys.recovery import (
     escrowed_keys,
     extract_keys,
@@ -92,9 +93,12 @@ def _save(args: Args, path: Path) -> SnapshotHeader:
         else:
             api = Api.of(args)
             chunks = download(api, progress)
-            public_key = recovery_key_of(api) if args.boolean("encrypt") else b""
+            public_key = _public_key(api) if args.boolean("encrypt") else b""
         if args.boolean("encrypt") and not public_key:
-            raise CliError("-encrypt needs a recovery file: create one with lictor operator keys recovery-file FILE")
+            raise CliError(
+                "-encrypt needs a recovery file, and this cluster has none. If it had one, its data may be missing: "
+                "keep that file, and run lictor status. Otherwise create one: lictor operator keys recovery-file FILE"
+            )
         summary = write_snapshot(path, chunks, public_key if args.boolean("encrypt") else b"")
     echo(f"Saved and verified snapshot to index {summary.header.index}: {path}")
     if args.text("data-dir"):
@@ -102,6 +106,14 @@ def _save(args: Args, path: Path) -> SnapshotHeader:
     elif requirement := requirement_of_cluster(api, encrypted=args.boolean("encrypt")):
         note(requirement)
     return summary.header
+
+
+def _public_key(api: Api) -> bytes:
+    """Return the recovery key; empty if there is none. Raises UserFacingError if the server cannot know that."""
+    if key := recovery_key_of(api):
+        return key
+    api.catalog.services().fetch()  # a server without data reports no key either, but fails this read
+    return recovery_key_of(api)
 
 
 def _archived(blocks: Iterable[bytes]) -> Iterator[bytes]:
@@ -207,10 +219,11 @@ def agent(args: Args) -> None:
         except UserFacingError as error:
             if not interval_s:
                 raise
+            text = with_token_advice(error, args)
             if has_failed or not isinstance(error, ApiError):  # one request may meet a boot or an election
-                RECORDER.report(BACKUP_FAILING, str(error))
+                RECORDER.report(BACKUP_FAILING, text)
             has_failed = True
-            note(f"Snapshot failed: {error}. Retrying in {wait_s:g} s")
+            note(f"Snapshot failed: {text}. Retrying in {wait_s:g} s")
         if not interval_s:
             break
         stopped.wait(wait_s)

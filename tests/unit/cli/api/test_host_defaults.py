@@ -9,10 +9,12 @@ import pytest
 from cli.api.client import Api
 from cli.api.connection import GATEWAY_NAME, resolve_token
 from cli.api.host_defaults import DATA_DIR_VARIABLE
+from cli.main import main
 from cli.terminal.flags import Args
 from node.host.directory import HostDirectory
 from node.host.host_socket import socket_address
 from node.host.host_tokens import save_tokens
+from tests.support.fake_agent import agent
 
 
 @pytest.mark.parametrize(
@@ -57,3 +59,25 @@ def test_the_socket_is_used_also_in_a_long_path(tmp_path: Path, monkeypatch: pyt
         listener.listen()
         (HostDirectory(directory).api_address).write_text(f"127.0.0.1:{port.getsockname()[1]}")
         assert (HostDirectory(directory).socket).samefile(Api.of(Args({}, (), ())).endpoint.path)
+
+
+@pytest.mark.parametrize(
+    ("tokens", "flags", "is_explained"),
+    [(["dns"], [], True), (["dns", "management"], [], False), (["dns"], ["-token", "other"], False)],
+)
+def test_a_denial_names_the_token_that_stands_in_for_a_missing_one(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    tokens: list[str],
+    flags: list[str],
+    is_explained: bool,
+) -> None:
+    monkeypatch.setenv(DATA_DIR_VARIABLE, str(tmp_path))
+    save_tokens(tmp_path, {name: name for name in tokens})
+    with agent(lambda *_: (403, b"Permission denied: token lacks permission 'acl:write'")) as fake:
+        HostDirectory(tmp_path).api_address.write_text(fake.address)
+        assert main(["kv", "put", *flags, "key", "value"]) == 1
+    error = capsys.readouterr().err
+    assert "lacks permission 'acl:write'" in error
+    assert (f"none was found in {tmp_path}/tokens/management, so this host's DNS token" in error) == is_explained

@@ -19,6 +19,7 @@ from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.machine import StateMachine
 from raftstate.storage.archive import ArchiveWriter
 from raftstate.storage.snapshot_format import SnapshotEncoder, SnapshotHeader
+from tests.support.fake_agent import agent
 
 
 def _snapshot(chunks: int = 3) -> bytes:
@@ -125,3 +126,18 @@ def test_a_saved_file_is_durable_under_its_name(tmp_path: Path, monkeypatch: pyt
     write_snapshot(tmp_path / "backup.snap", [_snapshot()])
     assert steps == ["file", "name", "directory"]
     assert [path.name for path in tmp_path.iterdir()] == ["backup.snap"]
+
+
+@pytest.mark.parametrize("has_data", [True, False])
+def test_only_a_cluster_with_data_is_told_to_create_a_recovery_file(
+    has_data: bool, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def respond(number: int, path: str) -> tuple[int, bytes]:
+        if path.startswith("/v1/snapshot/status"):
+            return 200, b'{"RecoveryKey": ""}'
+        return (200, b"{}") if has_data else (500, b"No cluster leader: server-1 has no raft data")
+
+    with agent(respond) as fake:
+        assert main(["snapshot", "save", "-encrypt", "-wait", "0s", "-http-addr", fake.address, str(tmp_path / "s")])
+    error = capsys.readouterr().err
+    assert ("keys recovery-file" in error, "has no raft data" in error) == (has_data, not has_data)
