@@ -2,9 +2,33 @@
 
 from __future__ import annotations
 
-from cli.commands.upgrade.rules import Rule
+from collections.abc import Iterator
 
-RULES: tuple[Rule, ...] = ()
+from cli.commands.upgrade.inventory import Inventory
+from cli.commands.upgrade.rules import Affected, Rule
+
+_ALIVE = 1
+_FAILED = 4
+
+
+def _ephemeral_hosts(inventory: Inventory) -> Iterator[Affected]:
+    """The API shows which join tokens are ephemeral, but not which hosts have used them."""
+    change = "its ephemeral hosts are expelled ten times later if several fall silent together"
+    for row in inventory.read(inventory.api.hosts.join_tokens()) or ():
+        if row.get("Ephemeral"):
+            yield Affected("join-token", row["Name"], change, "run lictor leave on a host before you terminate it")
+
+
+def _silent_clients(inventory: Inventory) -> Iterator[Affected]:
+    change = "it is no longer removed automatically while at least half of the client agents are silent"
+    members = inventory.read(inventory.api.agent.members()) or ()
+    clients = [row for row in members if row["Tags"].get("role") == "node" and row["Status"] in (_ALIVE, _FAILED)]
+    silent = [row["Name"] for row in clients if row["Status"] == _FAILED]
+    if len(silent) >= 2 and 2 * len(silent) >= len(clients):
+        yield from (Affected("node", name, change, f"if it is gone for good: lictor expel {name}") for name in silent)
+
+
+RULES: tuple[Rule, ...] = (_ephemeral_hosts, _silent_clients)
 
 NOTES: tuple[str, ...] = (
     "A server's ID in operator/raft/configuration and operator/autopilot/health is now its node ID, as in Consul. "

@@ -9,8 +9,11 @@ from typing import Any
 
 import pytest
 
+from cli.api.client import Api
 from cli.commands.upgrade import command as upgrade
 from cli.commands.upgrade.command import Member, upgrade_order
+from cli.commands.upgrade.inventory import Inventory
+from cli.commands.upgrade.preview import preview
 from cli.main import main
 from node.version import LICTOR_VERSION
 from tests.support.fake_agent import FakeAgent, agent
@@ -280,3 +283,23 @@ def test_a_dry_run_tells_monitors_of_strict_status(cluster: Cluster, capsys: pyt
     assert "lictor status -strict" in preview_of({}, capsys, cluster, "-from", "0.5.0")
     assert "lictor status -strict" in preview_of({}, capsys, cluster, "-json")
     assert "lictor status -strict" not in preview_of({}, capsys, cluster, "-from", "0.6.0")
+
+
+def test_a_dry_run_names_the_hosts_whose_removal_will_wait() -> None:
+    tags = {"role": "node", "lictor": "0.8.0"}
+    statuses = {"web-1": 4, "web-2": 4, "web-3": 1}
+    responses = {
+        "/v1/agent/members": [
+            {"Name": name, "Addr": "10.0.0.1", "Port": 8300, "Status": status, "Tags": tags}
+            for name, status in statuses.items()
+        ],
+        "/v1/operator/join-tokens": [{"Name": "pool", "Ephemeral": True}, {"Name": "fixed", "Ephemeral": False}],
+    }
+
+    def named() -> list[str]:
+        return [item.name for item in preview(Inventory(Api(fake.address)), ["0.8.0"]).changes]
+
+    with agent(lambda _, path: (200, json.dumps(responses.get(path.partition("?")[0], [])).encode())) as fake:
+        assert named() == ["pool", "web-1", "web-2"]
+        responses["/v1/agent/members"][0]["Status"] = 1
+        assert named() == ["pool"]
