@@ -21,6 +21,8 @@ SLOW_LEVEL: Final = 0.7
 """An instance may be twice as slow as the others."""
 SATURATED_LEVEL: Final = 0.4
 """Nearby instances that are 1.5 times slower again, so three times, have a queue."""
+LAGGING_LEVEL: Final = 0.2
+"""An instance that has become slow gets few calls, so its average lags. Beyond this, its last latency is shown."""
 BROKEN_RATE: Final = 0.5
 RATE_NOISE: Final = 0.1
 """Instances whose rates of an outcome differ by less are alike."""
@@ -137,6 +139,8 @@ class Reference:
     def describe_latency(self, stats: CallStats) -> str:
         """Compare an instance's latency with the normal one."""
         text = f"it responds in {latency_s(stats.level.value) * 1000:.0f} ms"
+        if stats.last_level - stats.level.value > LAGGING_LEVEL:
+            text += f" (most recently in {latency_s(stats.last_level) * 1000:.0f} ms)"
         if math.isinf(self.level):
             return text
         return f"{text}, against a median of {latency_s(self.level) * 1000:.0f} ms"

@@ -99,6 +99,7 @@ def blockers(evidence: Evidence, path: Path) -> Iterator[Finding]:
     if evidence.is_complete:  # otherwise ACLs may hide what the sidecars support
         yield from _too_old_to_authorize(evidence, path.receivers)
     yield from _failed_probes(path, path.receivers)
+    yield from _awaited_applications(path)
     # A sidecar does not report the ejection of a whole target, so an instance that is not listed may be ejected too.
     for callee, probe in skipped_instances(path):
         if probe.timed_out and not path.uses_envoy:
@@ -279,6 +280,13 @@ def _failed_probes(path: Path, callees: Sequence[InstanceStatus]) -> Iterator[Fi
         if path.uses_envoy and has_other_target and len(path.shares) == 1 and not note and probe.cause != "denied":
             note = ". Envoy does not fail over from this target until a health check fails"
         yield replace(_probe_finding(path, callee, probe, note), others=len(probes) - 1)
+
+
+def _awaited_applications(path: Path) -> Iterator[Finding]:
+    """Yield a finding if every usable callee is an Envoy that waits for its application. A probe ends at Envoy."""
+    usable = [callee for callee in path.receivers if callee.is_usable]
+    if usable and all(callee.uses_envoy and callee.alias_error for callee in usable):
+        yield first_of([_probe_finding(path, item, ProbeResult("app-down", item.alias_error)) for item in usable])
 
 
 def _probe_code(path: Path, callee: InstanceStatus, cause: str) -> Code:

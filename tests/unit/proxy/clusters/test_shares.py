@@ -129,3 +129,10 @@ def test_a_slow_instance_is_reported_whether_or_not_it_loses_calls(fast_s, moves
 def test_an_instance_is_not_reported_as_slow_beside_one_that_only_redirects():
     shares, group = pair(0.5, 0.001, 302)
     assert shares.explain(group) == ["", ""]
+
+
+def test_the_latest_latency_is_reported_while_the_average_lags():
+    shares, group = pair(0.05, 0.05)
+    respond(shares, group[0], [200] * 15, 1.0)
+    shares.update(group, [], 0.4)
+    assert "(most recently in 1000 ms)" in shares.explain(group)[0]

@@ -422,3 +422,12 @@ def test_the_last_error_names_its_host() -> None:
     (merged,) = traffic_of([("n1", report(1.0)), ("n2", report(3.0)), ("n3", report(2.0))], ())["Pairs"]
     pair = meshes.pair("web", "api", 50.0, errors=49.0) | {name: merged[name] for name in ("FailedBy", "FailedOn")}
     assert "last error: api responded with 500 (on n2)" in _explain({"pair": pair}).text
+
+
+def test_an_envoy_that_waits_for_its_application_is_named() -> None:
+    output = "waiting for the application to listen on port 8080"
+    (waiting,) = _api(uses_envoy=True, alias_error=output)
+    reason = _explain({"callees": (waiting,)})
+    assert (reason.cause, reason.text.endswith(output)) == ("app", True)
+    assert reason.remedy.startswith("start the application")
+    assert _explain({"callees": (waiting, replace(API, id="api-2"))}).cause == "nothing"
