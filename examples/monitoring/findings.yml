@@ -69,6 +69,11 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "server {{ $labels.node }} is down; the cluster is still available, and needs <quorum> of <servers> servers for quorum<said>", action: "lictor status shows the details; on {{ $labels.node }}: systemctl start lictor-agent; if it does not stay up, `lictor status` there shows why; if it is running, check its log and port 8300; if it has been replaced or will not return, revoke its credentials: lictor expel {{ $labels.node }}"}
+      - alert: LictorFindingServerUnreachable
+        expr: 'lictor_finding{code="server-unreachable", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "server {{ $labels.node }} is running, but the leader cannot reach it at <address>; the cluster is still available, and needs <quorum> of <servers> servers for quorum", action: "lictor status shows the details; allow TCP connections to <address> from all nodes; if they are allowed, read the agent's log on {{ $labels.node }}"}
       - alert: LictorFindingServerRemoved
         expr: 'lictor_finding{code="server-removed", severity="problem"}'
         for: 1m
@@ -83,7 +88,7 @@ groups:
         expr: 'lictor_finding{code="clock-skew", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.node }}: <output>", action: "lictor status shows the details; correct that host's clock, preferably with NTP"}
+        annotations: {summary: "{{ $labels.node }}: <output>", action: "lictor status shows the details; compare `date` on {{ $labels.node }} and on the servers with the real time, and correct the wrong clocks, preferably with NTP"}
       - alert: LictorFindingAccessSettingsDiffer
         expr: 'lictor_finding{code="access-settings-differ", severity="problem"}'
         for: 1m

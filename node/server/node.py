@@ -22,6 +22,7 @@ from node.backend.protocol.action_rpcs import ActionReport, GetActions, ReportCr
 from node.backend.protocol.ca_rpcs import GetCaSchedules
 from node.backend.protocol.consensus_rpcs import (
     BeginRepair,
+    Consensus,
     GetConsensus,
     GetSyncTime,
     GetUnreachable,
@@ -493,7 +494,7 @@ class ServerNode:
         handlers.add(GetBootstrapStatus, startup.bootstrap_status)
         self.consensus = ConsensusMonitor(self.replica, self.directory, self.peers, self.nodes.server_names)
         handlers.add(GetUnreachable, self.peers.unreachable)
-        handlers.add(GetConsensus, self.consensus.report)
+        handlers.add(GetConsensus, self._report_consensus)
         handlers.add(GetSyncTime, self.consensus.sync_time)
         handlers.add(SlowDown, partial(slow_down, self.replica, self.transport, self.nodes.server_names))
         handlers.add(SealKey, keys.seal)
@@ -577,6 +578,7 @@ class ServerNode:
             access,
             self.audit_log.events,
             median_time=self.clocks.median_s,
+            clock_jump_s=self.trusted_time.jump_s,
             limits=self.limits,
             defaults=self._access_defaults,
             checks_version=self.external.version,
@@ -631,6 +633,13 @@ class ServerNode:
         handlers.add(WasRemovedAsDead, admission.was_removed_as_dead)
         handlers.add(GiveUpVote, votes.give_up)
         handlers.add(BeginRepair, RepairAdmission(self.replica, self.backend.apply, votes, self.actions).begin)
+
+    async def _report_consensus(self, request: GetConsensus) -> Consensus:
+        status = self.replica.status()
+        names = self.nodes.server_names()
+        ids = self.rpc.server_calls.unreachable(status.last_contact_s, asyncio.get_running_loop().time())
+        addresses = {names.get(item.id, item.id): item.address for item in status.members if item.id in ids}
+        return replace(await self.consensus.report(request), unreachable=addresses)
 
     async def _report_actions(self, request: GetActions) -> ActionReport:
         return self.actions.report(self.replica.cluster_id, self.duties.silent_nodes.held)

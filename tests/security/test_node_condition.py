@@ -103,3 +103,17 @@ def test_clock_skew_is_reported_once() -> None:
     assert "is 1095 days behind" in clock.warning
     clock.compare(now, now, now)
     assert clock.warning == ""
+
+
+def test_the_servers_are_named_only_if_their_jump_explains_the_skew() -> None:
+    clock = HostClock("client-1")
+    now = time.time()
+    jump_s = 40 * 86400
+    for other_jump_s in (0, 3600):
+        clock.compare(now + jump_s, now, now, other_jump_s)
+        assert "jumped" not in clock.warning
+        assert "synchronize its clock" not in clock.warning
+    clock.compare(now + jump_s, now, now, jump_s)
+    assert clock.warning.startswith("the servers' clocks have jumped ahead by 40 days, but that of client-1 has not")
+    clock.compare(now + jump_s, now + jump_s, now + jump_s, jump_s)
+    assert clock.warning == ""

@@ -49,6 +49,7 @@ def server_rpc(*parts: Any) -> ServerRpc:
         *parts,
         Events(actors(), None),
         median_time=time.time,
+        clock_jump_s=lambda: 0.0,
         defaults=lambda: AccessDefaults(True, "", ""),
         checks_version=lambda node: "",
         is_overloaded=lambda: False,

@@ -119,7 +119,7 @@ class ClientNode:
             self._is_secured = True
             self._tasks.spawn(asyncio.to_thread(write_private, self._files.secured, b""))
         if reply.now:
-            self.clock.compare(reply.now, sent_s, received_s)
+            self.clock.compare(reply.now, sent_s, received_s, reply.clock_jump_s)
 
     async def start(self) -> None:
         """Start connecting to a server, without waiting."""

@@ -126,6 +126,8 @@ class Consensus(Wire, frozen=True):
     repairs: tuple[RepairRecord, ...] = ()
     slow_disks: tuple[SlowServer, ...] = ()
     slow_links: tuple[SlowServer, ...] = ()
+    unreachable: dict[str, str] = {}
+    """The addresses of the servers that call the leader, but do not respond to it."""
 
 
 class GetConsensus(OperatorRpc[Consensus], frozen=True):

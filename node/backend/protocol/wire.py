@@ -300,6 +300,8 @@ class HeartbeatReply(_Body, frozen=True):
     """The cluster's feature level; 0 from servers up to 0.8.0."""
     announces_leaders: bool = False
     """Whether the agent may call the leader directly, as named by the stream `LEADERS`."""
+    clock_jump_s: float = 0.0
+    """By how much this server's clock has jumped ahead, until it trusts the new time; negative for a jump back."""
 
 
 T = TypeVar("T")

@@ -27,19 +27,30 @@ class HostClock:
         self.warning = ""
         self._reported_s = 0.0
         """The offset in the warning, which is rewritten only after a jump."""
+        self._names_servers = False
 
-    def compare(self, server_s: float, sent_s: float, received_s: float) -> None:
-        """Record the servers' median time, from a call that started and finished at these local times."""
+    def compare(self, server_s: float, sent_s: float, received_s: float, jump_s: float = 0.0) -> None:
+        """Record the servers' median time, from a call that started and finished at these local times.
+
+        ``jump_s``: by how much the clock of the server that responded has jumped. A difference alone does not show
+        which side is wrong.
+        """
         offset_s = (sent_s + received_s) / 2 - server_s
+        names_servers = abs(offset_s + jump_s) <= OFFSET_S_MAX
         if abs(offset_s) <= OFFSET_S_MAX:
             self._report("")
-        elif abs(offset_s - self._reported_s) > OFFSET_S_MAX:
-            direction = "ahead of" if offset_s > 0 else "behind"
-            self._report(
-                f"the clock of {self.node} is {describe_offset(offset_s)} {direction} the servers': other hosts will "
-                "reject the certificates of its services, and it will reject theirs; synchronize its clock with NTP",
-                offset_s,
-            )
+        elif abs(offset_s - self._reported_s) > OFFSET_S_MAX or (names_servers and not self._names_servers):
+            self._names_servers = names_servers
+            difference = self._describe_jump(jump_s) if names_servers else self._describe_skew(offset_s)
+            self._report(f"{difference}: hosts whose clocks differ may reject each other's certificates", offset_s)
+
+    def _describe_skew(self, offset_s: float) -> str:
+        direction = "ahead of" if offset_s > 0 else "behind"
+        return f"the clock of {self.node} is {describe_offset(offset_s)} {direction} the servers'"
+
+    def _describe_jump(self, jump_s: float) -> str:
+        jump = f"{'ahead' if jump_s > 0 else 'back'} by {describe_offset(jump_s)}"
+        return f"the servers' clocks have jumped {jump}, but that of {self.node} has not"
 
     def dispute(self, difference: str) -> None:
         """Record that the servers' clocks have no median."""

@@ -42,6 +42,11 @@ class TrustedTime:
         seconds = min(wall_s, self._steady.read(wall_s, boot_clock()), self._median_s())
         return datetime.datetime.fromtimestamp(seconds, datetime.UTC)
 
+    def jump_s(self) -> float:
+        """Return by how much the wall clock has jumped ahead; 0 once its time is trusted."""
+        wall_s = time.time()
+        return wall_s - self._steady.read(wall_s, boot_clock())
+
     def likeliest(self) -> datetime.datetime:
         """Return the time from which to count a deadline. By a clock that is behind, it would end early."""
         return datetime.datetime.fromtimestamp(self._median_s() or time.time(), datetime.UTC)

@@ -52,6 +52,7 @@ from node.server.duties.leader_duties import LeaderDuties
 from node.server.duties.liveness import heartbeat_interval_s
 from node.server.hosts.agent_reports import AgentReports, parse_heartbeat
 from node.server.rpc.queries import QueryRpc, check_caller
+from node.server.rpc.server_calls import ServerCalls
 from node.tasks import Tasks
 from proxy.net.jobs import rounds
 from raftstate.errors import RaftError
@@ -93,6 +94,7 @@ class ServerRpc:
         events: Events,
         *,
         median_time: Callable[[], float],
+        clock_jump_s: Callable[[], float],
         defaults: Callable[[], AccessDefaults],
         checks_version: Callable[[str], str],
         is_overloaded: Callable[[], bool],
@@ -113,6 +115,7 @@ class ServerRpc:
         if access is not None:
             backend.writes.authorize = partial(write_if_authorized, access, events)
         self._median_time = median_time
+        self._clock_jump_s = clock_jump_s
         self._defaults = defaults
         self._events = events
         self._queries = QueryRpc(backend, access, limits)
@@ -123,6 +126,7 @@ class ServerRpc:
         self._pending_heartbeats: set[str] = set()
         self._limits = limits
         self._large_writes = LargeWrites()
+        self.server_calls = ServerCalls()
         self._has_heartbeats = asyncio.Event()
         self._failed_forwards: Counter[str | None] = Counter()
         """By leader: how often forwarding heartbeats has failed since it last succeeded."""
@@ -348,6 +352,7 @@ class ServerRpc:
                 level=level_of(self._backend.replica.machine.store),
                 # Rate limits are per server, so all calls would otherwise have to fit into the leader's.
                 announces_leaders=self._limits is None or not self._limits.is_limiting,
+                clock_jump_s=self._clock_jump_s(),
             )
             self._packed_reply = encode(self._reply)
         if external := self._checks_version(call.peer.node):
@@ -365,6 +370,7 @@ class ServerRpc:
         """Record heartbeats forwarded by another server; respond with this server's own time."""
         if call.peer.role != SERVER:
             raise BadRequest("only a server may forward heartbeats")
+        self.server_calls.record(call.peer.node, asyncio.get_running_loop().time())
         self._duties.record_heartbeats(decode(call.body, list[str]))
         return encode(time.time())
 

@@ -17,7 +17,7 @@ DATA_WAS_MISSING = Code(
     WARNING,
     "{node} started without its data. {age} ago, {action}",
     "check that its data disk is mounted. If it is not, stop the agent on {node}, mount the disk, and start the "
-    "agent. This warning ends after a day",
+    "agent. This warning ends when the disk is back, or after a day",
 )
 REMOVAL_HELD = Code(
     "node-removal-held",

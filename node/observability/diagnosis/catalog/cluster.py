@@ -206,6 +206,13 @@ SERVER_DOWN = Code(
     {Case.LOCAL: _START_LOCAL, **_AS_REPORTED},
     explained_by=[(ANYWHERE, [QUORUM_LOST]), (NODE, _STRAYS)],
 )
+SERVER_UNREACHABLE = Code(
+    "server-unreachable", "server", WARNING,
+    "server {node} is running, but the leader cannot reach it at {address}; the cluster is still available, and "
+    "needs {quorum} of {servers} servers for quorum",
+    "allow TCP connections to {address} from all nodes; if they are allowed, read the agent's log on {node}",
+    explained_by=SERVER_DOWN.explained_by,
+)
 SERVER_NOT_VOTING = Code(
     "server-not-voting", "non-voter", WARNING,
     "server {node} does not vote yet, so it does not count toward the quorum",
@@ -268,7 +275,7 @@ AGENT_DOWN = Code(
         **_AS_REPORTED,
     },
 )
-NODE_DOWN = [AGENT_DOWN, SERVER_DOWN, SERVER_REMOVED]
+NODE_DOWN = [AGENT_DOWN, SERVER_DOWN, SERVER_UNREACHABLE, SERVER_REMOVED]
 AGENT_SILENT = Code(
     "agent-silent", "silent", WARNING,
     "the agent on {node} has not reported recently, so the traffic of its sidecars is unknown",
@@ -277,7 +284,9 @@ AGENT_SILENT = Code(
 )
 CLOCK_SKEW = Code(
     "clock-skew", "warning", WARNING, "{node}: {output}",
-    "correct that host's clock, preferably with NTP", why="clock"
+    "compare `date` on {node} and on the servers with the real time, and correct the wrong clocks, preferably with "
+    "NTP",
+    why="clock",
 )
 HOST_WARNING = Code(
     "host-warning", "warning", WARNING, "{node}: {output}", "read the agent's log on {node}",

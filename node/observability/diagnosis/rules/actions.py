@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from node.backend.protocol.action_rpcs import Action, ActionKind
@@ -34,7 +34,18 @@ def missing_data(evidence: Evidence) -> Iterator[Finding]:
     latest = {(action.kind, action.subject): action for action in evidence.actions.recent}
     by_node = {action.subject: action for action in latest.values() if action.lost_data}
     for node, action in by_node.items():
-        yield codes.DATA_WAS_MISSING(node=node, **_description(action, evidence.now))
+        if not _has_disk_again(action, evidence.actions.recent):
+            yield codes.DATA_WAS_MISSING(node=node, **_description(action, evidence.now))
+
+
+def _has_disk_again(loss: Action, recent: Iterable[Action]) -> bool:
+    """Whether a server that has rejoined without data has since started from another disk, and found data there.
+
+    The node ID is on the disk, so each change of disk replaces the node. The first change was to the empty one.
+    Another empty one would have caused another rejoin.
+    """
+    later = (action for action in recent if action.subject == loss.subject and action.time > loss.time)
+    return sum(action.kind == ActionKind.REPLACE_NODE for action in later) >= 2
 
 
 @rule

@@ -112,9 +112,12 @@ def nodes(evidence: Evidence) -> Iterator[Finding]:
         is_risk = (
             node in voters and len(voters - down) <= quorum and servers.silent_s.get(node, RESTART_S) >= RESTART_S
         )
-        yield codes.SERVER_DOWN(
-            DEGRADED if is_risk else WARNING, quorum=quorum, servers=len(voters), **as_reported(evidence, node, case)
-        )
+        severity = DEGRADED if is_risk else WARNING
+        address = evidence.consensus.unreachable.get(node)
+        if address and node not in evidence.down_reports:
+            yield codes.SERVER_UNREACHABLE(severity, quorum=quorum, servers=len(voters), node=node, address=address)
+        else:
+            yield codes.SERVER_DOWN(severity, quorum=quorum, servers=len(voters), **as_reported(evidence, node, case))
     yield from (codes.SERVER_NOT_VOTING(node=node) for node in sorted(servers.non_voters - down))
     for node, check in critical.items():
         if node in servers.former:

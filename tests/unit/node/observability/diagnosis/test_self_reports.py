@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from node.backend.protocol.action_rpcs import Action, ActionReport
 from node.backend.protocol.consensus_rpcs import Consensus, ProbedServer, Renewal, RepairRecord, ServerState
 from node.backend.protocol.down_rpcs import DownReport
 from node.host.process_state.status import Condition
@@ -122,3 +123,32 @@ def test_lost_raft_data_is_a_problem_and_an_unknown_condition_is_none():
     assert problem.severity == "problem"
     assert problem.remedy.startswith("do not stop this server yet")
     assert not diagnose(reporting("of-a-later-release", "text")).problems
+
+
+@pytest.mark.parametrize(
+    ("silent_s", "reports", "codes"),
+    [(20.0, {}, ["server-unreachable"]), (20.0, FULL, ["server-down"]), (0.1, {}, [])],
+)
+def test_a_server_that_still_calls_the_leader_is_not_called_down(silent_s, reports, codes):
+    servers = Servers(frozenset("abc"), silent_s={"c": silent_s})
+    consensus = Consensus("a", unreachable={"c": "10.0.0.3:8300"})
+    findings = diagnose(servers=servers, consensus=consensus, down_reports=reports).findings
+    assert [item.code.id for item in findings] == codes
+    assert all("10.0.0.3:8300" in item.remedy for item in findings if not reports)
+
+
+@pytest.mark.parametrize(
+    ("story", "is_missing"),
+    [
+        ("rejoin:c", True),
+        ("rejoin:c replace-node:c", True),
+        ("rejoin:c replace-node:c replace-node:b", True),
+        ("rejoin:c replace-node:c replace-node:c", False),
+        ("rejoin:c replace-node:c replace-node:c rejoin:c replace-node:c", True),
+    ],
+)
+def test_missing_data_is_reported_until_the_server_is_back_with_its_disk(story, is_missing):
+    steps = [step.split(":") for step in story.split()]
+    actions = (Action(kind, at, "", node, lost_data=kind == "rejoin") for at, (kind, node) in enumerate(steps))
+    findings = diagnose(actions=ActionReport(tuple(actions))).findings
+    assert any(item.code.id == "data-was-missing" for item in findings) == is_missing
