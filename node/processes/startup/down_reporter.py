@@ -1,7 +1,8 @@
 """Tells the servers why this node exits, or cannot finish its start, so that ``lictor status`` shows it anywhere.
 
 It uses connections of its own, because the node's parts have stopped or never started. Nothing depends on it: a node
-whose configuration or certificate is unusable sends nothing, and servers up to 0.8.0 reject the report.
+whose configuration or certificate is unusable sends nothing, and servers up to 0.8.0 reject the report. A server that
+may be a copy sends nothing either, because its report would be taken for the original's.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from node.errors import NodeError
 from node.host.directory import StateDirectory
 from node.host.process_state.records import RECORDER, reportable
 from node.host.process_state.status import WAITING
+from node.processes.startup.installation import Installation
 from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context
 from raftstate.transport.link import server_address
 
@@ -36,12 +38,20 @@ REPEAT_S = 10.0
 class DownReporter:
     """Sends one node's reports."""
 
-    def __init__(self, config: ClusterConfig, node: NodeConfig) -> None:
-        self._config = config
-        self._node = node
+    def __init__(self, installation: Installation) -> None:
+        self._installation = installation
         self.damage = ""
         """What is wrong with this server's Raft data, until that is set aside."""
         self._repeat_at = -math.inf
+
+    @property
+    def _config(self) -> ClusterConfig:
+        return self._installation.local.cluster
+
+    @property
+    def _node(self) -> NodeConfig:
+        """The node's address can change after the start, once it is detected."""
+        return self._installation.local.node
 
     async def waits(self, condition: str) -> None:
         """Report that the repair waits until a condition holds."""
@@ -68,8 +78,11 @@ class DownReporter:
 
     def _server_addresses(self) -> set[str]:
         if self._node.is_server:
-            from node.server.membership.remembered_members import last_known_servers  # a server has loaded it
+            from node.server.membership.moved_server import may_be_copy  # a server has loaded these
+            from node.server.membership.remembered_members import last_known_servers
 
+            if may_be_copy(self._config, self._node):
+                return set()
             servers = last_known_servers(self._config, self._node)
             return {server.address for server in servers} - {self._node.rpc_endpoint}
         configured = {server.name: server.rpc_endpoint for server in self._config.servers()}

@@ -56,7 +56,7 @@ def run_agent(installation: Installation, hooks: Hooks) -> int:
     gc.disable()  # until the modules are loaded and frozen: collections take a third of the startup time
     importlib.import_module("proxy.net.light_aiohttp")
     _set_up_log(installation.local.cluster)
-    reporter = DownReporter(installation.local.cluster, installation.local.node)
+    reporter = DownReporter(installation)
     try:
         return _run_in_data_dir(installation, hooks, reporter)
     except ClonedHost:

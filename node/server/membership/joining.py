@@ -9,14 +9,16 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 
 from node.backend.protocol.consensus_rpcs import GiveUpVote
 from node.backend.protocol.operator_rpcs import AddPeer, GetRaftConfiguration, GetRaftStatus, Leave, WasRemovedAsDead
 from node.backend.rpc.client import ClientConnection
 from node.errors import NodeError, Refused, Unsupported
 from node.server.backend.peers import PeerConnections, call_server
+from node.server.membership.bootstrap import MEMBER
 from node.server.membership.directory import ServerDirectory
+from node.server.membership.discovery import Survey
 from proxy.net.jobs import rounds
 from raftstate.errors import RaftError
 from raftstate.model.reason_codes import DUPLICATE_SERVER, MAYBE_A_COPY
@@ -46,19 +48,21 @@ class Joining:
         self._replica = replica
         self._peers = peers
 
-    async def give_up_vote(self, check: Callable[[], None], *, has_set_aside: bool) -> CommittedMembers:
+    async def give_up_vote(
+        self, check: Callable[[], None], survey: Callable[[], Awaitable[Survey]], *, has_set_aside: bool
+    ) -> CommittedMembers | None:
         """Return a committed membership in which this server has no vote; until then it must not take part in Raft.
 
-        Retries forever, because the other servers may be down, holding an election, or without a quorum. Only an
-        error of ``check`` ends that, or Refused if another running server has this one's ID.
+        Retries while a server with the cluster's state responds to the ``survey``, and returns None once none does.
+        Raises the errors of ``check``, and Refused if another running server has this one's ID.
         """
         own = self._own
         request = GiveUpVote(own.id, own.address, bool(self._directory.remembered.members), has_set_aside)
         loop = asyncio.get_running_loop()
-        log_at = loop.time() + STUCK_AFTER_S
+        stuck_at = log_at = loop.time() + STUCK_AFTER_S
         while True:
             failures: dict[str, NodeError] = {}
-            for other in self._directory.others():
+            for other in self._possible_members():
                 check()
                 try:
                     return await self._give_up_vote_at(await self._peers.get(other.id, other.address), request)
@@ -66,11 +70,20 @@ class Joining:
                     if error.reason == DUPLICATE_SERVER:
                         raise
                     failures[other.id] = error
+            await asyncio.sleep(RETRY_INTERVAL_S * random.uniform(0.5, 1.5))
+            others = await survey()
+            if not any(status.stage == MEMBER for status in others.responses.values()):
+                return None
+            if loop.time() > stuck_at:
+                self._replica.wait_reason = _why_not_rejoined(own.id, others, failures)
             if loop.time() > log_at:
                 log_at = loop.time() + LOG_INTERVAL_S
-                self._replica.wait_reason = _why_not_rejoined(own.id, failures)
                 log.warning("server: %s", self._replica.wait_reason)
-            await asyncio.sleep(RETRY_INTERVAL_S * random.uniform(0.5, 1.5))
+
+    def _possible_members(self) -> list[Member]:
+        """Return the other servers, except those that have just reported that they have no state."""
+        empty = {server for server, status in self._directory.reports().items() if status.stage != MEMBER}
+        return [other for other in self._directory.others() if other.id not in empty]
 
     async def _give_up_vote_at(self, connection: ClientConnection, request: GiveUpVote) -> CommittedMembers:
         listed = (await committed_members(connection)).members.get(self._own.id)
@@ -143,17 +156,23 @@ class Joining:
             log.info("server: %s is still catching up with the cluster", self._own.id)
 
 
-def _why_not_rejoined(server: str, failures: dict[str, NodeError]) -> str:
+def _why_not_rejoined(server: str, others: Survey, failures: dict[str, NodeError]) -> str:
     for error in failures.values():
         if error.reason == MAYBE_A_COPY:
             return str(error)
-    errors = "; ".join(f"{other}: {error}" for other, error in failures.items())
+    if any(status.is_leader for status in others.responses.values()):
+        errors = "; ".join(f"{other}: {error}" for other, error in failures.items())
+        return f"{server} has no raft data, and the leader has not yet let it rejoin ({errors or 'not asked yet'})"
+    states = [
+        f"{other} has {'Raft data' if status.stage == MEMBER else 'no Raft data'}"
+        for other, status in others.responses.items()
+    ]
+    states += [f"{other}: {error}" for other, error in others.failures.items()]
     return (
-        f"{server} has no raft data and cannot rejoin, because the other servers have no leader ({errors}). If a "
-        "data disk is not mounted, mount it, and restart that agent. Start the servers that still have their data. "
+        f"{server} has no raft data and cannot rejoin, because it finds no leader ({'; '.join(sorted(states))}). If "
+        "a data disk is not mounted, mount it, and restart that agent. Start the servers that still have their data. "
         "If too few are left for a quorum, stop the one with the newest state and run this on it: lictor operator "
-        "raft recover -config FILE -node NAME -peers NAME. If no server has its data any more, see "
-        "docs/tasks/operations.md#all-disks-lost"
+        "raft recover -config FILE -node NAME -peers NAME"
     )
 
 

@@ -9,7 +9,10 @@ A marker next to the raft directory records the progress, so that the next start
 
     SET_ASIDE  the damaged directory must be renamed, which may or may not have happened yet
     LEAVE      there is no raft data; the others must remove this server before its raft starts
-    JOIN       they have removed it; raft may start, and the server asks to be added
+    JOIN       any raft data may be used, and the server asks to be added. Without data, it asks to be removed first
+
+A server that is still empty when no server with the state responds any more decides like any other empty one
+(`node.server.membership.bootstrap`). Its marker then counts as the memory of a cluster.
 """
 
 from __future__ import annotations

@@ -31,7 +31,7 @@ from node.server.membership.bootstrap import (
 from node.server.membership.directory import ServerDirectory
 from node.server.membership.discovery import Discovery
 from node.server.membership.joining import Joining
-from node.server.membership.moved_server import require_moved
+from node.server.membership.moved_server import refuse_known_copy, remembering_duplicate, require_moved
 from node.server.membership.rejoin import JOIN, LEAVE, Marker, RejoinMarker
 from raftstate.errors import RaftError
 from raftstate.raft.membership import Member, Members, decode_members
@@ -94,15 +94,22 @@ class RaftStartup:
         self._may_start_over = self._is_restoring or new_cluster.is_local_cluster(config)
         self._data_dir_id = _identity(self._node.data_dir)
         self._start_marker: Marker | None = None
+        self._has_seen_cluster = False
+        """Whether it has ever begun to join one. That counts as remembering a cluster."""
+        self._is_blank = True
+        """False if Raft data has appeared after this server was told to give up its vote."""
         self._previous_place: Member | None = None
         """Set if this server has the state, but last ran at another address."""
 
     async def start(self, marker: Marker | None, journal: Journal, snapshots: SnapshotStore) -> None:
-        """Start raft if the disk has cluster state, or if there can be no other server. Raises RaftError."""
+        """Start raft if the disk has cluster state, or if there can be no other server. Raises RaftError, Refused."""
+        await asyncio.to_thread(refuse_known_copy, self._node)
         self._start_marker = marker
+        self._has_seen_cluster = marker is not None
         await asyncio.to_thread(self._permission.withdraw)
         if marker is not None and marker.stage == LEAVE:
             self._replica.wait_reason = "it has lost its raft data and is waiting to rejoin"
+            self._is_blank = not len(journal) and predates_elections(journal)
             return
         initial_entries = bootstrap_entries(journal)
         if initial_entries is not None:
@@ -147,9 +154,13 @@ class RaftStartup:
             if self._previous_place is not None:
                 await require_moved(self._previous_place, self._node, self._replica, self._discovery)
                 await self._start_with_state()
-            elif not self._replica.started:
-                await self._bootstrap_or_join()
-            await self._joining.join_if_unknown()
+            while not self._replica.started:
+                if self._disk.stage == JOINING:
+                    await self._join_cluster()
+                else:
+                    await self._bootstrap_or_find_cluster()
+            async with remembering_duplicate(self._node):
+                await self._joining.join_if_unknown()
         except (OSError, RaftError, Refused) as error:
             self._on_failure(error)
 
@@ -169,7 +180,7 @@ class RaftStartup:
             status = replace(
                 self._disk,
                 former_members=self._former_members(),
-                was_member=bool(self._directory.remembered.members),
+                was_member=self._has_seen_cluster or bool(self._directory.remembered.members),
                 may_start_over=self._may_start_over,
             )
         return replace(
@@ -188,7 +199,8 @@ class RaftStartup:
 
     # -- a disk without cluster state ------------------------------------------------------------------------------
 
-    async def _bootstrap_or_join(self) -> None:
+    async def _bootstrap_or_find_cluster(self) -> None:
+        """Return once Raft has started, or the stage is JOINING."""
         loop = asyncio.get_running_loop()
         started_at = loop.time()
         logged_at = 0.0
@@ -214,9 +226,11 @@ class RaftStartup:
                     self._node.name,
                     step.reason,
                 )
-                await asyncio.to_thread(self._marker.write, Marker(LEAVE if step.action == "rejoin" else JOIN))
+                if not self._has_seen_cluster:
+                    # Not LEAVE, which would disqualify any data that is put back. The empty disk is evidence enough.
+                    await asyncio.to_thread(self._marker.write, Marker(JOIN))
+                    self._has_seen_cluster = True
                 self._disk = BootstrapStatus(JOINING)
-        await self._join_cluster()
 
     async def _next_step(self, waited_s: float) -> Step:
         name = self._node.name
@@ -269,9 +283,19 @@ class RaftStartup:
         self._disk = BootstrapStatus(BOOTSTRAPPED, cluster_id, members.all)
 
     async def _join_cluster(self) -> None:
-        """Join the cluster. If this server may have voted there, ask to be removed first."""
+        """Join the cluster. If this server may have voted there, ask to be removed first.
+
+        If no server with the state responds any more, the stage returns to EMPTY, because Raft has not started.
+        """
+        self._may_start_over = False  # the cluster is not lost after all
         has_set_aside = self._start_marker is not None and bool(self._start_marker.moved_to)
-        joined = await self._joining.give_up_vote(self._require_same_disk, has_set_aside=has_set_aside)
+        joined = await self._joining.give_up_vote(
+            self._require_same_disk, self._discovery.survey, has_set_aside=has_set_aside
+        )
+        if joined is None:
+            if self._is_blank:
+                self._disk = BootstrapStatus(EMPTY)
+            return
         self._require_same_disk()
         await self._directory.remembered.save(joined)
         await asyncio.to_thread(self._marker.mark_removed, joined)
