@@ -29,6 +29,7 @@ class ActionKind(StrEnum):
     BOOTSTRAP = "bootstrap"
     REJOIN = "rejoin"
     REPAIR = "repair"
+    MOVE_SERVER = "move-server"
     REMOVE_SERVER = "remove-server"
     DEREGISTER_NODE = "deregister-node"
     EXPEL_HOST = "expel-host"

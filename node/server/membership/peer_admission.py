@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
 
 from node.backend.protocol.action_rpcs import ActionKind
 from node.backend.protocol.operator_rpcs import AddPeer, WasRemovedAsDead
@@ -34,7 +36,8 @@ class PeerAdmission:
         await self._level.admit(request.id, request.address)
         await self._reject_duplicate(request)
         await self._free_address(request)
-        await self._replica.membership.add(request.id, request.address, request.spec.timeout_s - RESPONSE_S)
+        async with self._recording_moves({request.id: request.address}):
+            await self._replica.membership.add(request.id, request.address, request.spec.timeout_s - RESPONSE_S)
         await self._dead.discard(request.id)
 
     async def was_removed_as_dead(self, request: WasRemovedAsDead) -> bool:
@@ -57,12 +60,22 @@ class PeerAdmission:
             return
         addresses = await self._discovery.advertised_addresses()
         if owners[0] in addresses:
-            await self._replica.membership.move(addresses)
+            async with self._recording_moves(addresses):
+                await self._replica.membership.move(addresses)
             return
         log.warning("leader: removing server %s, because %s now has its address", owners[0], request.id)
         await self._replica.membership.remove(owners[0])
         text = f"the leader removed server {owners[0]} from Raft, because {request.id} runs at its address"
         await self._actions.record(ActionKind.REMOVE_SERVER, text, owners[0])
+
+    @asynccontextmanager
+    async def _recording_moves(self, addresses: Mapping[str, str]) -> AsyncIterator[None]:
+        """Record the members to which the block gives these addresses. Each may be a copy that takes over."""
+        moving = [old for old in self._replica.members() if addresses.get(old.id, old.address) != old.address]
+        yield
+        for old in moving:
+            text = f"server {old.id} at {addresses[old.id]} took the place of the one at {old.address}"
+            await self._actions.record(ActionKind.MOVE_SERVER, text, old.id)
 
     async def _is_running(self, request: AddPeer) -> bool:
         return await self._discovery.is_at(request.id, request.address)
