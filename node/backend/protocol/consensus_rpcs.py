@@ -102,6 +102,8 @@ class ProbedServer(Wire, frozen=True):
     address: str
     state: ServerState
     error: str = ""
+    in_other_cluster: bool = False
+    """Whether the node is a server, and has the data of another cluster than this one."""
 
 
 class Renewal(Wire, frozen=True):

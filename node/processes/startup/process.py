@@ -143,7 +143,8 @@ class NodeProcess:
         )
         jobs.start_job(AgentJob.PROCESS_MONITOR, partial(reports.processes.run, survey, self._test_dns_port))
         jobs.start_job(AgentJob.PACKET_LOSS, partial(reports.packet_loss.run, member.server_sockets))
-        probes = ServerProbes(self.config, self.node, member.backend)
+        strays = self._server.directory.strays if self._server is not None else lambda: ()
+        probes = ServerProbes(self.config, self.node, member.backend, strays)
         reports.probe_servers = probes.results
         reports.renewal = lambda: Renewal(member.renewal.failure, member.renewal.is_refused)
         if self._server is not None:

@@ -7,8 +7,10 @@ import logging
 import math
 from collections.abc import Callable, Sequence
 
+from msgspec.structs import replace
+
 from node.backend.interface import Backend
-from node.backend.protocol.consensus_rpcs import BANNED, ProbedServer, ServerState
+from node.backend.protocol.consensus_rpcs import BANNED, ProbedServer, ServerState, StrayServer
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import GetKnownServers
 from node.backend.rpc.server_probe import probe_context, probe_server
@@ -29,7 +31,11 @@ WATCH_INTERVAL_S = 15.0
 class ServerProbes:
     """Probes the servers that one node knows."""
 
-    def __init__(self, config: ClusterConfig, node: NodeConfig, backend: Backend) -> None:
+    def __init__(
+        self, config: ClusterConfig, node: NodeConfig, backend: Backend, strays: Callable[[], Sequence[StrayServer]]
+    ) -> None:
+        """``strays`` returns the servers that this node knows to belong to another cluster."""
+        self._strays = strays
         self._config = config
         self._node = node
         self._backend = backend
@@ -54,7 +60,9 @@ class ServerProbes:
         except (NodeError, OSError):
             return ()
         probes = (probe_server(row["Node"], row["Address"], context, config.datacenter) for row in known["Servers"])
-        return sorted(await asyncio.gather(*probes), key=lambda server: server.node)
+        servers = sorted(await asyncio.gather(*probes), key=lambda server: server.node)
+        foreign = {stray.address for stray in self._strays()}
+        return [replace(server, in_other_cluster=server.address in foreign) for server in servers]
 
     async def watch_for_expulsion(self, on_change: Callable[[str], None]) -> None:
         """Report that this server was expelled, or "" once that is no longer so. Runs forever."""

@@ -159,6 +159,63 @@ def lose_all_disks(world: World, host: Host) -> None:
             operations.add_services_again(world, server)
 
 
+def lose_disks_in_turn(world: World, host: Host) -> None:
+    """Two empty servers begin to rejoin the third, which then loses its data too. Only the command starts again."""
+    backup = f"{KERNEL.directory}/before.snap"
+    with world.traffic.suspended(), world.clients.suspended():
+        saved_keys = list(world.clients.acknowledged)
+        first, second = [server for server in world.servers if server is not host]
+        _unmount(world, [first, second])
+        _await_output(first, "status", f"{host.name} has Raft data")
+        _await_output(first, "status", f"{second.name} has no Raft data")
+        host.run(f"snapshot save -stale {backup}")
+        start = len(KERNEL.history)
+        host.power_off()
+        _lose_raft_data(host.directory)
+        second.power_off()
+        for server in (host, second):
+            server.power_on()
+        sleep(30)
+        _forbid("bootstrapped the cluster" in _log_since(start), "a new cluster has started")
+        message = _await_output(first, "status", "raft new-cluster")
+        first.run(re.search(r"lictor (operator raft new-cluster -config \S+ -node [\w-]+)", message)[1])
+        _await_output(world.servers[0], "history action/bootstrap", "started this cluster")
+        world.servers[0].run(f"snapshot restore -foreign {backup}")
+        world.clients.acknowledged = saved_keys
+        world.locks.restored_at = KERNEL.now
+        checks.check_convergence(world)
+        for server in world.servers:
+            operations.add_services_again(world, server)
+
+
+def forget_cluster_in_turn(world: World, host: Host) -> None:
+    """No host remembers its members. To have begun a rejoin must be enough to wait for the command."""
+    checks.check_convergence(world)
+    for server in world.servers:
+        next(server.directory.glob("**/*-members.json")).unlink()
+    lose_disks_in_turn(world, host)
+
+
+def put_raft_data_back(world: World, host: Host) -> None:
+    """Two servers begin to rejoin without their ``raft`` directories. What they write must not disqualify those."""
+    checks.check_convergence(world)
+    directories = {server: next(server.directory.glob("**/raft")) for server in world.servers if server is not host}
+    with world.traffic.suspended():
+        for server, directory in directories.items():
+            server.power_off()
+            directory.rename(server.directory.with_suffix(".disk"))
+        for server in directories:
+            server.power_on()
+        sleep(20)
+        for server in directories:
+            server.power_off()
+        for server, directory in directories.items():
+            directory.mkdir(exist_ok=True)
+            _mount(server, directory)
+            server.power_on()
+        checks.check_convergence(world)
+
+
 def unmount_whole_directories(world: World, host: Host) -> None:
     """With Consul's flags, nothing remembers the cluster. Once a disk returns, status must protect it."""
     with world.traffic.suspended(), world.clients.suspended():
@@ -167,6 +224,7 @@ def unmount_whole_directories(world: World, host: Host) -> None:
         _reboot_with_disk(world, host, mount_points.pop(host))
         status = _await_output(world.a_server(besides=host), "status", f"keep the data of {host.name}")
         _forbid("raft recover" in status, "status advises setting the real data aside")
+        _forbid("RPC port" in _await_output(host, "status", "They run another cluster"), "status blames the network")
         saved = host.execute(["snapshot", "save", "-stale", f"{KERNEL.directory}/earlier.snap"])
         _expect(saved.exit_code == 0, f"the earlier data cannot be saved: {saved.stderr.getvalue()}")
         for server, directory in mount_points.items():
@@ -219,6 +277,9 @@ def boot_copies(world: World, host: Host) -> None:
                     _forbid(f"{host.address}:8300" not in addresses, f"a copy has displaced {host.name}")
             log = _log_since(start)
             _expect(" a copy of " in log, f"the copy has logged:\n{log}")
+            if fault is not None:
+                status = _await_output(world.a_server(besides=host), "status", f"{host.name} is down")
+                _forbid(f"The agent on {host.name} exited" in status, "status blames the original for its copy")
             copy.power_off()
 
 
@@ -230,6 +291,28 @@ def reboot_beside_copy(world: World, host: Host) -> None:
     world.await_transient_faults()
     checks.check_convergence(world)
     copy.power_off()
+
+
+def return_after_takeover(world: World, host: Host) -> None:
+    """An intact copy replaces an original that is off. That one returns, and must not take the place back."""
+    checks.check_convergence(world)
+    world.retire(host)
+    copy = _boot_copy(world, host, lambda directory: None)
+    copy.token = host.token
+    world.hosts.append(copy)
+    operations.redeploy(world)
+    checks.check_convergence(world)
+    start = len(KERNEL.history)
+    host.is_retired = False
+    host.power_on()
+    host.is_retired = True
+    sleep(checks.DETECTION_S)
+    _expect("was replaced by it" in _log_since(start), f"the original has logged:\n{_log_since(start)}")
+    world.inject(faults.power_loss, copy, duration_s=20)
+    world.await_transient_faults()
+    checks.check_convergence(world)
+    host.power_off()
+    _await_report(world, "move-server", f"at {copy.address}:8300 took the place of the one at {host.address}:8300")
 
 
 def move_damaged_server(world: World, host: Host) -> None:
@@ -431,7 +514,8 @@ def jump_clocks_before_finalizing(world: World, target: Host) -> None:
 
 STEPS = (
     *(unmount_disk, unmount_two_disks, unmount_all_disks, lose_all_disks, unmount_whole_directories),
-    *(boot_copies, reboot_beside_copy, move_damaged_server, lose_server_before_restart),
+    *(lose_disks_in_turn, forget_cluster_in_turn, put_raft_data_back),
+    *(boot_copies, reboot_beside_copy, return_after_takeover, move_damaged_server, lose_server_before_restart),
     *(partition_few_hosts, partition_all_hosts, scale_down),
     *(jump_clocks, jump_backup_clock, break_instance_for_long, jump_clocks_before_finalizing),
 )

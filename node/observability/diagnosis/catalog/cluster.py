@@ -91,10 +91,14 @@ NODE_EXPELLED = Code(
 NODE_CUT_OFF = Code(
     "node-cut-off", "quorum", STOPPED,
     "the cluster has a leader according to {servers}, but {node} has no contact with it, so requests through {node} "
-    "fail",
+    "fail{difference}",
     "check that {node} and the servers can connect to each other's RPC port. If {node} is a server that was removed "
-    "from Raft, restart its agent to add it again. If {node} may have the data of another cluster, keep that data, "
-    "and run lictor status on the leader",
+    "from Raft, restart its agent to add it again",
+    {
+        Case.OTHER_CLUSTER: "keep the data of {node}, and save it there: lictor snapshot save -stale FILE. If the "
+        "other servers have started without their data disks, stop them, mount the disks, and start them. "
+        "Otherwise, see docs/tasks/operations.md#a-disk-was-not-mounted",
+    },
     explained_by=[(NODE, [NODE_EXPELLED])],
 )
 NODE_REJECTED = Code(

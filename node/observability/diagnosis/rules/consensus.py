@@ -145,7 +145,11 @@ def excluded_node(evidence: Evidence) -> Iterator[Finding]:
     if names(ServerState.BANS):
         yield codes.NODE_EXPELLED(node=evidence.node)
     if servers := names(ServerState.HAS_LEADER):
-        yield codes.NODE_CUT_OFF(node=evidence.node, servers=servers)
+        if all(server.in_other_cluster for server in others if server.node in servers):
+            text = f". They run another cluster, so the data of {evidence.node} may be the only copy of its own"
+            yield codes.NODE_CUT_OFF(case=Case.OTHER_CLUSTER, node=evidence.node, servers=servers, difference=text)
+        else:
+            yield codes.NODE_CUT_OFF(node=evidence.node, servers=servers, difference="")
     elif names(*ACCEPTING):
         return
     elif servers := names(ServerState.FINDS_EXPIRED):

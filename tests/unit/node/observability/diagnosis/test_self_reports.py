@@ -81,6 +81,15 @@ def test_servers_without_data_are_not_reported_as_stopped():
     assert "mount the data disk" in problem.remedy
 
 
+@pytest.mark.parametrize("foreign", ["bc", "b", ""])
+def test_the_network_is_blamed_only_if_the_own_cluster_has_a_leader(foreign):
+    probed = [ProbedServer(name, "", ServerState.HAS_LEADER, in_other_cluster=name in foreign) for name in "bc"]
+    (problem,) = diagnose(node="a", probed_servers=probed, servers=Servers(lost_quorum="none")).problems
+    assert problem.code == "node-cut-off"
+    assert ("may be the only copy" in problem.text) == (foreign == "bc")
+    assert ("RPC port" in problem.remedy) == (foreign != "bc")
+
+
 def test_an_expired_certificate_has_the_result_of_its_renewal():
     problem = without_leader(ServerState.FINDS_EXPIRED, renewal=Renewal("the CA has leaked", True))
     assert problem.text.endswith("Its renewal fails: the CA has leaked")
