@@ -1576,6 +1576,7 @@ class ProbedServer(TypedDict):
     Address: str
     State: str
     Error: str
+    InOtherCluster: NotRequired[bool]
 
 
 class Problem(TypedDict):
