@@ -68,12 +68,7 @@ groups:
         expr: 'lictor_finding{code="server-down", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "server {{ $labels.node }} is down; the cluster is still available, and needs <quorum> of <servers> servers for quorum<said>", action: "lictor status shows the details; on {{ $labels.node }}: systemctl start lictor-agent; if it does not stay up, `lictor status` there shows why; if it is running, check its log and port 8300; if it has been replaced or will not return, revoke its credentials: lictor expel {{ $labels.node }}"}
-      - alert: LictorFindingServerUnreachable
-        expr: 'lictor_finding{code="server-unreachable", severity="problem"}'
-        for: 1m
-        labels: {severity: critical}
-        annotations: {summary: "server {{ $labels.node }} is running, but the leader cannot reach it at <address>; the cluster is still available, and needs <quorum> of <servers> servers for quorum", action: "lictor status shows the details; allow TCP connections to <address> from all nodes; if they are allowed, read the agent's log on {{ $labels.node }}"}
+        annotations: {summary: "server {{ $labels.node }} is <state>; the cluster is still available, and needs <quorum> of <servers> servers for quorum<said>", action: "lictor status shows the details; on {{ $labels.node }}: systemctl start lictor-agent; if it does not stay up, `lictor status` there shows why; if it is running, check its log and port 8300; if it has been replaced or will not return, revoke its credentials: lictor expel {{ $labels.node }}"}
       - alert: LictorFindingServerRemoved
         expr: 'lictor_finding{code="server-removed", severity="problem"}'
         for: 1m

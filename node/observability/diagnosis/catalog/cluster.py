@@ -205,17 +205,16 @@ LINK_LOSSY = Code(
 _STRAYS = [TWO_LEADERS, SERVER_IN_OTHER_CLUSTER, SERVER_HAS_EARLIER_DATA]
 SERVER_DOWN = Code(
     "server-down", "server", WARNING,
-    "server {node} is down; the cluster is still available, and needs {quorum} of {servers} servers for quorum{said}",
+    "server {node} is {state}; the cluster is still available, and needs {quorum} of {servers} servers for "
+    "quorum{said}",
     f"{_START}; {_START_FAILS}; {_AGENT_LOG}; {_EXPEL}",
-    {Case.LOCAL: _START_LOCAL, **_AS_REPORTED},
+    {
+        Case.LOCAL: _START_LOCAL,
+        Case.PORT: "allow TCP connections to {address} from all nodes; if they are allowed, read the agent's log on "
+        "{node}",
+        **_AS_REPORTED,
+    },
     explained_by=[(ANYWHERE, [QUORUM_LOST]), (NODE, _STRAYS)],
-)
-SERVER_UNREACHABLE = Code(
-    "server-unreachable", "server", WARNING,
-    "server {node} is running, but the leader cannot reach it at {address}; the cluster is still available, and "
-    "needs {quorum} of {servers} servers for quorum",
-    "allow TCP connections to {address} from all nodes; if they are allowed, read the agent's log on {node}",
-    explained_by=SERVER_DOWN.explained_by,
 )
 SERVER_NOT_VOTING = Code(
     "server-not-voting", "non-voter", WARNING,
@@ -279,7 +278,7 @@ AGENT_DOWN = Code(
         **_AS_REPORTED,
     },
 )
-NODE_DOWN = [AGENT_DOWN, SERVER_DOWN, SERVER_UNREACHABLE, SERVER_REMOVED]
+NODE_DOWN = [AGENT_DOWN, SERVER_DOWN, SERVER_REMOVED]
 AGENT_SILENT = Code(
     "agent-silent", "silent", WARNING,
     "the agent on {node} has not reported recently, so the traffic of its sidecars is unknown",

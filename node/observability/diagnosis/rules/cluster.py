@@ -113,11 +113,7 @@ def nodes(evidence: Evidence) -> Iterator[Finding]:
             node in voters and len(voters - down) <= quorum and servers.silent_s.get(node, RESTART_S) >= RESTART_S
         )
         severity = DEGRADED if is_risk else WARNING
-        address = evidence.consensus.unreachable.get(node)
-        if address and node not in evidence.down_reports:
-            yield codes.SERVER_UNREACHABLE(severity, quorum=quorum, servers=len(voters), node=node, address=address)
-        else:
-            yield codes.SERVER_DOWN(severity, quorum=quorum, servers=len(voters), **as_reported(evidence, node, case))
+        yield codes.SERVER_DOWN(severity, quorum=quorum, servers=len(voters), **_server_state(evidence, node, case))
     yield from (codes.SERVER_NOT_VOTING(node=node) for node in sorted(servers.non_voters - down))
     for node, check in critical.items():
         if node in servers.former:
@@ -126,6 +122,15 @@ def nodes(evidence: Evidence) -> Iterator[Finding]:
             agent_case = Case.KUBERNETES if evidence.is_kubernetes_node(node) else case
             yield codes.AGENT_DOWN(output=one_line(check.output), **as_reported(evidence, node, agent_case))
     yield from (codes.AGENT_SILENT(node=node) for node in evidence.traffic.silent)
+
+
+def _server_state(evidence: Evidence, node: str, case: Case) -> dict[str, Any]:
+    """Return the arguments that describe a server which does not respond to the leader."""
+    address = evidence.consensus.unreachable.get(node)
+    if address is None or node in evidence.down_reports:
+        return {"state": "down", **as_reported(evidence, node, case)}
+    state = f"running, but the leader cannot reach it at {address}"
+    return {"state": state, "address": address, **as_reported(evidence, node, Case.PORT)}
 
 
 @rule

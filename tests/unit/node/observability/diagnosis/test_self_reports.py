@@ -136,14 +136,16 @@ def test_lost_raft_data_is_a_problem_and_an_unknown_condition_is_none():
 
 @pytest.mark.parametrize(
     ("silent_s", "reports", "codes"),
-    [(20.0, {}, ["server-unreachable"]), (20.0, FULL, ["server-down"]), (0.1, {}, [])],
+    [(20.0, {}, ["server-down"]), (20.0, FULL, ["server-down"]), (0.1, {}, [])],
 )
 def test_a_server_that_still_calls_the_leader_is_not_called_down(silent_s, reports, codes):
     servers = Servers(frozenset("abc"), silent_s={"c": silent_s})
     consensus = Consensus("a", unreachable={"c": "10.0.0.3:8300"})
     findings = diagnose(servers=servers, consensus=consensus, down_reports=reports).findings
     assert [item.code.id for item in findings] == codes
-    assert all("10.0.0.3:8300" in item.remedy for item in findings if not reports)
+    for item in findings:
+        assert ("c is down" in item.text) == bool(reports)
+        assert ("10.0.0.3:8300" in item.remedy) == (not reports)
 
 
 @pytest.mark.parametrize(
