@@ -137,6 +137,11 @@ class Received:
         content = "a part" if is_prefix else f"{len(self.body)} bytes (CRC {zlib.crc32(self.body):x}) {self.trailers}"
         return f"{self.statuses} {content} {self.end}"
 
+    def is_start_of(self, body: Body) -> bool:
+        """Whether this has only bytes of a body, and counts as complete only if it has all of them."""
+        is_whole = len(self.body) == body.size and not body.cut
+        return _noise().startswith(self.body) and (is_whole or self.end != "complete")
+
 
 class Observations:
     """What the client and the server of a case have received, for each call."""

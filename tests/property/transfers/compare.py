@@ -143,13 +143,17 @@ def _duration_s(pace: Pace, case: Case) -> float:
 def _summary(case: Case, seen: Observations) -> dict[str, object]:
     """Return what must be equal. A reset discards the data in transit, so its extent is left to chance."""
     summary: dict[str, object] = {}
+    # Envoy drops what it has buffered when Lictor resets a truncated response.
+    drops_buffer = case.route == "envoy-caller" and bool(case.calls[-1].response.cut)
     for index, (call, request, response) in enumerate(zip(case.calls, seen.requests, seen.responses, strict=True)):
         if call.request.cut:
             summary[f"the end of request {index}"] = request.end
             continue
-        # Envoy drops what it has buffered when Lictor resets a truncated response.
-        is_reset = call.response.cut == "reset" or (bool(call.response.cut) and case.route == "envoy-caller")
-        summary[f"response {index}"] = response.summary(may_lose_data=is_reset or call.gives_up)
+        if drops_buffer and case.pipelines and case.client != "h2":  # the earlier responses may be in that buffer
+            summary[f"response {index} is correct or fails"] = response.is_start_of(call.response)
+        else:
+            is_reset = call.response.cut == "reset" or (bool(call.response.cut) and drops_buffer)
+            summary[f"response {index}"] = response.summary(may_lose_data=is_reset or call.gives_up)
         if call.responds != "instead":
             summary[f"request {index}"] = request.summary(may_lose_data=False)
     if case.server != "h2" and case.client != "h2":
