@@ -18,7 +18,7 @@ main() {
     export PYTHONPATH=$PWD
     arm_python -c 'import proxy.mux.frames as m; assert "aarch64" in m.__file__, m.__file__'
     # qemu-user lacks Linux's asynchronous I/O, so the journal is synced by a thread.
-    arm_python -m pytest -q -n 0 tests/unit/raftstate/storage/test_journal{,_damage,_restarts}.py
+    arm_python -m pytest -q -n 0 --basetemp="$work/tests" tests/unit/raftstate/storage/test_journal{,_damage,_restarts}.py
     arm_python -m cli demo
 }
 
