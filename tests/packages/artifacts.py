@@ -62,11 +62,10 @@ def build_0_5(directory: Path) -> None:
 
 def build_0_8(directory: Path) -> None:
     with source_of(V0_8) as source:
-        run("sed", "-i", 's/LICTOR_PURE="0"/LICTOR_PURE="1"/', source / "packaging/bundler/tree.py")
         if (ROOT / DOWNLOADS).exists():
             (source / DOWNLOADS).parent.mkdir(parents=True)
             run("cp", "-a", "--reflink=auto", ROOT / DOWNLOADS, source / DOWNLOADS)  # the build writes to its cache
-        run(source / "packaging/build", directory, PYTHON=PYTHON, FORMATS="deb")
+        run(source / "packaging/build", directory, PYTHON=PYTHON, FORMATS="deb", LICTOR_PURE="1")
 
 
 @contextmanager
