@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import ast
 import copy
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
 from cosmic_ray.ast import ast_nodes, get_ast
 from cosmic_ray.operators.provider import OperatorProvider
+
+from tests.mutation.cores import ROOT
 
 COMPARISONS = "Eq_NotEq NotEq_Eq Lt_LtE Lt_GtE LtE_Lt LtE_Gt Gt_GtE Gt_LtE GtE_Gt GtE_Lt Is_IsNot IsNot_Is"
 ARITHMETIC = "Add_Sub Sub_Add Mul_Div Div_Mul FloorDiv_Mul"
@@ -41,7 +43,8 @@ class Mutant(NamedTuple):
     @property
     def name(self) -> str:
         """Identifies it, even after other lines of the file have changed."""
-        return f"{self.path.name} {self.function}: {' '.join(self.old.split())}  ->  {' '.join(self.new.split())}"
+        change = f"{' '.join(self.old.split())}  ->  {' '.join(self.new.split())}"
+        return f"{self.path.relative_to(ROOT)} {self.function}: {change}"
 
     def source(self) -> str:
         """Return the changed file, in which every line keeps its number."""
@@ -52,13 +55,15 @@ class Mutant(NamedTuple):
         return "\n".join(lines)
 
 
-def mutants_of(path: Path) -> list[Mutant]:
-    """Return a file's mutants in the order of its lines."""
+def mutants_of(path: Path, numbers: Container[int]) -> list[Mutant]:
+    """Return the mutants of a file's lines with these numbers, in their order."""
     source = path.read_text()
     lines = source.split("\n")
-    statements = dict(_statements_by_line(source))
+    statements = {line: place for line, place in _statements_by_line(source) if line in numbers}
+    if not statements:
+        return []
     mutants = []
-    for line, new in _replacements(source):
+    for line, new in _replacements(source, statements):
         function, statement = statements.get(line, ("", None))
         if statement is not None and not _is_exempt(statement):
             mutants.append(Mutant(path, function, statement.lineno, line, lines[line - 1], new))
@@ -78,11 +83,13 @@ def _statements_by_line(source: str) -> Iterator[tuple[int, tuple[str, ast.stmt]
                     yield line, (function.name, node)
 
 
-def _replacements(source: str) -> Iterator[tuple[int, str]]:
+def _replacements(source: str, numbers: Container[int]) -> Iterator[tuple[int, str]]:
     """Yield the number and the new text of each line that an operator changes."""
     operators = [OperatorProvider()[name]() for name in OPERATORS]
     lines = source.split("\n")
     for node in ast_nodes(get_ast(source)):
+        if not any(line in numbers for line in range(node.start_pos[0], node.end_pos[0] + 1)):
+            continue
         for operator in operators:
             for index, ((line, _), _) in enumerate(operator.mutation_positions(node)):
                 changed = operator.mutate(copy.deepcopy(node, {id(node.parent): node.parent}), index)
