@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import socket
 import threading
 import time
@@ -278,3 +279,12 @@ def test_an_unknown_outcome_says_what_to_do_at_a_terminal() -> None:
             Api(fake.address, wait_s=0.2).put("/v1/kv/a", b"1")
     assert "request id" not in str(caught.value)
     assert "Check whether it was applied, then run the command again" in str(caught.value)
+
+
+def test_only_a_successful_response_replaces_the_content_of_a_file() -> None:
+    file = io.BytesIO(b"earlier")
+    with agent(lambda _, path: (404, b"missing")) as fake:
+        assert Api(fake.address).get("/v1/kv/a", allow_404=True, into=file).body == b"missing"
+    with agent(lambda _, path: (200, b"new")) as fake:
+        assert Api(fake.address).get("/v1/kv/a", into=file).body == b""
+    assert file.getvalue() == b"new"

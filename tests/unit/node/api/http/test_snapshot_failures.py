@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from node.errors import NodeError, NoLeader, UnknownOutcome, Unreachable
+from node.errors import NodeError, NoLeader, Refused, UnknownOutcome, Unreachable
 from tests.support.http_api import serving
 from tests.support.rpc import eventually
 
@@ -73,3 +73,17 @@ async def test_an_abandoned_upload_logs_one_line(
         writer.close()
         await eventually(lambda: "disconnected during the upload" in caplog.text)
     assert not any(record.exc_info for record in caplog.records)
+
+
+async def test_only_a_stale_snapshot_skips_the_leaders_check_of_its_token(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def authorize(*_: object) -> None:
+        raise Refused("Permission denied", http_status=403)
+
+    monkeypatch.setattr("node.api.http.endpoints.snapshot._authorize_at_leader", authorize)
+    async with serving(tmp_path) as node:
+        for query, status in (("", 403), ("?stale", 200)):
+            async with node.http.get(f"{node.url}/v1/snapshot{query}") as response:
+                await response.read()
+                assert response.status == status
