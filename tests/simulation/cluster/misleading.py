@@ -137,6 +137,7 @@ def lose_all_disks(world: World, host: Host) -> None:
     backups = Path(KERNEL.directory, "scheduled")
     backups.mkdir()
     save = partial(world.servers[0].run, f"snapshot agent -interval 0 -retain 2 -local-path {backups}")
+    sleep(6)  # for this step's chores: a watch that has seen a lost write lasts until its wait ends
     with world.traffic.suspended(), world.clients.suspended():
         for _ in range(2):
             save()
