@@ -54,7 +54,7 @@ def config_text(path: Path) -> str:
     try:
         return read_text(path)
     except OSError as error:
-        advice = "restore it, or for a new cluster copy the sample cluster.toml"
+        advice = "mount its disk or restore the file; only for a new cluster, copy the sample cluster.toml"
         if not isinstance(error, FileNotFoundError):
             advice = "check its owner and mode. The systemd units cannot follow a link into /home or /root"
         raise ConfigErrors(str(path), [f"cannot be read: {error.strerror or error}; {advice}"]) from None

@@ -14,8 +14,8 @@ from cli.commands.setup.tokens import delete_tokens_of_other_servers
 from cli.errors import CliError
 from cli.terminal.output import echo, note
 from node.api.client.client import ApiClient
-from node.host.backup_files import LOCAL_DIRECTORY, UNIT_DIRECTORY
-from node.host.directory import HostDirectory
+from node.host.backup_files import LOCAL_DIRECTORY, UNIT_DIRECTORY, latest_backup
+from node.host.directory import DATA_DIR, HostDirectory
 from node.host.files import write_private
 from node.host.host_tokens import MANAGEMENT, token_path
 from node.host.installation import LICTOR
@@ -44,6 +44,15 @@ def is_restore_pending(directory: Path) -> bool:
     """Whether this server was set up to restore a backup, and has not done so yet."""
     with as_owner(directory):
         return _pending_file(directory).exists()
+
+
+def warn_of_earlier_cluster(directory: Path) -> None:
+    """An empty directory may only lack its disk. The backups are elsewhere, and show that a cluster has run here."""
+    if latest := latest_backup([UNIT_DIRECTORY if directory == DATA_DIR else directory / LOCAL_DIRECTORY]):
+        note(
+            f"Warning: this starts a new, empty cluster, but {latest} is a backup of an earlier one. If the disk of "
+            f"{directory} is only unmounted, stop the agent, mount the disk, and start the agent. The backups stay"
+        )
 
 
 def install_keys(directory: Path, files: dict[Path, bytes]) -> None:

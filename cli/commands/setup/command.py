@@ -117,6 +117,8 @@ def _set_up_server(args: Args, directory: Path) -> None:
         file = HostDirectory(directory).config
         if not file.exists():
             _require_empty(directory)
+            if not backup:
+                backups.warn_of_earlier_cluster(directory)
             _write_first_config(args, file)
         elif HostDirectory(directory).author() is not Author.SETUP:
             raise CliError(f"{directory} already belongs to a node that `lictor setup server` did not set up")

@@ -146,7 +146,10 @@ def _context(purpose: int, files: TlsFiles, node: str, alpn: list[str], trusted:
     require_private_file(files.key(node))
     for path in (files.ca, files.cert(node), files.key(node)):
         if not path.is_file():
-            raise PkiError(f"{path} is missing: run `lictor tls cert create -node {node}` and copy the files here")
+            raise PkiError(
+                f"{path} is missing: check tls_dir, and that its disk is mounted. If this node has no certificate, "
+                f"run `lictor tls cert create -node {node}` and copy the files here"
+            )
     if trusted:
         context.load_verify_locations(cadata=trusted)
     else:

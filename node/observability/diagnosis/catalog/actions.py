@@ -23,8 +23,8 @@ REMOVAL_HELD = Code(
     "node-removal-held",
     "agent",
     WARNING,
-    "the leader keeps {nodes} beyond liveness.deregister_after. Several hosts are silent, so the cause may be the "
-    "network",
+    "the leader keeps {nodes} beyond liveness.deregister_after. Several hosts have fallen silent, so the cause may "
+    "be the network",
     "check the firewall between these hosts and the servers' RPC port. If the hosts are gone for good: "
     'for node in {nodes!q}; do lictor expel "$node"; done',
 )
