@@ -27,6 +27,7 @@ from node.backend.protocol.consensus_rpcs import (
     GetSyncTime,
     GetUnreachable,
     GiveUpVote,
+    ProbeMember,
     SlowDown,
 )
 from node.backend.protocol.host_rpcs import AwaitHeartbeat, Expel
@@ -109,6 +110,7 @@ from node.server.membership.consensus_monitor import ConsensusMonitor
 from node.server.membership.directory import ServerDirectory
 from node.server.membership.discovery import Discovery
 from node.server.membership.forced_recovery import read_recovery
+from node.server.membership.indirect_probes import IndirectProbes
 from node.server.membership.joining import Joining
 from node.server.membership.known_nodes import KnownNodes
 from node.server.membership.lost_votes import LostVotes
@@ -495,6 +497,8 @@ class ServerNode:
         self.consensus = ConsensusMonitor(self.replica, self.directory, self.peers, self.nodes.server_names)
         handlers.add(GetUnreachable, self.peers.unreachable)
         handlers.add(GetConsensus, self._report_consensus)
+        self._probes = IndirectProbes(self.replica, self.discovery, self.peers)
+        handlers.add(ProbeMember, self._probes.probe)
         handlers.add(GetSyncTime, self.consensus.sync_time)
         handlers.add(SlowDown, partial(slow_down, self.replica, self.transport, self.nodes.server_names))
         handlers.add(SealKey, keys.seal)
@@ -521,6 +525,7 @@ class ServerNode:
             require_agreed_clock=self.clocks.require_agreed_clock,
             trusted_time=self.trusted_time.now,
             actions=self.actions,
+            responds_to_others=self._responds_to_others,
             is_secondary=core.is_secondary,
             is_throwaway=is_local_cluster(config) or self._admission.policy.local_clients,
             first_token=initial_management_token(
@@ -633,6 +638,11 @@ class ServerNode:
         handlers.add(WasRemovedAsDead, admission.was_removed_as_dead)
         handlers.add(GiveUpVote, votes.give_up)
         handlers.add(BeginRepair, RepairAdmission(self.replica, self.backend.apply, votes, self.actions).begin)
+
+    async def _responds_to_others(self, server: str) -> bool:
+        if responds := await self._probes.responds_to_others(server):
+            self.rpc.server_calls.record(server, asyncio.get_running_loop().time())
+        return responds
 
     async def _report_consensus(self, request: GetConsensus) -> Consensus:
         status = self.replica.status()

@@ -165,6 +165,13 @@ class GetUnreachable(OperatorRpc[dict[str, float]], frozen=True):
     spec = Spec("raft.unreachable", Callers.SERVERS, OPERATOR_READ, Retry.SAFE)
 
 
+class ProbeMember(OperatorRpc[bool], frozen=True):
+    """Return whether one server can reach a member now. Servers up to 0.8.0 lack it."""
+
+    spec = Spec("raft.probe_member", Callers.SERVERS, OPERATOR_READ, Retry.SAFE)
+    id: str
+
+
 class GetSyncTime(OperatorRpc[float], frozen=True):
     """Return how many seconds one server's recent syncs took."""
 

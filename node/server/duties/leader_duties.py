@@ -101,6 +101,7 @@ class LeaderDuties:
         require_agreed_clock: Callable[[], Awaitable[None]],
         trusted_time: Callable[[], datetime.datetime],
         actions: Actions,
+        responds_to_others: Callable[[str], Awaitable[bool]],
         is_secondary: Callable[[], bool],
         is_throwaway: bool = False,
         first_token: Token | None = None,
@@ -119,6 +120,7 @@ class LeaderDuties:
         self._require_agreed_clock = require_agreed_clock
         self._trusted_time = trusted_time
         self._actions = actions
+        self._responds_to_others = responds_to_others
         self._is_throwaway = is_throwaway
         self.node_ttl_s = liveness.node_ttl_s
         self._detector = FailureDetector(liveness.node_ttl_s)
@@ -368,7 +370,7 @@ class LeaderDuties:
         config = self._store.autopilot.rows.get("", DEFAULTS)
         after_s = self._liveness.remove_server_after_s
         dead_server = removable(self._replica.status(), dead_for_s, after_s=after_s, config=config)
-        if dead_server is not None:
+        if dead_server is not None and not await self._responds_to_others(dead_server):
             log.warning(
                 "leader: removing server %s, which has been dead for %g s", dead_server, dead_for_s[dead_server]
             )

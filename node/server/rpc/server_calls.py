@@ -20,7 +20,7 @@ class ServerCalls:
         self._called_at: dict[str, float] = {}
 
     def record(self, server: str, now: float) -> None:
-        """Record a call."""
+        """Record a call, or that the server has responded to another one."""
         self._called_at[server] = now
 
     def unreachable(self, silent_s: Mapping[str, float], now: float) -> set[str]:

@@ -65,6 +65,10 @@ def isolation(world: World, host: Host) -> Effect:
     return _dropping(lambda packet: host in (packet.source, packet.destination))
 
 
+def cut_link(one: Host, other: Host) -> Effect:
+    return _dropping(lambda packet: {packet.source, packet.destination} == {one, other})
+
+
 def partial_partition(world: World, host: Host) -> Effect:
     others = world.random.sample(world.servers, world.random.randint(1, len(world.servers)))
     world.narrate(f"the partition will separate {host.name} from {', '.join(other.name for other in others)}")

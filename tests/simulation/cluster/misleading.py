@@ -348,6 +348,25 @@ def lose_server_before_restart(world: World, host: Host) -> None:
     eventually(Invariant.PROCEDURE, lambda: require(not obstacle(), "the restart stays blocked"))
 
 
+def cut_voter_from_leader(world: World, host: Host) -> None:
+    """A fourth voter that the followers still reach stays. Once it is really dead, it is removed."""
+    operations.add_server(world, host)
+    leader = world.leader()
+    voter = next(server for server in reversed(world.servers) if server is not leader)
+    start = len(KERNEL.history)
+    with world.traffic.suspended(), world.clients.suspended():
+        with faults.cut_link(leader, voter):
+            sleep(30)
+            _forbid("removing server" in _log_since(start), f"{voter.name} was removed, although it responds")
+            _await_output(leader, "status", f"{voter.name} is running, but the leader cannot reach it")
+        checks.check_convergence(world)
+        world.inject(faults.power_loss, voter, duration_s=None)
+        sleep(15)
+        _await_output(leader, "history action/remove-server", f"removed the dead server {voter.name}")
+        world.heal()
+        checks.check_convergence(world)
+
+
 # Silent hosts
 
 
@@ -517,6 +536,6 @@ STEPS = (
     *(unmount_disk, unmount_two_disks, unmount_all_disks, lose_all_disks, unmount_whole_directories),
     *(lose_disks_in_turn, forget_cluster_in_turn, put_raft_data_back),
     *(boot_copies, reboot_beside_copy, return_after_takeover, move_damaged_server, lose_server_before_restart),
-    *(partition_few_hosts, partition_all_hosts, scale_down),
+    *(cut_voter_from_leader, partition_few_hosts, partition_all_hosts, scale_down),
     *(jump_clocks, jump_backup_clock, break_instance_for_long, jump_clocks_before_finalizing),
 )

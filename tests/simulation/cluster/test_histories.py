@@ -93,6 +93,7 @@ MISLEADING = (
     "5 return_after_takeover:follower",
     "5 move_damaged_server:follower",
     "28 lose_server_before_restart:leader",
+    "28 cut_voter_from_leader:leader",
     "28 partition_few_hosts:leader",
     "28 partition_all_hosts:leader",
     "28 scale_down:leader",
