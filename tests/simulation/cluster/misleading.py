@@ -462,6 +462,8 @@ def _expiring(server: Host) -> dict[str, bool]:
 
 def jump_clocks(world: World, target: Host) -> None:
     """The leader's clock jumps by 40 days, then those of all servers, and then they boot with that time."""
+    from node.server.duties.periodic import EXPIRY_INTERVAL_S
+
     server = world.servers[0]
     server.put("kv/kept", "value")
     server.put("acl/token", {"Description": "short", "ExpirationTTL": "2h"})
@@ -485,6 +487,9 @@ def jump_clocks(world: World, target: Host) -> None:
         _await_output(server, "history action/retire-ca", "dropped the old node CA")
         _await_output(server, "history action/retire-ca", "retired the mesh CA's old root")
         KERNEL.skip(3600)
+        sleep(5)
+        KERNEL.skip(EXPIRY_INTERVAL_S - 20)  # a skip causes an election, so the leader reports it in its next round
+        sleep(20)
         _await_report(world, "expire-history", "history expired")
         checks.check_convergence(world)
 
