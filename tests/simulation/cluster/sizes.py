@@ -50,6 +50,7 @@ BOUNDED = {
     "Requests.large": "REQUEST_WEIGHT_MAX",
     "Requests.rows": "the number of request IDs that are kept",
     "Streams._counts": "COUNTED_MAX",
+    "TokenCheck._versions": "CACHE_SIZE",
     "Tokens.resolved": "RESOLVED_MAX",
     "Tombstones.rows": "TOMBSTONES_MAX",
     "Tombstones.order": "TOMBSTONES_MAX",

@@ -47,7 +47,7 @@ FOUND = {
 PLANTED = {
     "second_bootstrap": ("1 --steps erase_disk:oldest:1", "there is one cluster"),
     "unchecked_removal": ("1 --steps power_loss:follower:1 remove:follower:5", "no removal loses the quorum"),
-    "unnoticed_rollback": ("1 --steps roll_back_disk:follower:1", "nodes converge"),
+    "unnoticed_rollback": ("1 --steps roll_back_disk:follower:1", "server-2 has been behind the leader"),
     "lost_write": ("2 --steps", "no acknowledged write is lost"),
     "lock_without_holder": (
         "1 --steps check_availability:leader:1 check_availability:leader:2",
