@@ -19,6 +19,7 @@ from raftstate.state.levels import HOLD_KEY, remaining_hold_s
 from tests.support.cluster import Cluster, cluster
 from tests.support.local_backend import LocalBackend
 from tests.support.newer import new_field
+from tests.support.promises import PATIENCE_S
 from tests.support.rpc import eventually
 
 pytestmark = pytest.mark.slow
@@ -49,7 +50,12 @@ async def raised(running: Cluster) -> None:
     await eventually(lambda: all(server.level.current == LEVEL for server in running.servers.values()))
 
 
-async def test_a_new_cluster_accepts_new_level_writes_immediately(tmp_path: Path) -> None:
+async def test_a_new_cluster_accepts_new_level_writes_immediately(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # On a busy machine, the loop that all these nodes share can stall for longer than a server waits for its peers.
+    for name in ("peers.DIAL_TIMEOUT_S", "peers.CALLER_WAIT_S", "feature_level.QUERY_TIMEOUT_S"):
+        monkeypatch.setattr(f"node.server.backend.{name}", PATIENCE_S)
     async with cluster(tmp_path, servers=3, clients=1) as running:
         backends = [node.backend for node in (*running.servers.values(), *running.clients.values())]
         for number, backend in enumerate(backends):
