@@ -129,6 +129,7 @@ async def test_no_call_fails_although_linked_clusters_miss_a_rotation(tmp_path):
 
 
 async def test_links_return_after_the_cas_have_expired_and_outlast_the_old_ones(tmp_path, monkeypatch):
+    monkeypatch.setattr("node.host.steady_clock.DOUBT_S", 0.0)  # a server drops no CA for a day after such a jump
     async with linked_clusters(tmp_path) as linked:
 
         async def restart_on(day, *, trusts_old_ca):
