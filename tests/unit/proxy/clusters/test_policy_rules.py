@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-
+from proxy.clusters.balancer import Balancer
 from proxy.clusters.balancer_options import LEAST_REQUEST, RANDOM, ROUND_ROBIN, BalancerOptions
 from proxy.clusters.ejection import AVOID_S, TIMEOUTS_TO_EJECT, OutlierDetector
 from proxy.clusters.instances import InstanceList
@@ -17,7 +16,7 @@ class Fleet:
 
     def __init__(self, count, weights=(), **options):
         self.options = BalancerOptions(**options)
-        self.instances = InstanceList(SimpleNamespace(options=self.options))
+        self.instances = InstanceList(Balancer(self._draw, self.options))
         endpoints = [
             Endpoint("node", "10.0.0.1", 1000 + number, "api", str(number), weight)
             for number, weight in enumerate(weights or [1] * count)

@@ -21,7 +21,8 @@ def instance(latency_s=0.1, errors=0.0, samples=16.0, *, served=1.0, at_once=0.0
     stats.last_level = stats.level.value
     stats.at_once.value = at_once
     stats.variance.value = variance
-    vars(item).update(fields)
+    for name, value in fields.items():
+        setattr(item, name, value)
     return item
 
 
