@@ -20,6 +20,7 @@ IN_OTHER_FILES = {
     Advice("canaries.CANARY_ROLLED_BACK", "canary reset"): "tests/e2e/test_canary.py",
     Advice("actions.AUTOMATIC_ACTION", "history"): "tests/simulation/cluster/misleading.py",
     Advice("actions.REMOVAL_HELD", "expel"): "tests/simulation/cluster/misleading.py",
+    Advice("cluster.NODE_CUT_OFF", "snapshot save"): "tests/simulation/cluster/misleading.py",
     Advice("cluster.SERVER_IN_OTHER_CLUSTER", "snapshot save"): "tests/simulation/cluster/misleading.py",
     Advice("load._CALLERS", "operator callers"): "tests/e2e/test_request_limits.py",
     Advice("cluster.MIGRATION_OUT_OF_SYNC", "migrate run"): "tests/e2e/test_migration_failures.py",

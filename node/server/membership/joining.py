@@ -59,7 +59,8 @@ class Joining:
         own = self._own
         request = GiveUpVote(own.id, own.address, bool(self._directory.remembered.members), has_set_aside)
         loop = asyncio.get_running_loop()
-        stuck_at = log_at = loop.time() + STUCK_AFTER_S
+        stuck_at = loop.time() + STUCK_AFTER_S
+        log_at = stuck_at
         while True:
             failures: dict[str, NodeError] = {}
             for other in self._possible_members():
