@@ -135,9 +135,14 @@ async def test_a_restore_asks_on_a_terminal_and_covers_queries_and_external_serv
 async def test_a_deleted_tree_returns_without_its_locks(tmp_path):
     async with federation(tmp_path, datacenters=1, clients=1) as fed:
         dc = fed["dc1"]
-        session = (await lictor(dc, "session create"))[1].strip()
+
+        async def create_session():  # it fails until the agent's node is in the catalog
+            return (await lictor(dc, "session create"))[1].strip()
+
+        session = await until(create_session)
         await lictor(dc, "kv put app/limit 10")
-        await lictor(dc, f"kv put -acquire -session {session} app/leader me")
+        code, _, errors = await lictor(dc, f"kv put -acquire -session {session} app/leader me")
+        assert code == 0, errors
         _, _, deleted = await lictor(dc, "kv delete -recurse app/")
         code, output, _ = await lictor(dc, hint(deleted))
         assert (code, "skip key/app/leader: a value is not kept" in output) == (0, True)
