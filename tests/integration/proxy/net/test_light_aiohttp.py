@@ -21,9 +21,11 @@ def test_the_environment_is_unchanged_and_no_ca_certificates_are_loaded() -> Non
     assert done.stdout == "0\n"
 
 
-SIDECAR = """
-from cli.main import main
-main(["connect", "-service-id", "web", "-http-addr", "127.0.0.1:1", "-wait", "0s"])
+ADMIN_PORT = """
+from proxy.listeners.socket_store import SocketStore
+from proxy.roles.options import SidecarOptions, bind_admin
+import proxy.workers.worker
+bind_admin(SidecarOptions(admin_port=0), None, SocketStore())
 """
 READ = """
 import sys
@@ -33,8 +35,10 @@ print(sys.modules["aiohttp"].connector._SSL_CONTEXT_VERIFIED.cert_store_stats()[
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "begins", [SIDECAR, "import proxy.workers.worker", "import node.processes.sidecar.envoy_run"]
+    "begins",
+    [ADMIN_PORT, "import proxy.telemetry.span_export", "import node.processes.sidecar.envoy_run"],
+    ids=["admin-port", "tracing", "envoy"],
 )
-def test_sidecars_and_their_workers_use_the_light_import(begins: str) -> None:
+def test_sidecars_that_need_aiohttp_use_the_light_import(begins: str) -> None:
     done = subprocess.run([sys.executable, "-c", f"{begins}\n{READ}"], capture_output=True, text=True, check=True)
     assert done.stdout == "0\n"
