@@ -23,7 +23,6 @@ from typing import Any
 
 import uvloop
 
-from benchmarks.control_plane.replication import free_ports
 from benchmarks.control_plane.state_snapshot import filled
 from benchmarks.support import results
 from node.config.file import load_config
@@ -35,6 +34,7 @@ from raftstate.state import commands as c
 from raftstate.storage.disk import RealDisk
 from raftstate.storage.journal import Journal
 from raftstate.storage.snapshots import SnapshotStore
+from tests.support.ports import free_ports
 
 TICK_S = 0.001
 WRITERS = 4

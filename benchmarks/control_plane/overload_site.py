@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 import psutil
 
-from benchmarks.control_plane.replication import free_ports
+from tests.support.ports import free_ports
 
 SERVERS = 3
 OPERATIONS_PER_TXN = 64

@@ -25,7 +25,6 @@ import contextlib
 import functools
 import json
 import os
-import socket
 import statistics
 import subprocess
 import sys
@@ -43,17 +42,9 @@ from unittest import mock
 from benchmarks.support import results
 from benchmarks.support.cpu_time import cpu_s, time_slices
 from benchmarks.support.http_load import Result, put_request, run_load
+from tests.support.ports import free_ports
 
 VALUE = os.urandom(192).hex()[:256].encode()
-
-
-def free_ports(count: int) -> list[int]:
-    """Return ports that were free a moment ago."""
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [s.getsockname()[1] for s in sockets]
-    for s in sockets:
-        s.close()
-    return ports
 
 
 class System(Protocol):
