@@ -70,9 +70,8 @@ def test_the_fixed_shop_passes(tmp_path):
     text = "import pytest\n@pytest.mark.mesh(servers=1, clients=0)\n" + (ORDERS / "test_orders.py").read_text()
     done = run_pytest(tmp_path / "project", text, fixed)
     assert done.returncode == 0, done.stdout
-    assert (
-        "runs passed\nDependencies:\n  shop -> payments  the test passed; the failed call was repeated" in done.stdout
-    )
+    summary = "21 of 21 runs passed\nDependencies:\n  shop -> payments  the test passed; the failed call was repeated"
+    assert summary in done.stdout
 
 
 @pytest.mark.slow

@@ -36,7 +36,7 @@ def test_no_short_sequence_of_moves_violates_a_guarantee(profile: str) -> None:
     result = Search(PROFILES[profile]).run(depth)
     assert not result.violation, "\n".join(result.moves)
     assert result.depth == depth
-    assert result.states > 10
+    assert result.states > {1: 40, 2: 50}[depth]
 
 
 class ForgetsItsPromise(RaftCore):

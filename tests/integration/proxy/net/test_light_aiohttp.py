@@ -27,6 +27,12 @@ from proxy.roles.options import SidecarOptions, bind_admin
 import proxy.workers.worker
 bind_admin(SidecarOptions(admin_port=0), None, SocketStore())
 """
+SHARED_METRICS = """
+import asyncio, types
+from node.processes.sidecar.shared.process import SharedProxy
+settings = types.SimpleNamespace(metrics_address=("127.0.0.1", 0))
+asyncio.run(SharedProxy(settings, None)._serve_metrics())
+"""
 READ = """
 import sys
 print(sys.modules["aiohttp"].connector._SSL_CONTEXT_VERIFIED.cert_store_stats()["x509_ca"])
@@ -36,8 +42,8 @@ print(sys.modules["aiohttp"].connector._SSL_CONTEXT_VERIFIED.cert_store_stats()[
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "begins",
-    [ADMIN_PORT, "import proxy.telemetry.span_export", "import node.processes.sidecar.envoy_run"],
-    ids=["admin-port", "tracing", "envoy"],
+    [ADMIN_PORT, SHARED_METRICS, "import proxy.telemetry.span_export", "import node.processes.sidecar.envoy_run"],
+    ids=["admin-port", "shared-metrics", "tracing", "envoy"],
 )
 def test_sidecars_that_need_aiohttp_use_the_light_import(begins: str) -> None:
     done = subprocess.run([sys.executable, "-c", f"{begins}\n{READ}"], capture_output=True, text=True, check=True)
