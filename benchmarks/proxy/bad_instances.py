@@ -173,6 +173,13 @@ async def redirecting(path: Direct) -> float:
     return await affected(path, 20, MEASURE_S, 0.2)
 
 
+async def wrong_page(path: Direct) -> float:
+    """One of two instances serves a wrong page with status 200, ten times as fast"""
+    path.apps[0].text = "wrong"
+    path.apps[0].slowdown = 0.1
+    return await affected(path, 20, MEASURE_S, 0.2)
+
+
 async def distant(path: Direct) -> float:
     """Two healthy instances with eight workers, one 0.6 s away"""
     for app in path.apps:
@@ -221,6 +228,7 @@ SETUPS: dict[Case, Setup] = {
     pause: Setup(1),
     starting: Setup(2, "tcp"),
     redirecting: Setup(2),
+    wrong_page: Setup(2),
     distant: Setup(2),
     slow_readers: Setup(1, "tcp", neighbors=19),
     broken_url: Setup(1, has_standby=True),
