@@ -22,7 +22,9 @@ _WRITES = "control_plane.replication --seconds 1 --rounds 5 --registrations 1000
 _OVERLOAD = "control_plane.overload --seconds 3"
 _HEAVIEST = "export,wide,filter,watchers,import,delete-tree"
 _COSTS = "export,folder,wide,filter,watchers,services,nodes,tokens,import,new-token"
-_FAULTY = "deregistration,deploy,failing,slow,overload,starting,redirecting,distant,slow_readers,broken_url"
+_FAULTY = (
+    "deregistration,deploy,failing,slow,overload,starting,redirecting,wrong_page,distant,slow_readers,broken_url"
+)
 _UNEQUAL = "becomes_slow,two_sizes,three_sizes,one_slow,two_slow,pauses,cold_deploy,expensive"
 _PAIRS = "direct,haproxy,haproxy-plain,envoy,consul,lictor,lictor-to-envoy"
 
@@ -44,7 +46,7 @@ CATALOG = {
     ),
     "scale": Published(4, ["control_plane.scale --agents 3000 --changes 5 --steady 10"]),
     "bad_instances": Published(
-        13,
+        13.5,
         [
             f"proxy.bad_instances --path direct,envoy,lictor,lictor-envoy,gateway --only {_FAULTY}",
             "proxy.bad_instances --path direct,lictor,lictor-envoy --only pause",

@@ -138,6 +138,7 @@ FAULTY_INSTANCES = {
     "pause": "A proxy with a CPU quota was paused for 3 s, 25 s ago",
     "starting": "A client makes 60 attempts to open 20 TCP connections, while one of two instances is starting",
     "redirecting": "One of two instances redirects every request",
+    "wrong_page": "One of two instances serves a wrong page with status 200, ten times as fast",
     "distant": "Two healthy instances have eight workers each, and one is 0.6 s away",
     "slow_readers": "150 downloads pause for 12 s, behind a proxy with 20 sidecars",
     "broken_url": "One URL has responded with 503 twelve times, and other URLs must not fail over",

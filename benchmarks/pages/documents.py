@@ -62,7 +62,7 @@ def placed(document: str, name: str, content: str) -> str:
 def _section(name: str, result: Result) -> str:
     commands = "\n".join(f"    {command}" for command in result.commands)
     tables = (markdown(table, result) for table in TABLES[name])
-    return "\n\n".join([commands, *filter(None, tables), _wrapped(f"*{_origin(result)}*")])
+    return "\n\n".join([commands, *tables, _wrapped(f"*{_origin(result)}*")])
 
 
 def _origin(result: Result) -> str:
@@ -71,8 +71,6 @@ def _origin(result: Result) -> str:
         f"Measured on release {result.release} ({result.date}, commit {result.commit}).",
         f"Machine: {result.machine}; {result.python}.",
         f"Peers: {peers}." if peers else "",
-        "Carried over from an earlier version of this page." if result.carried_over else "",
-        result.note,
     ]
     return " ".join(filter(None, sentences))
 

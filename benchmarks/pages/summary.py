@@ -29,11 +29,6 @@ class Comparison(NamedTuple):
     sentence: str = ""
     """Describes it in the README, if the label is not enough."""
 
-    def is_measured(self, published: Results) -> bool:
-        """Only a result that was carried over may lack the figure."""
-        result = published[self.benchmark]
-        return not result.carried_over or self.ours in result.figures.get(self.row, ())
-
     def values(self, published: Results) -> tuple[float, float]:
         """Return Lictor's value and the peer's."""
         result = published[self.benchmark]
@@ -66,6 +61,8 @@ PROXIES = [
                higher_is_better=True),
     Comparison("Slow calls if one of two instances is slow", "Envoy", "bad_instances", "one_slow, %", "lictor",
                "least-request", floor=1),
+    Comparison("Wrong pages if one of two instances is fast but wrong", "Envoy", "bad_instances", "wrong_page, %",
+               "lictor", "envoy", floor=1),
     Comparison("Failed calls if large packets are dropped", "Envoy", "networks",
                "large_packets: failed small calls of 200", "lictor", "envoy", floor=1, sentence=_PACKETS + _SHARED),
     Comparison("Failed calls if a firewall forgets connections", "Envoy", "networks", "firewall: failed calls of 200",
@@ -199,14 +196,15 @@ def _peer(result: Result, name: str) -> str:
 
 def _verdict(advantage: float) -> str:
     factor = max(advantage, 1 / advantage)
+    if round(factor, 2) == 1:
+        return "equal"
     digits = 0 if factor >= 10 else 2 if factor < 1.1 else 1
     return f"{factor:.{digits}f}× {'better' if advantage >= 1 else 'worse'}"
 
 
 def _ranked(comparisons: Sequence[Comparison], published: Results) -> list[Comparison]:
-    """Return the comparisons that have figures, from Lictor's best to its worst."""
-    measured = [one for one in comparisons if one.is_measured(published)]
-    return sorted(measured, key=lambda one: -one.advantage(published))
+    """Return the comparisons from Lictor's best to its worst."""
+    return sorted(comparisons, key=lambda one: -one.advantage(published))
 
 
 def charts(published: Results) -> dict[str, str]:

@@ -59,19 +59,14 @@ def number(value: float, *, is_ratio: bool = False) -> str:
 
 
 def markdown(table: Table, result: Result) -> str:
-    """Return a table. Raises MissingFigure if a run has left a whole row or column empty.
-
-    A result that was carried over may be older than a row or column, which is then omitted.
-    """
+    """Return a table. Raises MissingFigure if a run has left a whole row or column empty."""
     present = {(row, column) for row, values in result.figures.items() for column in values}
     rows = [row for row in table.rows if any((row.key, column.key) in present for column in table.columns)]
     columns = [column for column in table.columns if any((row.key, column.key) in present for row in rows)]
     missing = [row.key for row in table.rows if row not in rows]
     missing += [column.key for column in table.columns if column not in columns]
-    if missing and not result.carried_over:
+    if missing:
         raise MissingFigure(f"its result has no figure for {missing[0]!r}")
-    if not rows:
-        return ""
     lines = [
         [table.title, *(column.title for column in columns)],
         ["---", *("--:" for _ in columns)],

@@ -15,7 +15,7 @@ class Margin(NamedTuple):
     """Two values count as the same unless they differ by more than both of these."""
 
     share: float = 0.1
-    """Of the smaller value."""
+    """Of the smaller value. Two timings of the same program can differ by this much."""
     amount: float = 0.0
     """In the figure's own unit."""
 

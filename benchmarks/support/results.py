@@ -29,7 +29,7 @@ Figures = dict[str, dict[str, float]]
 """A table of values, by row and column. The name of one or the other includes the unit."""
 
 
-class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
+class Result(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The content of a result file."""
 
     release: str
@@ -41,10 +41,6 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forb
     peers: dict[str, str]
     """The versions of the other products."""
     commands: list[str]
-    carried_over: bool = False
-    """Whether the figures were copied from the manual. The commit and date are then those that published them."""
-    note: str = ""
-    """What else a reader must know about figures that were carried over."""
     figures: Figures
 
 

@@ -21,16 +21,20 @@ TABLE = Table(
 )
 
 
-def result(figures: Figures, *, carried_over: bool = False) -> Result:
+def result(figures: Figures) -> Result:
     origin = {"release": "1.0.0", "commit": "abc", "date": "2030-01-01", "machine": "2 cores", "python": "CPython"}
-    return Result(**origin, peers={}, commands=[], figures=figures, carried_over=carried_over)
+    return Result(**origin, peers={}, commands=[], figures=figures)
 
 
-def readme_with(name: str, figures: Figures) -> list[str]:
+def published_with(name: str, figures: Figures) -> dict[str, Result]:
     published = documents.read_results(ROOT)
     old = published[name]
     changed = {row: old.figures[row] | values for row, values in figures.items()}
-    return summary.readme_sentences(published | {name: replace(old, release="1.0.0", figures=old.figures | changed)})
+    return published | {name: replace(old, release="1.0.0", figures=old.figures | changed)}
+
+
+def readme_with(name: str, figures: Figures) -> list[str]:
+    return summary.readme_sentences(published_with(name, figures))
 
 
 @pytest.mark.parametrize(
@@ -49,10 +53,9 @@ def test_a_ratio_is_compared_with_one_and_shows_its_range() -> None:
 
 
 @pytest.mark.parametrize("figures", [{"ms": {"ours": 1, "theirs": 2}}, {"ms": {"ours": 1}, "rate": {"ours": 1}}])
-def test_only_a_carried_over_result_may_lack_a_row_or_column(figures: Figures) -> None:
+def test_a_result_may_not_lack_a_row_or_column(figures: Figures) -> None:
     with pytest.raises(MissingFigure):
         markdown(TABLE, result(figures))
-    assert "| Latency | 1 |" in markdown(TABLE, result(figures, carried_over=True))
 
 
 def test_numbers() -> None:
@@ -70,6 +73,14 @@ def test_a_sentence_changes_its_direction_and_its_release() -> None:
 def test_the_readme_has_the_worst_result() -> None:
     sentences = readme_with("tcp_proxy", {"bulk MB/s": {"lictor": 1, "envoy": 1000}})
     assert sentences[-1].startswith("**The worst result.** Speed of a bulk transfer: 1000× worse than Envoy")
+
+
+@pytest.mark.parametrize(("ratio", "verdict"), [(1.004, "equal"), (0.996, "equal"), (1.02, "1.02× worse")])
+def test_a_difference_that_rounds_away_is_called_equal(ratio: float, verdict: str) -> None:
+    published = published_with("http_proxy", {"pair, typical": {"Lictor CPU ratio": ratio}})
+    texts = [text.strip() for text in ElementTree.fromstring(summary.charts(published)["proxies"]).itertext()]
+    after_label = texts[texts.index("CPU per HTTP request, against HAProxy") + 1 :]
+    assert next(filter(None, after_label)) == verdict
 
 
 def test_bars_extend_from_one_on_a_logarithmic_scale() -> None:

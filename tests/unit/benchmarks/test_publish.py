@@ -56,7 +56,7 @@ def checkout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Checkout:
 def test_a_run_replaces_its_result_and_the_documents(checkout: Checkout) -> None:
     assert checkout.publish() == {}
     result = documents.read_results(checkout.root)["failover"]
-    assert (result.release, result.commit, result.carried_over) == (LICTOR_VERSION, "abc", False)
+    assert (result.release, result.commit) == (LICTOR_VERSION, "abc")
     assert result.commands == [f"python -m benchmarks.fake {fault}" for fault in FAULTS]
     readme, page, _ = checkout.files()
     assert f"writes resume after 7.25 s. Measured on release {LICTOR_VERSION}." in readme
