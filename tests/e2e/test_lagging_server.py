@@ -36,6 +36,8 @@ from tests.support.rpc import eventually
 pytestmark = pytest.mark.slow
 
 CALM = '[raft]\nelection_timeout_min = "3s"\nelection_timeout_max = "4s"\n'
+NOTICES_CUT_OFF_S = 7
+"""The manual's limit. A request can fail sooner, once the other servers are known to be down."""
 SECRET = "0b0e6c5d-3a55-4d0c-9c53-6a1f7e1c2d3b"
 ALL = 'key_prefix "" { policy = "write" }\nnode_prefix "" { policy = "read" }\nacl = "write"\noperator = "read"'
 
@@ -249,4 +251,5 @@ async def test_the_leader_serves_stale_reads_until_it_is_lost(tmp_path: Path) ->
             await found.made.stop_server(name)
         with pytest.raises(NoLeader):
             await asyncio.wait_for(holder, PATIENCE_S)
+        await eventually(lambda: backend.lag.waits.is_cut_off, timeout_s=NOTICES_CUT_OFF_S)
         assert (await backend.query("kv.get", {"key": "a"}, mode="stale")).value["Value"] == b"first"
