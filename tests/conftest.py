@@ -18,8 +18,8 @@ from xdist.scheduler import LoadFileScheduling
 
 from cli.compiled import stale_warning
 from cli.local.cluster.processes import reap
-from tests.support.isolation import isolate
-from tests.support.late_accepts import close_late_accepts
+from tests.support.plugins.isolation import isolate
+from tests.support.plugins.late_accepts import close_late_accepts
 from tests.tiers.rules import Tier, layer_of
 from tests.tiers.selection import selected_tier
 

@@ -17,7 +17,7 @@ import psutil
 
 from benchmarks.support import results
 from benchmarks.support.cpu_time import cpu_s
-from tests.e2e.support_e2e import mesh
+from tests.support.nodes.processes import mesh
 
 
 async def register(address: str, services: int, instances: int) -> None:

@@ -35,10 +35,10 @@ from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from raftstate.model.values.identity import Identity
 from raftstate.state import commands as c
 from raftstate.state.machine import StateMachine
-from tests.support.acl import ROOT, guarded, token_with
-from tests.support.http_api import serving
-from tests.support.raw_http import RawClient
-from tests.support.sidecars import Mesh, until
+from tests.support.api.acl import ROOT, guarded, token_with
+from tests.support.api.http_api import serving
+from tests.support.http.raw import RawClient
+from tests.support.sidecars.agentless import Mesh, until
 
 Figures = dict[str, float]
 TIMES = 10

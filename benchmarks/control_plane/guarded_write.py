@@ -15,9 +15,9 @@ import time
 from pathlib import Path
 
 from benchmarks.support import results
-from tests.support.acl import guarded, token_with
-from tests.support.http_api import serving
-from tests.support.raw_http import RawClient
+from tests.support.api.acl import guarded, token_with
+from tests.support.api.http_api import serving
+from tests.support.http.raw import RawClient
 
 TURN = 100
 """Writes in a row."""

@@ -18,7 +18,7 @@ from typing import Any
 import uvloop
 
 from node.api.http.server.front.connection import Connection
-from tests.support.http_api import Node, serving
+from tests.support.api.http_api import Node, serving
 
 BATCHES, REQUESTS = 12, 200
 HEADERS = "Host: 127.0.0.1:8500\r\nUser-Agent: Go-http-client/1.1\r\nAccept-Encoding: gzip\r\n"

@@ -19,7 +19,7 @@ from typing import Any
 import aiohttp
 
 from benchmarks.support import results
-from tests.e2e.support_e2e import Mesh, mesh
+from tests.support.nodes.processes import Mesh, mesh
 
 FIRST_PORT = 20000
 

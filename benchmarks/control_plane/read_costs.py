@@ -31,7 +31,7 @@ from node.api.http.endpoints.table import all_routes
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance, ServiceProxy, Upstream
 from raftstate.model.rows.intention import Intention
 from raftstate.state import commands as c
-from tests.support.http_api import SigningBackend, TestCa, serving
+from tests.support.api.http_api import SigningBackend, TestCa, serving
 
 HEARTBEAT_MS = 60.0
 NODES = 200

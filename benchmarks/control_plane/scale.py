@@ -46,7 +46,7 @@ from node.security.tls.certificates import issue_node_cert
 from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context
 from raftstate.model.rows.catalog import PASSING, Check, Node, ServiceInstance
 from raftstate.state import commands
-from tests.e2e.support_e2e import Mesh, mesh
+from tests.support.nodes.processes import Mesh, mesh
 
 WRITES_AT_ONCE = 256
 STARTS_AT_ONCE = 64

@@ -29,7 +29,7 @@ from raftstate.model.proxy.sidecar_headers import Capabilities
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance, ServiceProxy, Upstream
 from raftstate.model.wire import to_json
 from raftstate.state import commands as c
-from tests.support.http_api import SigningBackend, TestCa, options
+from tests.support.api.http_api import SigningBackend, TestCa, options
 
 FOLLOWED = "health.connect"
 

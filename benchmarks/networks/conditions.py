@@ -32,8 +32,8 @@ from benchmarks.support.checkouts import benchmark_module
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.rows.intention import Intention
 from raftstate.model.values.address import LOOPBACK
-from tests.support.certs import TestCA
-from tests.support.hosts import Host, Network
+from tests.support.system.hosts import Host, Network
+from tests.support.trust.certs import TestCA
 
 MESH_PORT = 20000
 UPSTREAM_PORT = 7000

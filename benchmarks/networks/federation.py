@@ -39,7 +39,7 @@ from benchmarks.support.cpu_time import cpu_s
 from proxy.net.descriptors import raise_limit
 from tests.hosts.cluster import LICTOR, STARTS_S, wait_until
 from tests.hosts.datacenters import AGENT_PORT, Datacenter, federation
-from tests.support.hosts import DELAY_LINE
+from tests.support.system.hosts import DELAY_LINE
 
 SERVICES = [f"web-{number:02}" for number in range(40)]
 INSTANCES = 10

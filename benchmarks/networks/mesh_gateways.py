@@ -42,7 +42,7 @@ from raftstate.model.rows.mesh_gateway import (
     instance_route,
 )
 from raftstate.model.values.address import LOOPBACK
-from tests.support.certs import TestCA
+from tests.support.trust.certs import TestCA
 
 SERVER_NAME = "backend.remote.internal"
 

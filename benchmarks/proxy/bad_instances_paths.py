@@ -18,8 +18,8 @@ import psutil
 from aiohttp import web
 
 from benchmarks.proxy import data_plane_envoy as envoy
-from tests.support.certs import TestCA
 from tests.support.ports import free_ports
+from tests.support.trust.certs import TestCA
 
 DOWNLOAD = bytes(3 << 20)
 

@@ -62,7 +62,7 @@ from benchmarks.support import data_plane_report, results, traffic, traffic_http
 from benchmarks.support.cpu_time import cpu_s
 from cli.commands.connect.envoy import find_binary
 from cli.compiled import is_compiled
-from tests.support.certs import TestCA
+from tests.support.trust.certs import TestCA
 
 TCP, HTTP, HTTP2 = "tcp", "http", "http2"
 """What a pair speaks."""

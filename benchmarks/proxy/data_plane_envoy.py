@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from cli.commands.connect.envoy import find_binary
-from tests.support.certs import TestCA
+from tests.support.trust.certs import TestCA
 
 TYPE = "type.googleapis.com/envoy."
 

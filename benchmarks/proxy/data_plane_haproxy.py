@@ -7,7 +7,7 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.support.certs import TestCA
+from tests.support.trust.certs import TestCA
 
 COMMON = """
 global

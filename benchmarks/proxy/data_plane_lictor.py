@@ -28,7 +28,7 @@ from proxy.runtime.proxy import Proxy
 from proxy.workers.supervisor import WorkerGroup
 from raftstate.model.proxy.sidecar import Endpoint, SidecarSelf, SidecarUpdate, SidecarUpstream
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
-from tests.support.certs import TestCA
+from tests.support.trust.certs import TestCA
 
 ROOT = Path(__file__).resolve().parents[2]
 

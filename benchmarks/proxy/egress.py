@@ -39,8 +39,8 @@ from benchmarks.support import data_plane_report, results, traffic
 from raftstate.model.proxy.external import ExternalEndpoint, ExternalService, ExternalTls
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
-from tests.support.certs import TestCA
-from tests.support.gateways import certificate_for
+from tests.support.gateways.ingress import certificate_for
+from tests.support.trust.certs import TestCA
 
 CERTIFICATE = certificate_for("127.0.0.1")
 

@@ -30,8 +30,8 @@ from benchmarks.proxy.data_plane import HTTP, Target, caption, free_port, runnin
 from benchmarks.support import data_plane_report, traffic, traffic_http2
 from raftstate.model.proxy.sidecar import Endpoint, ListenerCertificate
 from raftstate.model.rows.intention import Intention
-from tests.support.certs import TestCA
-from tests.support.gateways import certificate_for, https, listener_upstream, to_all
+from tests.support.gateways.ingress import certificate_for, https, listener_upstream, to_all
+from tests.support.trust.certs import TestCA
 
 CERTIFICATE: ListenerCertificate = certificate_for("127.0.0.1")
 LOADS: dict[str, Callable[[str, float], traffic.Result]] = {

@@ -21,8 +21,8 @@ import grpc.aio
 
 from benchmarks.proxy.data_plane import HTTP2, TCP, envoy, lictor, peers
 from benchmarks.support import results
-from tests.support.certs import TestCA
-from tests.support.grpc_echo import UNARY, GrpcEcho
+from tests.support.apps.grpc_echo import UNARY, GrpcEcho
+from tests.support.trust.certs import TestCA
 
 
 async def load(port: int, calls: int, at_once: int, timeout_s: float = 20) -> None:

@@ -42,7 +42,7 @@ from benchmarks.proxy.data_plane_lictor import ROOT
 from benchmarks.support import results, traffic, traffic_http2
 from benchmarks.support.cpu_time import cpu_s
 from cli.api.client import Api
-from tests.support.certs import TestCA
+from tests.support.trust.certs import TestCA
 
 PROFILE_S = 8
 SAMPLE_S = 0.1

@@ -28,9 +28,9 @@ from benchmarks.support import results
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.rows.intention import Intention, with_jwt
 from raftstate.model.rows.jwt import ClaimHeader, JwtForwarding, JwtRequirement, ProviderRef, SidecarJwtProvider
-from tests.support.certs import TestCA
 from tests.support.ports import free_ports
-from tests.support.provider import Signer
+from tests.support.trust.certs import TestCA
+from tests.support.trust.provider import Signer
 
 ISSUER = "https://login.example.com"
 LOAD = """

@@ -16,7 +16,7 @@ from contextlib import suppress
 
 from benchmarks.support import results
 from proxy.identity.contexts import build_material
-from tests.support.certs import TestCA
+from tests.support.trust.certs import TestCA
 
 KEY_SHARES = {"X25519": bytes.fromhex("00330024001d"), "X25519MLKEM768": bytes.fromhex("0033046411ec")}
 """How a ServerHello's key_share extension starts for each group: its type, its length and the group's number."""

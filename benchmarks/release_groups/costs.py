@@ -27,8 +27,8 @@ from benchmarks.support.http_load import put_request, run_load
 from benchmarks.support.instructions import Callgrind
 from cli.local.cluster.layout import Layout
 from cli.local.cluster.ports import free_offset
-from tests.support.certs import TestCA
-from tests.support.grpc_echo import GrpcEcho
+from tests.support.apps.grpc_echo import GrpcEcho
+from tests.support.trust.certs import TestCA
 
 COUNTED_CALLS = 500
 GRPC_TIMEOUT_S = 600

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 
 from proxy.telemetry import span_export
-from tests.e2e.support_e2e import Mesh, cleaned, mesh
-from tests.e2e.support_envoy import need_envoy
+from tests.support.envoy.sidecars import need_envoy
+from tests.support.nodes.processes import Mesh, cleaned, mesh
 
 
 @pytest.fixture(scope="module")

@@ -5,55 +5,50 @@ from __future__ import annotations
 import ast
 
 from node.observability.diagnosis.reference import all_codes
-from tests.e2e import (
-    test_advice,
-    test_advice_cluster,
-    test_cross_cluster_traffic,
-    test_federation_status,
-    test_peering,
-)
-from tests.support.advice import ROOT, SOURCES, Advice, advice_in, advice_in_source, unquoted_in
+from tests.e2e.datacenters import test_cross_cluster_traffic, test_federation_status, test_peering
+from tests.e2e.diagnosis import test_advice, test_advice_cluster
+from tests.support.diagnosis.advice import ROOT, SOURCES, Advice, advice_in, advice_in_source, unquoted_in
 
 IN_OTHER_FILES = {
-    Advice("canaries.CANARY_RUNNING", "canary status"): "tests/e2e/test_canary.py",
-    Advice("canaries.CANARY_PAUSED", "canary status"): "tests/e2e/test_canary.py",
-    Advice("canaries.CANARY_ROLLED_BACK", "canary reset"): "tests/e2e/test_canary.py",
+    Advice("canaries.CANARY_RUNNING", "canary status"): "tests/e2e/traffic/test_canary.py",
+    Advice("canaries.CANARY_PAUSED", "canary status"): "tests/e2e/traffic/test_canary.py",
+    Advice("canaries.CANARY_ROLLED_BACK", "canary reset"): "tests/e2e/traffic/test_canary.py",
     Advice("actions.AUTOMATIC_ACTION", "history"): "tests/simulation/cluster/misleading.py",
     Advice("actions.REMOVAL_HELD", "expel"): "tests/simulation/cluster/misleading.py",
     Advice("cluster.NODE_CUT_OFF", "snapshot save"): "tests/simulation/cluster/misleading.py",
     Advice("cluster.SERVER_IN_OTHER_CLUSTER", "snapshot save"): "tests/simulation/cluster/misleading.py",
-    Advice("load._CALLERS", "operator callers"): "tests/e2e/test_request_limits.py",
-    Advice("cluster.MIGRATION_OUT_OF_SYNC", "migrate run"): "tests/e2e/test_migration_failures.py",
-    Advice("cluster.MIGRATION_PAUSED", "migrate finish"): "tests/e2e/test_migration_failures.py",
-    Advice("cluster.MIGRATION_PAUSED", "migrate resume"): "tests/e2e/test_migration_failures.py",
-    Advice("cluster.SETTING_NOT_APPLIED", "settings list"): "tests/e2e/test_settings.py",
-    Advice("cluster.AUDIT_LOG_GAP", "audit-log verify"): "tests/e2e/test_audit_log.py",
-    Advice("cluster.KEYS_FROM_ENCRYPT", "secure"): "tests/e2e/test_secure.py",
-    Advice("cluster.SECURE_UNFINISHED", "secure"): "tests/e2e/test_secure.py",
-    Advice("ca_schedules._ROTATE", "ca rotate"): "tests/e2e/test_expiry_warnings.py",
-    Advice("ca_schedules._ROTATE", "tls ca rotate"): "tests/e2e/test_expiry_warnings.py",
-    Advice("cluster.EXTERNAL_CA_FAILING", "ca set-config"): "tests/e2e/test_external_ca.py",
-    Advice("cluster.EXTERNAL_CA_TOKEN_EXPIRES", "ca set-config"): "tests/e2e/test_external_ca.py",
-    Advice("cluster.EXTERNAL_CA_EXPIRES", "ca rotate"): "tests/e2e/test_external_ca.py",
+    Advice("load._CALLERS", "operator callers"): "tests/e2e/servers/test_request_limits.py",
+    Advice("cluster.MIGRATION_OUT_OF_SYNC", "migrate run"): "tests/e2e/consul/test_migration_failures.py",
+    Advice("cluster.MIGRATION_PAUSED", "migrate finish"): "tests/e2e/consul/test_migration_failures.py",
+    Advice("cluster.MIGRATION_PAUSED", "migrate resume"): "tests/e2e/consul/test_migration_failures.py",
+    Advice("cluster.SETTING_NOT_APPLIED", "settings list"): "tests/e2e/agents/test_settings.py",
+    Advice("cluster.AUDIT_LOG_GAP", "audit-log verify"): "tests/e2e/telemetry/test_audit_log.py",
+    Advice("cluster.KEYS_FROM_ENCRYPT", "secure"): "tests/e2e/trust/test_secure.py",
+    Advice("cluster.SECURE_UNFINISHED", "secure"): "tests/e2e/trust/test_secure.py",
+    Advice("ca_schedules._ROTATE", "ca rotate"): "tests/e2e/diagnosis/test_expiry_warnings.py",
+    Advice("ca_schedules._ROTATE", "tls ca rotate"): "tests/e2e/diagnosis/test_expiry_warnings.py",
+    Advice("cluster.EXTERNAL_CA_FAILING", "ca set-config"): "tests/e2e/trust/test_external_ca.py",
+    Advice("cluster.EXTERNAL_CA_TOKEN_EXPIRES", "ca set-config"): "tests/e2e/trust/test_external_ca.py",
+    Advice("cluster.EXTERNAL_CA_EXPIRES", "ca rotate"): "tests/e2e/trust/test_external_ca.py",
     **{
-        Advice(f"cluster.EXTERNAL_CA_{code}", command): "tests/e2e/test_external_ca.py"
+        Advice(f"cluster.EXTERNAL_CA_{code}", command): "tests/e2e/trust/test_external_ca.py"
         for code in ("EXPIRES", "UNSIGNED")
         for command in ("ca csr", "ca install")
     },
-    Advice("cluster.TOKEN_EXPIRES", "acl set-agent-token"): "tests/e2e/test_expiry_warnings.py",
+    Advice("cluster.TOKEN_EXPIRES", "acl set-agent-token"): "tests/e2e/diagnosis/test_expiry_warnings.py",
     Advice("certificate_status.remedy_for", "acme renew"): "tests/hosts/test_acme.py",
-    Advice("instances.APP_EXITED", "cluster start"): "tests/e2e/test_cluster_from_file.py",
-    Advice("paths.ROOT_NOT_VALID_YET", "ca rotate"): "tests/e2e/test_future_root.py",
-    Advice("paths.TARGET_NOT_EXPORTED", "services export"): "tests/e2e/test_peer_routing.py",
+    Advice("instances.APP_EXITED", "cluster start"): "tests/e2e/local_cluster/test_cluster_from_file.py",
+    Advice("paths.ROOT_NOT_VALID_YET", "ca rotate"): "tests/e2e/trust/test_future_root.py",
+    Advice("paths.TARGET_NOT_EXPORTED", "services export"): "tests/e2e/datacenters/test_peer_routing.py",
     Advice("instances.REDIRECTION_MISSING", "connect redirect-traffic"): "tests/hosts/test_permissive.py",
     Advice("instances.REDIRECTION_INCOMPLETE", "connect redirect-traffic"): "tests/hosts/test_permissive.py",
-    Advice("paths.NO_UPSTREAM", "services add"): "tests/e2e/test_setup.py",
-    Advice("processes.setup_command", "setup server"): "tests/e2e/test_self_reports.py",
-    Advice("processes.setup_command", "setup join"): "tests/e2e/test_self_reports.py",
-    Advice("processes.NEXT_START_FAILS", "snapshot save"): "tests/e2e/test_self_reports.py",
-    Advice("cluster._EXPEL", "expel"): "tests/e2e/test_setup.py",
-    Advice("cluster.NODE_EXPELLED", "setup join"): "tests/e2e/test_setup.py",
-    Advice("cluster.SERVER_NOT_VOTING", "operator autopilot health"): "tests/e2e/test_raft_operators.py",
+    Advice("paths.NO_UPSTREAM", "services add"): "tests/e2e/trust/test_setup.py",
+    Advice("processes.setup_command", "setup server"): "tests/e2e/diagnosis/test_self_reports.py",
+    Advice("processes.setup_command", "setup join"): "tests/e2e/diagnosis/test_self_reports.py",
+    Advice("processes.NEXT_START_FAILS", "snapshot save"): "tests/e2e/diagnosis/test_self_reports.py",
+    Advice("cluster._EXPEL", "expel"): "tests/e2e/trust/test_setup.py",
+    Advice("cluster.NODE_EXPELLED", "setup join"): "tests/e2e/trust/test_setup.py",
+    Advice("cluster.SERVER_NOT_VOTING", "operator autopilot health"): "tests/e2e/servers/test_raft_operators.py",
 }
 """Commands that need another kind of cluster, with the file that runs them."""
 
@@ -71,7 +66,7 @@ def untested(advice: set[Advice]) -> set[Advice]:
 
 
 def test_every_advised_command_has_a_test() -> None:
-    assert not untested(advice_in_source()), "add a case to tests/e2e/test_advice.py"
+    assert not untested(advice_in_source()), "add a case to tests/e2e/diagnosis/test_advice.py"
     for advice, path in IN_OTHER_FILES.items():
         text = (ROOT / path).read_text()
         arguments = ", ".join(f'"{word}"' for word in advice.command.split())

@@ -14,14 +14,14 @@ GUARANTEE = re.compile(r"^\| \*\*(.+)\.\*\* \| (.*)\|$", re.MULTILINE)
 
 CLUSTER = "tests/simulation/cluster/test_histories.py"
 RAFT = "tests/simulation/test_slow_clusters.py"
-LAGGING = "tests/e2e/test_lagging_server.py"
+LAGGING = "tests/e2e/servers/test_lagging_server.py"
 DUTIES = "tests/unit/node/server/duties/test_leader_duties.py"
 TIMERS = "tests/unit/node/server/duties/test_log_timers.py"
 REQUESTS = "tests/unit/raftstate/state/test_requests.py"
 TESTS = {
     "An acknowledged write is not lost": (
         f"{CLUSTER}::test_no_seed_violates_an_invariant",
-        "tests/e2e/test_failures.py::test_everything_recovers_after_all_servers_are_killed_at_once",
+        "tests/e2e/servers/test_failures.py::test_everything_recovers_after_all_servers_are_killed_at_once",
     ),
     "A read sees every write that was acknowledged before it": (
         f"{CLUSTER}::test_no_seed_violates_an_invariant",

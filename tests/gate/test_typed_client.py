@@ -14,10 +14,10 @@ import pytest
 from node.api.client.client import ROUTES
 from node.api.http.endpoints.table import all_routes
 from tests.support import client_results
+from tests.support.api.required_fields import Responses
 from tests.support.client_results import Declarations, all_declarations, always_sent, calls, route_of
-from tests.support.consul_replay import recorded_rows
-from tests.support.recorded_consul import RECORDINGS, RecordedConsul
-from tests.support.required_fields import Responses
+from tests.support.consul.recorded import RECORDINGS, RecordedConsul
+from tests.support.consul.replay import recorded_rows
 
 ROOT = Path(__file__).resolve().parents[2]
 PROSE = re.compile(r"\b(GET|PUT|POST|DELETE) /v1/")
@@ -97,7 +97,7 @@ def test_this_release_still_sends_what_all_others_do() -> None:
 
 
 def test_consul_has_sent_the_required_fields() -> None:
-    """``tests/e2e/test_required_fields.py`` asks running agents of each release, and of Consul."""
+    """``tests/e2e/upgrades/test_required_fields.py`` asks running agents of each release, and of Consul."""
     responses = Responses()
     for row in recorded_rows():
         if row["answer"]["status"] == 200:

@@ -12,7 +12,7 @@ import json
 import sys
 import time
 
-from tests.support.managed import Calls
+from tests.support.system.managed import Calls
 
 HELD = 3
 WATCH_S = 8.0

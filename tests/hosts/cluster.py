@@ -14,8 +14,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.support.hosts import IPV4, Host, Network
 from tests.support.promises import PATIENCE_S
+from tests.support.system.hosts import IPV4, Host, Network
 
 ROOT = Path(__file__).resolve().parents[2]
 POLL_S = 0.1

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from tests.hosts.cluster import LICTOR, STARTS_S, environment, wait_until
-from tests.support.hosts import Network
+from tests.support.system.hosts import Network
 
 ROOT_TOKEN = "6a1253d2-1785-24fd-91c2-f8e78c745511"
 

@@ -15,7 +15,7 @@ from functools import partial
 import grpc
 import grpc.aio
 
-from tests.support.grpc_echo import UNARY, GrpcEcho
+from tests.support.apps.grpc_echo import UNARY, GrpcEcho
 
 HTTP_PORT, GRPC_PORT, REDIS_PORT = 8001, 8002, 8003
 PAUSE_S = 0.2

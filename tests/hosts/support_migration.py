@@ -11,9 +11,9 @@ import time
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from tests.e2e.support_dev import LICTOR
 from tests.hosts import support_migration_workload as workload
-from tests.support.hosts import Host, Network
+from tests.support.nodes.dev_agent import LICTOR
+from tests.support.system.hosts import Host, Network
 
 CONSUL = os.environ.get("CONSUL_PROGRAM", "")
 ROOT = "9f0c1a52-7d3e-4b68-a1f4-5c2e8d7b6a90"

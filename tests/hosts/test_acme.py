@@ -10,7 +10,7 @@ from typing import Any
 
 from tests.hosts.cluster import LICTOR, ROOT, HostCluster, environment, host_cluster, wait_until
 from tests.hosts.test_gateways import SITE, write
-from tests.support.pebble import Pebble
+from tests.support.trust.pebble import Pebble
 
 HOSTS = ("shop.example", "www.shop.example")
 LIFE_S = 45

@@ -11,13 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.support_envoy import need_envoy
 from tests.hosts.cluster import LICTOR, environment, wait_until
-from tests.hosts.test_addressing import Cluster
 from tests.hosts.test_named_ports import ADDRESSES, RUN_COMMANDS, Shell, lictor, members, program
-from tests.support import released
-from tests.support.hosts import Network
+from tests.hosts.transparent.test_addressing import Cluster
+from tests.support.envoy.sidecars import need_envoy
+from tests.support.nodes import released
 from tests.support.promises import PATIENCE_S
+from tests.support.system.hosts import Network
 
 Client = Callable[..., str]
 MINIO = os.environ.get("MINIO_PROGRAM", "")

@@ -13,12 +13,12 @@ from typing import Any, NamedTuple
 import pytest
 
 from tests.hosts.cluster import LICTOR, ROOT, HostCluster, environment, host_cluster, wait_until
-from tests.support.gateways import certificate_for
-from tests.support.hosts import Host
+from tests.support.gateways.ingress import certificate_for
+from tests.support.system.hosts import Host
 
 SITE = """
 import time
-from tests.support.apps import QuietHandler, serving_http
+from tests.support.apps.threads import QuietHandler, serving_http
 from http.server import ThreadingHTTPServer
 
 class Site(QuietHandler):
@@ -36,7 +36,7 @@ ThreadingHTTPServer(("127.0.0.1", 8080), Site).serve_forever()
 """
 CALLS = """
 import asyncio
-from tests.support.grpc_echo import GrpcEcho
+from tests.support.apps.grpc_echo import GrpcEcho
 
 async def main():
     async with GrpcEcho() as echo:

@@ -24,7 +24,7 @@ from node.security.tls import certificates as pki
 from tests.hosts.cluster import LICTOR, ROOT, environment, wait_until
 from tests.hosts.datacenters import ROOT_TOKEN, Datacenter
 from tests.hosts.site_apps import GRPC_PORT, HTTP_PORT, REDIS_PORT
-from tests.support.hosts import Network
+from tests.support.system.hosts import Network
 
 ROUND_TRIP_MS = 40
 APPS = {"http": HTTP_PORT, "grpc": GRPC_PORT, "redis": REDIS_PORT}

@@ -14,7 +14,7 @@ from itertools import pairwise
 import pytest
 
 from tests.hosts.support_migration import APP_TOKEN, CONSUL, WAIT_S, Datacenter, api, curl, until
-from tests.support.hosts import Host, Network
+from tests.support.system.hosts import Host, Network
 
 pytestmark = [
     pytest.mark.root,

@@ -15,10 +15,10 @@ import pytest
 
 from tests.hosts import naming_apps
 from tests.hosts.cluster import LICTOR, environment, wait_until
-from tests.hosts.test_addressing import APPS, Cluster
-from tests.support import released
-from tests.support.hosts import Network
+from tests.hosts.transparent.test_addressing import APPS, Cluster
+from tests.support.nodes import released
 from tests.support.promises import PATIENCE_S
+from tests.support.system.hosts import Network
 
 HTTP, ADMIN, DB = 8080, 9090, 5432
 ADDRESSES = ("192.0.2.101", "192.0.2.102", "192.0.2.103")

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.hosts import IPV4, IPV6, Host, Network
-from tests.support.rpc import eventually
+from tests.support.api.rpc import eventually
+from tests.support.system.hosts import IPV4, IPV6, Host, Network
 
 SEND = "import socket, sys; socket.create_connection((sys.argv[1], 7), 0.5).recv(9)"
 SERVE = """
@@ -83,7 +83,7 @@ async def test_a_link_is_delayed_in_both_directions() -> None:
 
 ABANDONED = """
 import subprocess, time
-from tests.support.hosts import Network
+from tests.support.system.hosts import Network
 network = Network()
 process = network.add("a").start("sh", "-c", "echo; exec sleep 600", stdout=subprocess.PIPE)
 process.stdout.readline()  # the janitor finds only processes that have entered their namespace

@@ -19,10 +19,10 @@ from typing import Any
 import pytest
 
 from cli.commands.connect.envoy import find_binary
-from tests.e2e.support_envoy import need_envoy
 from tests.hosts.cluster import LICTOR, environment, wait_until
-from tests.support import deployed_app
-from tests.support.hosts import Host, Network
+from tests.support.apps import deployed_app
+from tests.support.envoy.sidecars import need_envoy
+from tests.support.system.hosts import Host, Network
 
 NOMAD, PLUGINS = os.environ.get("NOMAD_PROGRAM", ""), Path("/usr/lib/cni")
 HELD_S = 60 * float(os.environ.get("NOMAD_MINUTES", "0"))

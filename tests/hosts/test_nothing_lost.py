@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from tests.hosts.cluster import LICTOR, ROOT, HostCluster, environment, host_cluster, wait_until
-from tests.support.hosts import Host
-from tests.support.managed import Managed
+from tests.support.system.hosts import Host
+from tests.support.system.managed import Managed
 
 CALLERS = ("server-1", "server-2", "server-3")
 INSTANCES = ("client-1", "client-2")

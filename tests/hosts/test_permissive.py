@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.support_envoy import need_envoy
 from tests.hosts.cluster import LICTOR, environment, wait_until
-from tests.support.hosts import Host, Network
+from tests.support.envoy.sidecars import need_envoy
+from tests.support.system.hosts import Host, Network
 
 APP_UID = 61001
 CURL_TIMEOUT = 28

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.support_e2e import need
 from tests.hosts.cluster import ROOT, environment, wait_until
-from tests.support.hosts import Host, Network, require_hosts
+from tests.support.nodes.processes import need
+from tests.support.system.hosts import Host, Network, require_hosts
 
 GOES_ON = re.compile(r"lictor connect|(go run|python3) .*echo.server")
 """Lines that are typed in terminals of their own, where they go on."""

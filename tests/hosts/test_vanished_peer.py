@@ -6,7 +6,7 @@ import json
 import sys
 from pathlib import Path
 
-from tests.support.hosts import Network, require_hosts
+from tests.support.system.hosts import Network, require_hosts
 
 SERVER = """
 import asyncio, sys

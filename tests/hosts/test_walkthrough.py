@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from tests.hosts.cluster import ROOT, HostCluster, environment, host_cluster, wait_until
-from tests.support.hosts import IPV4, IPV6
+from tests.support.system.hosts import IPV4, IPV6
 
 CONNECT = (
     "lictor connect -sidecar -proxy ./proxy.json -register -name {name} -id {name}-1 -auto-register"

@@ -25,7 +25,7 @@ from packaging.requirements import Requirement
 
 from cli.compiled import PACKAGES
 from proxy.redirect.nft import find
-from tests.support.released import V0_5, released, released_file
+from tests.support.nodes.released import V0_5, released, released_file
 
 ROOT = Path(__file__).resolve().parents[2]
 LICTOR, PYTHON, PAUSE = "local.test/lictor:test", "docker.io/library/python:3-slim", "local.test/pause:test"

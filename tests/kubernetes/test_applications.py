@@ -11,7 +11,7 @@ import pytest
 from tests.kubernetes.cluster import HOST_IP, Cluster, wait_for
 from tests.kubernetes.images import LICTOR, PYTHON, postgres_directory
 from tests.kubernetes.site import APP, Json, Site, listed, resource, service
-from tests.support import deployed_app
+from tests.support.apps import deployed_app
 
 pytestmark = pytest.mark.timeout(900)
 with_and_without_sidecars = pytest.mark.parametrize("namespace", ["plain", "shop"])

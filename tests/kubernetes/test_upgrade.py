@@ -12,7 +12,7 @@ import pytest
 from tests.kubernetes.cluster import HOST_IP, Cluster, wait_for
 from tests.kubernetes.images import LICTOR, RELEASED_LICTOR, ROOT
 from tests.kubernetes.site import APP, PORTS, READY, SYNC_NODE, Site, pod, resource, service, template
-from tests.support.released import V0_5, command, released
+from tests.support.nodes.released import V0_5, command, released
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -13,10 +13,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from cli.compiled import ROOT
-from tests.e2e.support_e2e import need
 from tests.packages.guides import INSTALLATION, steps
-from tests.support.isolation import host_network
-from tests.support.released import V0_5, V0_8, Release, released
+from tests.support.nodes.processes import need
+from tests.support.nodes.released import V0_5, V0_8, Release, released
+from tests.support.plugins.isolation import host_network
 
 PYTHON = "/usr/bin/python3"
 DOWNLOADS = "build/bundle/downloads"

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.packages.artifacts import build_once
-from tests.support.hosts import require_hosts
+from tests.support.system.hosts import require_hosts
 
 TIMEOUT_S = 2700
 """Any test may be the one that waits for the builds."""

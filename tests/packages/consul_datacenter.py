@@ -19,7 +19,7 @@ from typing import Any
 from tests.hosts import support_migration_workload as workload
 from tests.hosts.support_migration import APP_TOKEN, DNS_TOKEN, READ_RULES, ROOT, Attempt
 from tests.packages import outage_probe
-from tests.support.machines import Machine, Machines
+from tests.support.system.machines import Machine, Machines
 
 PROGRAMS = {name: os.environ.get(f"{name.upper()}_PROGRAM", "") for name in ("consul", "vault", "nomad")}
 SERVERS = ("server-1", "server-2", "server-3")

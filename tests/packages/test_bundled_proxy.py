@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.packages.artifacts import TOOLCHAIN
-from tests.support.machines import Machine, Machines
+from tests.support.system.machines import Machine, Machines
 
 LEADER = "curl -fsS --max-time 10 localhost:{}/v1/status/leader"
 

@@ -12,7 +12,7 @@ from node.host.installation import commit
 from node.version import LICTOR_VERSION
 from tests.packages.artifacts import PYTHON
 from tests.packages.guides import INSTALLATION, steps
-from tests.support.machines import Machines
+from tests.support.system.machines import Machines
 
 HOSTS = ("server-1", "server-2", "server-3", "web", "api")
 

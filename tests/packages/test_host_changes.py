@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.machines import Machine, Machines
+from tests.support.system.machines import Machine, Machines
 
 
 @pytest.fixture(scope="module")

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from node.host.dns_forwarding import HEADER, RESOLVED_FILE
-from tests.support.machines import Machine, Machines
+from tests.support.system.machines import Machine, Machines
 
 UPSTREAM = "192.0.2.1"
 SETUP = "lictor setup dns -check-name www.corp.test"

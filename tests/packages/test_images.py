@@ -11,8 +11,8 @@ import pytest
 from node.config.trusted_network import VARIABLE
 from tests.hosts.cluster import wait_until
 from tests.packages.images import Podman, built_images, curl, is_open, network_of
-from tests.support.hosts import Network
-from tests.support.isolation import host_network
+from tests.support.plugins.isolation import host_network
+from tests.support.system.hosts import Network
 
 SERVERS = ("consul-1", "consul-2", "consul-3")
 SERVER = ("agent", "-server", "-bootstrap-expect=3", "-client=0.0.0.0", "-retry-join=consul-1", "-ui")

@@ -22,7 +22,7 @@ from tests.packages.consul_datacenter import (
     programs_layer,
 )
 from tests.packages.guides import steps
-from tests.support.machines import Machine, Machines
+from tests.support.system.machines import Machine, Machines
 
 pytestmark = [
     pytest.mark.external,

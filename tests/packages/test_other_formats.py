@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.machines import Machine, Machines
+from tests.support.system.machines import Machine, Machines
 
 AGENT_PYTHON = "readlink /proc/$(systemctl show --value -p MainPID lictor-agent)/exe"
 

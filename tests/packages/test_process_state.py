@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.machines import Machines
+from tests.support.system.machines import Machines
 
 OPTIONS = "/etc/default/lictor-sidecar-web"
 CONFIG = "/var/lib/lictor/cluster.toml"

@@ -11,7 +11,7 @@ import pytest
 
 from node.version import LICTOR_VERSION
 from tests.packages.guides import steps
-from tests.support.machines import Machine, Machines
+from tests.support.system.machines import Machine, Machines
 
 SERVERS = ("server-1", "server-2", "server-3")
 SIDECARS = {"server-1": "api", "web": "web"}

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.machines import Machine, Machines
+from tests.support.system.machines import Machine, Machines
 
 CONFIG = "/var/lib/lictor/cluster.toml"
 CALL = "curl -sf -m 5 http://127.0.0.1:80/"

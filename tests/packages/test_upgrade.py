@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from node.version import LICTOR_VERSION
-from tests.support.machines import Machine, Machines
+from tests.support.system.machines import Machine, Machines
 
 CALL = "curl -fsS --max-time 60 localhost:21000/greeting"
 TRAFFIC = f"until [ -e /run/stop ]; do {CALL} >>/run/calls 2>&1; sleep 0.1; done"

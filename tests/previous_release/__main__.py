@@ -20,7 +20,7 @@ from tests.previous_release.checkout import (
     require_current_program,
 )
 from tests.previous_release.exclusions import EXCLUSIONS
-from tests.support.released import RELEASES
+from tests.support.nodes.released import RELEASES
 
 RELEASE = RELEASES[-1]
 TREE = ROOT / "build" / "previous-release" / RELEASE.commit
@@ -43,8 +43,9 @@ def main(arguments: Sequence[str], tree: Path = TREE) -> int:
 
 
 def _matching(tree: Path, pattern: str) -> list[str]:
-    paths = (tree / TESTS).glob(Path(pattern).name)
-    names = [path.name for path in paths if path.name not in EXCLUSIONS and may_start_the_program(tree, path)]
+    paths = (tree / TESTS).rglob(Path(pattern).name)
+    names = [path.relative_to(tree / TESTS).as_posix() for path in paths if may_start_the_program(tree, path)]
+    names = [name for name in names if name not in EXCLUSIONS]
     if not names:
         sys.exit(f"{pattern} matches no file in {tree / TESTS} that starts the program and is not excluded")
     return names
@@ -55,7 +56,7 @@ def _run(tree: Path, passed_files: Path | None, name: str) -> bool:
     command = [sys.executable, "-P", str(Path(__file__).with_name("run_pytest.py")), LIBRARY, "-q", f"{TESTS}/{name}"]
     command += [f"--deselect={TESTS}/{test}" for test in EXCLUSIONS]
     log = tree / "logs" / f"{name}.log"
-    log.parent.mkdir(exist_ok=True)
+    log.parent.mkdir(parents=True, exist_ok=True)
     with log.open("wb") as output:
         code = subprocess.call(command, cwd=tree, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
     *lines, summary = log.read_text(errors="replace").strip().splitlines() or [f"exit code {code}"]

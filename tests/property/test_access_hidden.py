@@ -20,8 +20,8 @@ from raftstate.model.rows.kv import Session
 from raftstate.model.rows.prepared_query import PreparedQuery, ServiceQuery
 from raftstate.state import commands as c
 from raftstate.state.families import queries
-from tests.support.acl import ROOT, ask, guarded, token_with
-from tests.support.http_api import Node
+from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.api.http_api import Node
 
 NAMES = ("web", "api", "bank", "vault")
 """Each names a service, a node of its own, keys, events and a prepared query. The service ``common`` is on all nodes,
@@ -125,8 +125,10 @@ def bodies(name: str) -> Iterator[tuple[str, Any]]:
 
 
 OTHERS = {
-    **dict.fromkeys(("GET /v1/history", "GET /v1/history/undo/{index}"), "needs servers: tests/e2e/test_history.py"),
-    "GET /v1/history/restore": "needs servers: tests/e2e/test_history.py",
+    **dict.fromkeys(
+        ("GET /v1/history", "GET /v1/history/undo/{index}"), "needs servers: tests/e2e/telemetry/test_history.py"
+    ),
+    "GET /v1/history/restore": "needs servers: tests/e2e/telemetry/test_history.py",
     "GET /v1/agent/connect/applied/{id}": "needs a sidecar: tests/chaos/test_chaos_calls.py checks its filter",
     "GET /v1/agent/connect/startup/{service}": "lists the host's reserved ports for who may write the service",
     "GET /v1/agent/connect/ca/leaf/{service}": "makes a certificate for who may write the service",

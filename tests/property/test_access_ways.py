@@ -10,8 +10,8 @@ from typing import Any
 import aiohttp
 import pytest
 
-from tests.support.acl import ROOT, guarded, token_with
-from tests.support.http_api import Node
+from tests.support.api.acl import ROOT, guarded, token_with
+from tests.support.api.http_api import Node
 
 Way = tuple[str, str, Any]
 """Method, path and JSON body."""

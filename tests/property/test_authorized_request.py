@@ -1,7 +1,7 @@
 """The request that was authorized is the request that the app receives.
 
 Generated requests without a JWT pass through real proxies. Under every interpretation in
-`tests.support.app_readings`, no request that reaches the app may require a JWT, be denied, exceed a rate limit, or
+`tests.support.http.app_readings`, no request that reaches the app may require a JWT, be denied, exceed a rate limit, or
 escape the prefix that its route rewrites it to.
 """
 
@@ -24,11 +24,11 @@ from raftstate.model.proxy.normalization import KEEP_UNCHANGED, RequestNormaliza
 from raftstate.model.proxy.plan import Match, QueryCondition
 from raftstate.model.proxy.request_limits import RequestLimit, RequestLimits
 from raftstate.model.rows.intention import ALLOW, DENY, HeaderMatch, HTTPMatch, Intention, Permission
-from tests.support import app_readings as readings
-from tests.support.gateways import PARENTS, EntrySource, gateway
-from tests.support.http_filter import App, Seen
+from tests.support.gateways.ingress import PARENTS, EntrySource, gateway
+from tests.support.http import app_readings as readings
+from tests.support.http.filter import App, Seen
 from tests.support.promises import PATIENCE_S
-from tests.support.sidecars import Member, Mesh, hang_up
+from tests.support.sidecars.agentless import Member, Mesh, hang_up
 from tests.unit.proxy.authz.test_jwt import provider
 
 REQUESTS = 300

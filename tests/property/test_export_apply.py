@@ -17,9 +17,9 @@ from raftstate.entries import KINDS
 from raftstate.entries.schema import type_info_of
 from raftstate.model.wire import to_json
 from raftstate.state import commands as c
-from tests.support.acl import ROOT, ask, guarded
-from tests.support.http_api import Node
-from tests.support.random_config import NAMES, PADDED_NAME, Generator, example_entries
+from tests.support.api.acl import ROOT, ask, guarded
+from tests.support.api.http_api import Node
+from tests.support.state.random_config import NAMES, PADDED_NAME, Generator, example_entries
 
 SEEDS = 6
 FORMATS = ("hcl", "yaml", "json")

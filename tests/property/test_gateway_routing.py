@@ -19,9 +19,9 @@ from proxy.router.routes import Routing
 from raftstate.entries.flat_plan import flat_plan
 from raftstate.entries.listener_plan import ListenerCompiler
 from raftstate.model.proxy.plan import Plan
-from tests.support.gateways import EntrySource, listener_plan
-from tests.support.large_entries import hosts, prefix, rules
-from tests.support.work import counted
+from tests.support.gateways.ingress import EntrySource, listener_plan
+from tests.support.state.large_entries import hosts, prefix, rules
+from tests.support.timing.work import counted
 
 Entries = dict[tuple[str, str], dict[str, Any]]
 BASE: Entries = {

@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 from proxy.http.h2.core import Http2Core
 from proxy.http.h2.errors import Http2Error
 from proxy.http.h2.frames import PREFACE, frame
-from tests.support.http2_pair import ACK, SETTINGS, STREAMS_MAX, WINDOW, Pair, frames_of, told_by_us
+from tests.support.http.http2_pair import ACK, SETTINGS, STREAMS_MAX, WINDOW, Pair, frames_of, told_by_us
 
 ids = st.sampled_from([1, 1, 1, 3, 3, 5, 5, 7, 9, 2, 4, 0])
 

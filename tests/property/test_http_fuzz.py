@@ -17,8 +17,8 @@ from proxy.http.options import HttpOptions
 from proxy.net.channel import Channel, Data
 from proxy.router.h1_app import AppHttp1Connection
 from raftstate.model.values.identity import Identity
-from tests.support.http_filter import undated
-from tests.support.inbound import Caller, InboundHttp
+from tests.support.http.filter import undated
+from tests.support.http.inbound import Caller, InboundHttp
 
 ALLOWED = Decision(True, None, "test")
 DENIED = Decision(False, None, "test")

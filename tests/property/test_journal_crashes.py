@@ -13,8 +13,8 @@ from raftstate.errors import JournalDamaged
 from raftstate.storage.journal import Journal
 from raftstate.storage.journal_format import SYNC_MARKER_BYTES, decode_header
 from raftstate.storage.journal_writer import Writer
-from tests.support.journal_model import DIRECTORY, OPERATIONS, JournalRun, built, state_of
-from tests.support.simdisk import SimDisk, _SimFile
+from tests.support.raft.journal_model import DIRECTORY, OPERATIONS, JournalRun, built, state_of
+from tests.support.raft.simdisk import SimDisk, _SimFile
 
 steps = st.lists(st.tuples(st.sampled_from(OPERATIONS), st.integers(0, 10_000)), max_size=60)
 calm_steps = st.lists(

@@ -30,8 +30,8 @@ from node.config.settings import DnsSettings
 from node.errors import NodeError
 from raftstate.model.proxy.sidecar import SidecarUpdate
 from raftstate.model.rows.catalog import Check, InstanceHealth, Node, ServiceInstance
-from tests.support.local_backend import LocalBackend
-from tests.support.xds import make_snapshot
+from tests.support.api.local_backend import LocalBackend
+from tests.support.envoy.xds import make_snapshot
 
 WORDS = st.text(string.ascii_letters + string.digits + ".-_:/%=\u00fc\x00 ", max_size=24)
 

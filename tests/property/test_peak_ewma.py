@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.balanced_traffic import App, Traffic
+from tests.support.traffic.balanced import App, Traffic
 
 pytestmark = pytest.mark.parametrize("seed", range(3))
 

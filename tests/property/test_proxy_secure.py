@@ -13,8 +13,8 @@ from proxy.identity.contexts import build_material
 from proxy.net.poller import Poller
 from proxy.net.protocol import TransportProtocol
 from proxy.net.tls import RECORD_BYTES, TlsTransport
-from tests.support.certs import TestCA
-from tests.support.tls_peers import context
+from tests.support.trust.certs import TestCA
+from tests.support.trust.tls_peers import context
 
 CA = TestCA()
 PEER = context(CA.leaf("backend", "backend-1"), CA.root_pem, server=True)

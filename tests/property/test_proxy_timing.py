@@ -15,14 +15,14 @@ from proxy.listeners.ingress_upstream import HEAD_TIMEOUT_S, IDLE_TIMEOUT_S, STR
 from proxy.listeners.slow_clients import MIN_RATE_WINDOW_S
 from proxy.mux.core import CLOSE_STALL_S
 from proxy.net.closing import LINGER_S, LINGER_S_MAX, STALL_S
-from tests.e2e.support_envoy import need_envoy
 from tests.property.transfers.cases import ENVOY_ROUTES, HUGE, Body, Call, Case, Event, Pace, generate
 from tests.property.transfers.compare import connected, differences, serving
 from tests.property.transfers.envoy import running_envoy
 from tests.property.transfers.paths import CA, proxies
 from tests.property.transfers.wire import Wire, meanwhile
-from tests.support.sidecars import until
-from tests.support.socket_time import in_socket_time, pause
+from tests.support.envoy.sidecars import need_envoy
+from tests.support.sidecars.agentless import until
+from tests.support.timing.socket_time import in_socket_time, pause
 
 SEEDS = range(150)
 SETTLING_S = 6.0

@@ -17,10 +17,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from tests.support.gateways import gateway, to_all
-from tests.support.http_peers import Fields, Message, call_http1, call_http2, serve_http1, serve_http2
+from tests.support.gateways.ingress import gateway, to_all
+from tests.support.http.peers import Fields, Message, call_http1, call_http2, serve_http1, serve_http2
 from tests.support.promises import PATIENCE_S
-from tests.support.sidecars import Member, Mesh
+from tests.support.sidecars.agentless import Member, Mesh
 
 MANUAL = Path(__file__).parents[2] / "docs/reference/http-forwarding.md"
 SEED = os.environ.get("SEED", "1")

@@ -20,9 +20,9 @@ from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.levels import KEY, required_level
 from raftstate.state.machine import StateMachine
 from raftstate.state.txn_messages import REWORDED_AT_LEVEL
-from tests.support import state_commands
-from tests.support.random_config import NAMES, Generator, example_entries
-from tests.support.released import DIGEST_FUNCTION, RELEASES, command, released
+from tests.support.nodes.released import DIGEST_FUNCTION, RELEASES, command, released
+from tests.support.state import commands as state_commands
+from tests.support.state.random_config import NAMES, Generator, example_entries
 
 LEVEL = RELEASES[-1].level
 REPLAY = f"""{DIGEST_FUNCTION}

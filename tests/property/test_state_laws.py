@@ -25,8 +25,8 @@ from raftstate.state.ordered_rows import OrderedRows
 from raftstate.state.recent import Mark
 from raftstate.state.result import ReadResult
 from raftstate.state.table import Table
-from tests.support import state_commands
-from tests.support import state_twin as twin
+from tests.support.state import commands as state_commands
+from tests.support.state import twin
 
 LOGS = st.one_of(
     st.lists(state_commands.commands, min_size=1, max_size=60),

@@ -19,7 +19,7 @@ from raftstate.model.rows.prepared_query import PreparedQuery, ServiceQuery
 from raftstate.state import commands as c
 from raftstate.state.entry_jwt import stored_jwt
 from raftstate.state.prepared_queries import PreparedQueries
-from tests.support.history import Recorded
+from tests.support.state.history import Recorded
 
 SERVICES = ("web", "api", "db")
 JWTS = [{"Providers": [{"Name": name}]} for name in ("okta", "dex")]

@@ -19,8 +19,8 @@ from proxy.http.h2.frames import PREFACE, frame
 from proxy.http.h2.upstream import Http2UpstreamConnection
 from proxy.http.options import HttpOptions
 from proxy.net.channel import Channel, Data
-from tests.support.http2_cases import ACK, SETTINGS
-from tests.support.inbound import Caller, InboundHttp2
+from tests.support.http.http2_cases import ACK, SETTINGS
+from tests.support.http.inbound import Caller, InboundHttp2
 from tests.unit.proxy.http.h2.support_inbound import ALLOWED, WEB
 from tests.unit.proxy.http.h2.support_outbound import Fleet, OutboundSide
 

@@ -29,7 +29,7 @@ from raftstate.model.proxy.traffic import Tap
 from raftstate.model.rows.acl import Grants
 from raftstate.model.wire import to_msgpack
 from raftstate.state.families import find_query, queries
-from tests.support.server_parts import server_rpc
+from tests.support.api.server_parts import server_rpc
 from tests.support.wire.formats import formats
 
 RECORD = Path(__file__).parents[1] / "data" / "access-decisions.txt"

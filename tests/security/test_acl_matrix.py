@@ -18,9 +18,9 @@ from node.config.explain import NodeSettings
 from node.config.resolve import Rank, Source, resolve
 from raftstate.model.rows.cluster_settings import ClusterSettings
 from raftstate.state.families import handlers, write_permission
-from tests.support.acl import ROOT, ask, guarded, token_with
-from tests.support.http_api import Node
-from tests.support.permissions import Grant, all_but, grants_in
+from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.api.http_api import Node
+from tests.support.api.permissions import Grant, all_but, grants_in
 
 KEY = base64.b64encode(b"v").decode()
 AGENT_R, AGENT_W = 'agent "n1" { policy = "read" }', 'agent "n1" { policy = "write" }'
@@ -283,7 +283,7 @@ ELSEWHERE = {
     "GET /v1/health/ingress/{service}", "PUT /v1/txn", "GET /v1/query/{id}/execute", "GET /v1/mesh/traffic",
     "GET /v1/mesh/status", "PUT /v1/mesh/simulate", "GET /v1/mesh/gateways", "GET /v1/internal/ui/service-kinds",
     "GET /v1/history", "GET /v1/history/undo/{index}", "PUT /v1/history/undo/{index}",
-    "GET /v1/history/restore", "PUT /v1/history/restore", "PUT /v1/history/purge",  # in tests/e2e/test_history.py
+    "GET /v1/history/restore", "PUT /v1/history/restore", "PUT /v1/history/purge",  # in tests/e2e/telemetry/test_history.py
     "PUT /v1/batch/warnings",  # in test_entry_warnings
     "PUT /v1/agent/connect/start-error/{id}",  # in test_shared_proxy
 }  # fmt: skip

@@ -23,12 +23,12 @@ from raftstate.model.rows.auth_method import AuthMethod, BindingRule, MethodConf
 from raftstate.model.rows.catalog import Node
 from raftstate.model.values.pods import BoundPod
 from raftstate.state import commands as c
-from tests.support.acl import token_with
-from tests.support.cluster import cluster
-from tests.support.http_api import SigningBackend, TestCa
+from tests.support.api.acl import token_with
+from tests.support.api.http_api import SigningBackend, TestCa
+from tests.support.api.rpc import eventually
+from tests.support.nodes.cluster import cluster
 from tests.support.promises import PATIENCE_S
-from tests.support.provider import Signer
-from tests.support.rpc import eventually
+from tests.support.trust.provider import Signer
 
 
 async def _nothing(query: str, params: dict[str, Any]) -> Any:

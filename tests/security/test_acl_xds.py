@@ -15,7 +15,7 @@ from node.config.input.consul_json import loads
 from raftstate.model.proxy.sidecar_headers import ENVOY
 from raftstate.model.rows.acl import ServiceIdentity
 from raftstate.state.commands import DeleteToken
-from tests.support.acl import ROOT, ask, guarded, token_with
+from tests.support.api.acl import ROOT, ask, guarded, token_with
 from tests.support.promises import PATIENCE_S
 
 grpc = pytest.importorskip("grpc")

@@ -13,7 +13,7 @@ import pytest
 from cryptography import x509
 
 from raftstate.model.values.identity import SpiffeId
-from tests.support.http_api import TRUST_DOMAIN, SigningBackend, TestCa, serving
+from tests.support.api.http_api import TRUST_DOMAIN, SigningBackend, TestCa, serving
 from tests.support.promises import PATIENCE_S
 from tests.unit.node.api.http.test_walkthrough import SERVER_SIDECAR, register
 

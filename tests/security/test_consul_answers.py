@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.security.test_http_schema import Node
-from tests.support.consul_replay import unexplained
+from tests.support.consul.replay import unexplained
 
 
 @pytest.mark.slow

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from tests.support.acl import ROOT, ask, guarded, token_with
+from tests.support.api.acl import ROOT, ask, guarded, token_with
 
 GATEWAY = {"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "private", "Port": 80}]}
 

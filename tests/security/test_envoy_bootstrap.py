@@ -14,9 +14,9 @@ import pytest
 from cli.commands.connect.envoy import find_binary
 from node.api.envoy.server import ADS_SERVICE
 from node.processes.sidecar.envoy_bootstrap import Admin, bootstrap
-from tests.e2e.support_envoy import need_envoy
+from tests.support.envoy.sidecars import need_envoy
 from tests.support.promises import PATIENCE_S
-from tests.support.sidecars import until
+from tests.support.sidecars.agentless import until
 
 TOKEN = "11111111-2222-3333-4444-555555555555"
 ROW: dict[str, Any] = {"ID": "web-1-sidecar-proxy", "Proxy": {"DestinationServiceName": "web"}}

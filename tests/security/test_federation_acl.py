@@ -18,7 +18,7 @@ from node.errors import Refused
 from node.multicluster.links.messages import RemoteRequest
 from raftstate.model.rows.catalog import Node
 from raftstate.state import commands
-from tests.support.federation import Datacenter, Federation, federation
+from tests.support.nodes.federation import Datacenter, Federation, federation
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 through = pytest.mark.parametrize("node", ["server-1", "client-1"])

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
-from tests.support.federation import Datacenter, Federation, federation
+from tests.support.nodes.federation import Datacenter, Federation, federation
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.parametrize("node", ["server-1", "client-1"])]
 RULES = """

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from tests.support.discovery_across_datacenters import Agent
-from tests.support.federation import Federation, federation
+from tests.support.consul.discovery_across_datacenters import Agent
+from tests.support.nodes.federation import Federation, federation
 from tests.support.promises import PATIENCE_S
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

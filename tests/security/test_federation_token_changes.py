@@ -10,7 +10,7 @@ import pytest_asyncio
 
 from node.backend.acl.tokens import using_token
 from node.errors import Refused
-from tests.support.federation import Federation, federation
+from tests.support.nodes.federation import Federation, federation
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 READ_ALL = 'node_prefix "" { policy = "read" }'

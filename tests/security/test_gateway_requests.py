@@ -13,9 +13,9 @@ from h2.errors import ErrorCodes
 
 from proxy.http.h2.frames import PREFACE
 from tests.security.test_http_smuggling import REFUSED
-from tests.support.apps import QuietHandler, serving_http
-from tests.support.gateways import Gateway, gateway, to_all
-from tests.support.http2_cases import (
+from tests.support.apps.threads import QuietHandler, serving_http
+from tests.support.gateways.ingress import Gateway, gateway, to_all
+from tests.support.http.http2_cases import (
     ACK,
     HTTP,
     POST,
@@ -27,7 +27,7 @@ from tests.support.http2_cases import (
     string,
 )
 from tests.support.promises import PATIENCE_S
-from tests.support.sidecars import Mesh
+from tests.support.sidecars.agentless import Mesh
 
 
 class Site(QuietHandler):

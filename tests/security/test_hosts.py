@@ -51,9 +51,9 @@ from raftstate.state.commands import CatalogRegister, UpsertToken
 from raftstate.state.levels import level_of
 from raftstate.state.machine import StateMachine
 from raftstate.storage.snapshot_format import SnapshotDecoder
-from tests.e2e.test_node_backups import pieces_of
-from tests.support.cluster import Cluster, cluster
-from tests.support.rpc import eventually
+from tests.e2e.servers.test_node_backups import pieces_of
+from tests.support.api.rpc import eventually
+from tests.support.nodes.cluster import Cluster, cluster
 
 
 @contextlib.asynccontextmanager

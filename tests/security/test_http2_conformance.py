@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from proxy.http.h2.frames import PREFACE, frame
 from tests.security.support_http2_floods import both, staged, turns
-from tests.support.http2_cases import (
+from tests.support.http.http2_cases import (
     ACK,
     ASK,
     ASKED_ALL,

@@ -15,7 +15,7 @@ from proxy.http.h2.core import INFORMATIONAL_MAX
 from proxy.http.h2.frames import PREFACE, frame
 from proxy.http.pipeline import Filter, Pipeline
 from tests.security.support_http2_floods import Victim, both, staged, turns
-from tests.support.http2_cases import (
+from tests.support.http.http2_cases import (
     ACK,
     ASK,
     ASKED_ALL,
@@ -48,8 +48,8 @@ from tests.support.http2_cases import (
     settings,
     window,
 )
-from tests.support.sidecars import until
-from tests.support.virtual_time import in_virtual_time
+from tests.support.sidecars.agentless import until
+from tests.support.timing.virtual_time import in_virtual_time
 
 GREETS = SETTINGS + ACK
 OK = b"\x88"

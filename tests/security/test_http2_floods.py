@@ -21,8 +21,8 @@ from tests.security.support_http2_floods import (
     attacked,
     both,
 )
-from tests.support.http2_cases import PING, SETTINGS
-from tests.support.virtual_time import in_virtual_time
+from tests.support.http.http2_cases import PING, SETTINGS
+from tests.support.timing.virtual_time import in_virtual_time
 
 CONTROLS = 1000
 """Pings and settings that are answered to an end that reads nothing."""

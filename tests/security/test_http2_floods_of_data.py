@@ -16,7 +16,7 @@ from tests.security.support_http2_floods import (
     attacked,
     both,
 )
-from tests.support.virtual_time import in_virtual_time
+from tests.support.timing.virtual_time import in_virtual_time
 from tests.unit.proxy.http.h2.support_inbound import DENIED
 
 

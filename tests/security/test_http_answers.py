@@ -11,7 +11,7 @@ import pytest
 import requests
 
 from tests.security.test_http_schema import LEFT_OUT, TIMEOUT_S, Node
-from tests.support.provider import Signer
+from tests.support.trust.provider import Signer
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")
@@ -177,8 +177,8 @@ NOT_READ = {
     "/v1/acl/{path}",
     "/v1/{family}{rest}",
 } | LEFT_OUT
-NOT_READ |= {"/v1/operator/audit-log", "/v1/operator/audit-log/verify"}  # tests/e2e/test_audit_log.py
-NOT_READ |= {"/v1/history", "/v1/history/undo/{index}", "/v1/history/purge"}  # tests/e2e/test_history.py
+NOT_READ |= {"/v1/operator/audit-log", "/v1/operator/audit-log/verify"}  # tests/e2e/telemetry/test_audit_log.py
+NOT_READ |= {"/v1/history", "/v1/history/undo/{index}", "/v1/history/purge"}  # tests/e2e/telemetry/test_history.py
 NOT_READ |= {"/v1/history/restore"}
 NOT_READ |= {"/v1/operator/join-tokens", "/v1/operator/host-tokens"}  # tests/security/test_hosts.py
 NOT_READ |= {"/v1/operator/node-ca"}  # of servers with a node CA: tests/security/test_joining.py
@@ -292,12 +292,12 @@ def test_every_response_matches_the_schema(node: Node) -> None:
 
 
 WRITES_ELSEWHERE = {
-    ("PUT", "/v1/internal/migration/report"),  # these two need Consul: tests/e2e/test_migration_failures.py
+    ("PUT", "/v1/internal/migration/report"),  # these two need Consul: tests/e2e/consul/test_migration_failures.py
     ("PUT", "/v1/internal/migration/write"),
-    ("POST", "/v1/peering/establish"),  # needs another cluster: tests/e2e/test_peering.py
+    ("POST", "/v1/peering/establish"),  # needs another cluster: tests/e2e/datacenters/test_peering.py
     ("PUT", "/v1/agent/connect/answer/{id}"),  # of a sidecar that holds its stream
-    ("PUT", "/v1/agent/connect/start-error/{id}"),  # tests/e2e/test_shared_proxy.py
-    ("PUT", "/v1/agent/connect/dns/{id}"),  # these three: tests/hosts/test_transparent_sidecar.py
+    ("PUT", "/v1/agent/connect/start-error/{id}"),  # tests/e2e/sidecars/test_shared_proxy.py
+    ("PUT", "/v1/agent/connect/dns/{id}"),  # these three: tests/hosts/transparent/test_transparent_sidecar.py
     ("PUT", "/v1/agent/connect/upstreams/{id}"),
     ("PUT", "/v1/internal/service-virtual-ip"),
     ("PUT", "/v1/internal/kubernetes/services"),  # tests/unit/node/processes/kubernetes
@@ -307,17 +307,17 @@ WRITES_ELSEWHERE = {
     ("PUT", "/v1/operator/raft/transfer-leader"),
     ("PUT", "/v1/operator/join-token"),  # of servers with a node CA: tests/security/test_joining.py
     ("PUT", "/v1/operator/node-ca/rotate"),
-    ("PUT", "/v1/operator/node-ca/https-certificate"),  # tests/e2e/test_https_certificates.py
+    ("PUT", "/v1/operator/node-ca/https-certificate"),  # tests/e2e/trust/test_https_certificates.py
     ("PUT", "/v1/operator/node-ca/replace-leaked"),
     ("DELETE", "/v1/operator/join-token/{name}"),  # tests/security/test_hosts.py
     ("PUT", "/v1/operator/expel/{node}"),
-    ("PUT", "/v1/agent/service-token"),  # tests/e2e/test_setup.py
-    ("PUT", "/v1/operator/keys/retire"),  # after a finished rotation: tests/e2e/test_cluster_keys.py
-    ("PUT", "/v1/connect/ca/external"),  # needs a CA: tests/e2e/test_external_ca.py
-    ("PUT", "/v1/operator/upgrade/finalize"),  # tests/e2e/test_rollback.py
-    ("PUT", "/v1/operator/keys/secure"),  # tests/e2e/test_secure.py
+    ("PUT", "/v1/agent/service-token"),  # tests/e2e/trust/test_setup.py
+    ("PUT", "/v1/operator/keys/retire"),  # after a finished rotation: tests/e2e/trust/test_cluster_keys.py
+    ("PUT", "/v1/connect/ca/external"),  # needs a CA: tests/e2e/trust/test_external_ca.py
+    ("PUT", "/v1/operator/upgrade/finalize"),  # tests/e2e/upgrades/test_rollback.py
+    ("PUT", "/v1/operator/keys/secure"),  # tests/e2e/trust/test_secure.py
     ("PUT", "/v1/operator/acme/renew/{name}"),  # needs a CA: tests/hosts/test_acme.py
-    ("PUT", "/v1/operator/federation/promote"),  # of several datacenters: tests/e2e/test_replication.py
+    ("PUT", "/v1/operator/federation/promote"),  # of several datacenters: tests/e2e/datacenters/test_replication.py
     ("PUT", "/v1/operator/federation/replicate"),
     ("DELETE", "/v1/operator/federation/discarded"),
     ("POST", "/v1/discovery-chain/{service}"),

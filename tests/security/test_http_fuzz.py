@@ -12,7 +12,7 @@ import pytest
 
 from node.api.http.endpoints.table import all_routes
 from node.api.http.requests.context import Route
-from tests.support.http_api import serving
+from tests.support.api.http_api import serving
 
 KEYS = (
     "Name", "ID", "Port", "Tags", "Meta", "Check", "Checks", "Kind", "Proxy", "Connect", "SidecarService", "Weights",

@@ -11,8 +11,8 @@ import re
 import pytest
 
 from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission
-from tests.support.http_filter import Answer, App, Seen, policy_of, rig, simple
-from tests.support.http_smuggling import CHUNKED, EVIL, POLICY, POST, is_harmless, is_refused
+from tests.support.http.filter import Answer, App, Seen, policy_of, rig, simple
+from tests.support.http.smuggling import CHUNKED, EVIL, POLICY, POST, is_harmless, is_refused
 
 REFUSED = {
     # Two lengths

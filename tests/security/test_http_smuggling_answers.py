@@ -11,7 +11,7 @@ import re
 
 import pytest
 
-from tests.support.http_filter import Answer, App, Seen, rig, undated
+from tests.support.http.filter import Answer, App, Seen, rig, undated
 
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKS = OK + b"Transfer-Encoding: chunked\r\n\r\n"

@@ -13,9 +13,9 @@ import logging
 
 import pytest
 
-from tests.support.http_filter import OWN_URI, App, Seen, rig
-from tests.support.http_smuggling import CHUNKED, EVIL, GET, POLICY, POST, is_harmless, is_refused
-from tests.support.sidecars import until
+from tests.support.http.filter import OWN_URI, App, Seen, rig
+from tests.support.http.smuggling import CHUNKED, EVIL, GET, POLICY, POST, is_harmless, is_refused
+from tests.support.sidecars.agentless import until
 
 UPGRADE = b"Connection: upgrade\r\nUpgrade: websocket\r\n"
 

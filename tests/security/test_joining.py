@@ -22,9 +22,9 @@ from node.security.tls.expiry import summary_of
 from node.security.tls.join_tokens import parse_token
 from node.server.node import ServerNode
 from raftstate.state.commands import KVSet
-from tests.support.cluster import Cluster, cluster
+from tests.support.api.rpc import eventually
+from tests.support.nodes.cluster import Cluster, cluster
 from tests.support.ports import free_ports
-from tests.support.rpc import eventually
 
 QUICK = "[liveness]\nnode_ttl = '300ms'\nheartbeat = '50ms'\n"
 

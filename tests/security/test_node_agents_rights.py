@@ -19,7 +19,7 @@ from raftstate.model.rows.acl import Token
 from raftstate.model.rows.certificates import CARoot
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
-from tests.support.server_parts import server_rpc
+from tests.support.api.server_parts import server_rpc
 
 AGENT, SERVER = Peer("client-1", "client", "dc1"), Peer("server-2", "server", "dc1")
 

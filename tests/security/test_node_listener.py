@@ -21,9 +21,9 @@ from node.security.tls import certificates as pki
 from node.security.tls.contexts import ALPN_PEER, ALPN_RAFT, ALPN_RPC, Peer, client_context, server_context
 from node.server.backend.peers import PeerConnections
 from proxy.net.hello import ALERT_BUSY
-from tests.support.both_loops import both_loops
+from tests.support.api.rpc import RpcEnds, eventually, make_pki, rpc_ends
 from tests.support.promises import PATIENCE_S
-from tests.support.rpc import RpcEnds, eventually, make_pki, rpc_ends
+from tests.support.timing.both_loops import both_loops
 
 
 def methods() -> Methods:

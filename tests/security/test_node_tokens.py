@@ -17,9 +17,9 @@ from node.processes.startup.process import NodeProcess
 from node.security.tls import certificates as pki
 from raftstate.model.rows.acl import MANAGEMENT_ID, Token
 from raftstate.state.commands import DeleteToken, UpsertToken
+from tests.support.api.rpc import eventually
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
-from tests.support.rpc import eventually
 
 SECRET = "0123456789abcdef0123456789abcdef"
 

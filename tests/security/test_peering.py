@@ -32,8 +32,8 @@ from raftstate.model.rows.peering import PeerDescription, Peering
 from raftstate.model.wire import to_msgpack
 from raftstate.state.commands import DeletePeering, KVSet
 from raftstate.state.peer_queries import PEER_QUERIES
-from tests.support.federation import Datacenter
-from tests.support.peering import clusters, establish, export, generate_token, peer, wait_for_state, wait_until
+from tests.support.nodes.federation import Datacenter
+from tests.support.nodes.peering import clusters, establish, export, generate_token, peer, wait_for_state, wait_until
 
 
 async def connect(cluster: Datacenter, peering: Peering) -> ClientConnection:

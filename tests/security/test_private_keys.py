@@ -22,12 +22,12 @@ from node.server.keys.key_repair import KeyRepair
 from raftstate.model.rows.exposed_key import ExposedKey
 from raftstate.model.rows.intention import Intention
 from raftstate.state import commands as c
-from tests.support.cluster import cluster
-from tests.support.diagnosis import diagnose
-from tests.support.key_pairs import Pair
-from tests.support.local_backend import LocalBackend
-from tests.support.rpc import eventually
-from tests.support.server_parts import unchanged
+from tests.support.api.local_backend import LocalBackend
+from tests.support.api.rpc import eventually
+from tests.support.api.server_parts import unchanged
+from tests.support.diagnosis.evidence import diagnose
+from tests.support.nodes.cluster import cluster
+from tests.support.trust.key_pairs import Pair
 
 INLINE = "inline-certificate"
 HMAC = "c2VjcmV0LW9mLXRoZS1hY2NvdW50"

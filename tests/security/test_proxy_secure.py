@@ -16,11 +16,11 @@ from proxy.net.poller import Poller
 from proxy.net.protocol import TransportProtocol
 from proxy.net.tcp import numeric_address
 from proxy.net.tls import TlsTransport
-from tests.support.both_loops import all_loops
-from tests.support.certs import TestCA
 from tests.support.promises import PATIENCE_S
-from tests.support.sidecars import until
-from tests.support.tls_peers import context
+from tests.support.sidecars.agentless import until
+from tests.support.timing.both_loops import all_loops
+from tests.support.trust.certs import TestCA
+from tests.support.trust.tls_peers import context
 
 CA = TestCA()
 PEER = context(CA.leaf("backend", "backend-1"), CA.root_pem, server=True)

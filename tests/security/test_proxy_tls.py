@@ -15,11 +15,11 @@ import pytest
 from proxy.listeners import mesh as listeners
 from proxy.mux import ALPN, frames
 from raftstate.model.rows.certificates import Leaf, Revocation
-from tests.support.certs import TestCA
-from tests.support.loops import with_mesh
 from tests.support.promises import PATIENCE_S, promptly
-from tests.support.sidecars import Member, Mesh, until
-from tests.support.tls_peers import context
+from tests.support.sidecars.agentless import Member, Mesh, until
+from tests.support.timing.loops import with_mesh
+from tests.support.trust.certs import TestCA
+from tests.support.trust.tls_peers import context
 
 
 async def knock(port: int, tls: ssl.SSLContext | None, data: bytes = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n") -> bytes:

@@ -11,9 +11,9 @@ from proxy.identity.renewal import Prover
 from proxy.mux import ALPN_DIALED, ALPN_RENEWAL, frames
 from proxy.mux.core import PROOF_BYTES_MAX, MuxCore
 from raftstate.model.rows.certificates import Revocation
-from tests.support.certs import TestCA
-from tests.support.loops import with_mesh
-from tests.support.sidecars import Mesh, hang_up, until
+from tests.support.sidecars.agentless import Mesh, hang_up, until
+from tests.support.timing.loops import with_mesh
+from tests.support.trust.certs import TestCA
 
 
 @with_mesh

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from raftstate.model.proxy.sidecar_headers import REPLACED_HEADER
-from tests.support.acl import ROOT, ask, guarded, token_with
-from tests.support.permissions import Grant, all_but, only
+from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.api.permissions import Grant, all_but, only
 
 WEB, PROXY = Grant.of("service:write web"), Grant.of("service:write proxy")
 SIDECAR = {

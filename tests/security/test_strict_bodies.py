@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from node.api.http.endpoints.table import all_routes
-from tests.support.acl import ROOT, ask, guarded
-from tests.support.http_api import TRUST_DOMAIN
-from tests.support.provider import Signer
+from tests.support.api.acl import ROOT, ask, guarded
+from tests.support.api.http_api import TRUST_DOMAIN
+from tests.support.trust.provider import Signer
 
 CHECK = {
     "CheckID": "c", "Name": "c", "Notes": "n", "HTTP": "http://127.0.0.1:1/", "Method": "GET", "Body": "b",

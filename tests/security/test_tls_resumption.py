@@ -17,11 +17,11 @@ import pytest
 
 from proxy.identity.resumption import TICKETLESS_CONNECTIONS_MAX
 from raftstate.model.rows.certificates import Leaf, Revocation
-from tests.support.certs import TestCA
-from tests.support.loops import with_mesh
-from tests.support.resuming import Called, Server, call
-from tests.support.sidecars import Member, Mesh, until
-from tests.support.tls_peers import context
+from tests.support.sidecars.agentless import Member, Mesh, until
+from tests.support.timing.loops import with_mesh
+from tests.support.trust.certs import TestCA
+from tests.support.trust.resuming import Called, Server, call
+from tests.support.trust.tls_peers import context
 
 Withdraw = Callable[[Member, Leaf, TestCA], Awaitable[None]]
 

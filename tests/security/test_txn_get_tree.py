@@ -8,7 +8,7 @@ import pytest
 
 from node.backend.acl.tokens import using_token
 from raftstate.state import commands as c
-from tests.support.federation import federation
+from tests.support.nodes.federation import federation
 
 RULES = 'key_prefix "app/" { policy = "write" } key_prefix "app/secret/" { policy = "deny" }'
 GET_TREE = {"KV": {"Verb": "get-tree", "Key": "app/"}}

@@ -46,9 +46,9 @@ from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from raftstate.state.families import handlers
 from tests.security.test_access_decisions import AGENT, PARAMS, RECORD
-from tests.support.permissions import Grant, all_but, only
-from tests.support.server_parts import server_rpc, server_writes
-from tests.support.state_log import Log
+from tests.support.api.permissions import Grant, all_but, only
+from tests.support.api.server_parts import server_rpc, server_writes
+from tests.support.state.log import Log
 
 ID = "00000000-0000-4000-8000-000000000001"
 NEW_ID = "00000000-0000-4000-8000-000000000002"

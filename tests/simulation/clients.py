@@ -8,7 +8,7 @@ from raftstate.errors import NotLeader
 from tests.simulation.referee import Referee
 from tests.simulation.server import SimServer
 from tests.simulation.world import World
-from tests.support.raft_machine import command
+from tests.support.raft.machine import command
 
 KEYS = ("a", "b", "n")
 """`n` is a counter: a write that is applied twice shows in it."""

@@ -16,7 +16,7 @@ from raftstate.raft.membership import CommittedMembers
 from tests.simulation.network import Network
 from tests.simulation.server import SimServer
 from tests.simulation.world import World
-from tests.support.disk_damage import FILES, HARMS, damage
+from tests.support.raft.disk_damage import FILES, HARMS, damage
 
 RETRY_S = 0.1
 

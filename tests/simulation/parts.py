@@ -12,8 +12,8 @@ from raftstate.raft.restore import LogRestore
 from raftstate.storage.directory import open_journal
 from raftstate.storage.journal import Journal
 from tests.simulation.referee import Referee
-from tests.support.raft_machine import RegisterMachine
-from tests.support.simdisk import SimDisk
+from tests.support.raft.machine import RegisterMachine
+from tests.support.raft.simdisk import SimDisk
 
 
 @dataclass

@@ -11,7 +11,7 @@ from raftstate.state.commands import KVSet
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.machine import StateMachine
 from raftstate.state.refusal import REUSED
-from tests.support.raft_machine import TestApplied
+from tests.support.raft.machine import TestApplied
 
 
 class RealMachine:

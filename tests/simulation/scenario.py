@@ -16,7 +16,7 @@ from tests.simulation.referee import Referee
 from tests.simulation.server import Bugs, SimServer, Tuning
 from tests.simulation.slow import SlowScenario
 from tests.simulation.world import Violation, World
-from tests.support.raft_machine import RegisterMachine
+from tests.support.raft.machine import RegisterMachine
 
 FAULTS_S = 6.0
 """Virtual seconds with faults; then everything heals and must settle."""

@@ -28,7 +28,7 @@ from tests.simulation.network import Network
 from tests.simulation.parts import Bugs, Socket, Tuning, WatchedJournal
 from tests.simulation.referee import Referee
 from tests.simulation.world import Timer, Violation, World
-from tests.support.simdisk import SimCrash
+from tests.support.raft.simdisk import SimCrash
 
 
 class SimServer:

@@ -24,7 +24,7 @@ from tests.simulation.referee import Referee
 from tests.simulation.server import SimServer
 from tests.simulation.stalls import stall
 from tests.simulation.world import Violation, World
-from tests.support.raft_machine import FrozenRegisters, RegisterMachine, command
+from tests.support.raft.machine import FrozenRegisters, RegisterMachine, command
 
 CONFIG = RaftConfig(trailing_entries=5)
 FAULTS_S = 6.0

@@ -22,11 +22,11 @@ from typing import Any
 import aiohttp
 import psutil
 
-from tests.e2e.support_e2e import Mesh, mesh
 from tests.soak.apps import BOTH, METHOD, STREAM, GrpcApp, HttpApp, L4App
 from tests.soak.load import Load
 from tests.soak.plan import HARMS, JUMPS_S, Clock, Held, Plan, Report
 from tests.soak.referee import Referee, Stop, Withdrawal, course_of, growth, rates_of_halves
+from tests.support.nodes.processes import Mesh, mesh
 
 SERVICES: dict[str, Callable[[Referee, str, str], L4App | HttpApp | GrpcApp]] = {
     "l4": L4App, "http": HttpApp, "grpc": GrpcApp,

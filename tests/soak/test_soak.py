@@ -12,7 +12,6 @@ from typing import cast
 
 import pytest
 
-from tests.e2e.support_e2e import Mesh, need
 from tests.soak.apps import pattern
 from tests.soak.plan import Clock, Held, Plan
 from tests.soak.referee import (
@@ -29,6 +28,7 @@ from tests.soak.referee import (
     rates_of_halves,
 )
 from tests.soak.run import Soak, soak
+from tests.support.nodes.processes import Mesh, need
 
 
 def attempt(outcome: str, began: float, ended: float, *, source: str = "web", ident: str = "web-1") -> Attempt:

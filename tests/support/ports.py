@@ -9,7 +9,7 @@ import socket
 from collections.abc import Iterator
 
 from cli.local.cluster.ports import free_offset, is_free
-from tests.support.isolation import host_network
+from tests.support.plugins.isolation import host_network
 
 PORTS_FROM, BLOCKS, BLOCK = 26000, 60, 100
 """Blocks of ports below those that the kernel hands out by itself and above those of local clusters."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
+from pathlib import Path
 from typing import NamedTuple
 
 
@@ -19,8 +20,8 @@ class Part(NamedTuple):
     """Three clusters keep two cores busy. A fourth only adds heartbeats and polling, and lets deadlines pass."""
 
 
-def _e2e(names: str) -> str:
-    return " ".join(f"e2e/test_{name}.py" for name in names.split())
+def _e2e(folder: str) -> Part:
+    return Part(folder.replace("_", "-"), files=f"e2e/{folder}/*")
 
 
 def _previous_release(initials: str) -> Part:
@@ -28,6 +29,7 @@ def _previous_release(initials: str) -> Part:
     return Part(f"previous-release-{initials}", command=command + ' --passed-files "$PASSED_FILES"')
 
 
+_E2E_FOLDERS = sorted(path.parent.name for path in Path(__file__).parents[1].glob("e2e/*/__init__.py"))
 _TRANSFERS = "python -m tests.property.transfers"
 PARTS = (
     Part("quick", command="pytest"),
@@ -44,21 +46,12 @@ PARTS = (
     Part("new-cluster-seeds", command="python -m tests.simulation.cluster search --minutes 8"),
     Part("new-fleet-seeds", command="python -m tests.simulation.fleet search --seeds 3000"),
     Part("new-transfer-seeds", command=f"{_TRANSFERS} --seeds 3000 && {_TRANSFERS} --seeds 500 --envoy"),
-    Part("old-releases", files=_e2e("mixed_* *upgrade* rollback feature_level *_released replaced_code versions")),
     *map(_previous_release, ("a-d", "e", "f-l", "m-r", "s-z")),
-    Part("envoy", files=_e2e("envoy* both_proxies")),
-    Part("gateways", files=_e2e("gate* ingress egress* mesh_gateways jwt external_authz")),
-    Part("traffic", files=_e2e("http* grpc* proxy_* traffic_* bad_instances canary draining named_ports *_calls")),
-    Part("datacenters", files=_e2e("federat* replication promotion peer* cross_* setup_federation shared_objects")),
-    Part("consul", files=_e2e("*consul* migration_* foreign_* client_suites vault_* traefik dns_* programs")),
-    Part("servers", files=_e2e("node_* raft_* *server* membership lost_disks disaster_* incarnations boot_* fail*")),
-    Part("trust", files=_e2e("acl agent_* audit_log history *certificate* *_ca* *_keys secure *trust* join_* setup")),
-    Part("diagnosis", files=_e2e("status_* advice* check *diagnostics expiry_* jobs")),
-    Part("commands", files="e2e/*"),
+    *map(_e2e, _E2E_FOLDERS),
     Part("chaos", files="chaos/*", workers=2),
     Part("soak", files="soak/*", workers=1),
     Part("ui", files="ui/*"),
-    Part("transparent", files="hosts/test_transparent* hosts/*addressing* hosts/*redirect* hosts/*containers*"),
+    Part("transparent", files="hosts/transparent/*"),
     Part("hosts", files="hosts/*"),
     Part("kubernetes", files="kubernetes/test_kubernetes.py", workers=1),
     Part("kubernetes-apps", files="kubernetes/test_applications.py", workers=1),

@@ -24,11 +24,11 @@ from node.observability.traffic.ledger import WINDOW_S
 from node.processes.sidecar.run import Runner, SidecarPlan
 from node.processes.sidecar.upstreams import parse_upstreams
 from node.server.backend.leader_route import DOWN_AFTER_S
-from tests.support.cluster import Cluster, cluster
-from tests.support.http_api import Node, serving
+from tests.support.api.http_api import Node, serving
+from tests.support.nodes.cluster import Cluster, cluster
 from tests.support.promises import PATIENCE_S
-from tests.support.reserved_plan import with_reserved_ports
-from tests.support.sidecars import App, naming
+from tests.support.sidecars.agentless import App, naming
+from tests.support.sidecars.reserved_plan import with_reserved_ports
 from tests.ui.site import chromium, launched
 
 SERVICES = 60

@@ -9,7 +9,7 @@ import pytest
 import pytest_asyncio
 from playwright.async_api import Browser, ConsoleMessage, Page, expect
 
-from tests.support.http_api import Node
+from tests.support.api.http_api import Node
 from tests.support.promises import PATIENCE_S
 from tests.ui.site import chromium, launched, open_shop, site
 

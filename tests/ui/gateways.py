@@ -10,8 +10,8 @@ from node.backend.protocol.reports import RouteTraffic
 from raftstate.model.rows.acme import AcmeCertificate
 from raftstate.model.values.latency import LATENCY_BOUNDS_S
 from raftstate.state.commands import SetAcmeCertificate
-from tests.support.gateways import certificate_for
-from tests.support.http_api import Node
+from tests.support.api.http_api import Node
+from tests.support.gateways.ingress import certificate_for
 from tests.ui import meshes
 from tests.ui.site import backend_of, instance, register
 

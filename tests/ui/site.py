@@ -15,7 +15,7 @@ from playwright.async_api import Browser, async_playwright
 from node.backend.interface import Contact
 from node.backend.protocol.reports import RouteTraffic
 from node.errors import NoLeader
-from tests.support.http_api import Node, SigningBackend, TestCa, serving
+from tests.support.api.http_api import Node, SigningBackend, TestCa, serving
 from tests.ui import meshes
 
 INDEX = 48210

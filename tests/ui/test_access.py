@@ -8,7 +8,7 @@ from typing import Literal
 import pytest
 from playwright.async_api import Browser, Page, expect
 
-from tests.support.http_api import Node
+from tests.support.api.http_api import Node
 from tests.support.promises import PATIENCE_S
 from tests.ui.gateways import add_gateways
 from tests.ui.site import open_shop, site

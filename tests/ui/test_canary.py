@@ -8,8 +8,8 @@ from playwright.async_api import Page, expect
 from node.server.traffic.canary.decision import Observation, decide
 from node.server.traffic.canary.service import Service
 from raftstate.model.rows.canary import Sample
-from tests.support.canary import deploy, outcomes
-from tests.support.http_api import Node
+from tests.support.api.http_api import Node
+from tests.support.traffic.canary import deploy, outcomes
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

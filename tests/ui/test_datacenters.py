@@ -10,9 +10,9 @@ import pytest
 import pytest_asyncio
 from playwright.async_api import Page, expect
 
-from tests.e2e.test_shared_objects import record_calls
-from tests.support.federation import Federation, federation
-from tests.support.peering import clusters, export, generate_token, peer
+from tests.e2e.datacenters.test_shared_objects import record_calls
+from tests.support.nodes.federation import Federation, federation
+from tests.support.nodes.peering import clusters, export, generate_token, peer
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 SETTINGS = {"dc2": 'primary_datacenter = "dc1"'}

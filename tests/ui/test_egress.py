@@ -10,7 +10,7 @@ from playwright.async_api import Page, expect
 from node.backend.protocol.reports import AgentTraffic, EgressTraffic
 from node.observability.traffic.merge import traffic_of
 from raftstate.model.proxy.transparent import MESH_ONLY, EgressCounts
-from tests.support.http_api import Node
+from tests.support.api.http_api import Node
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -9,8 +9,8 @@ import pytest
 import pytest_asyncio
 from playwright.async_api import Locator, Page, expect
 
-from tests.e2e.test_shared_objects import DENY, PRIMARY_IS_DC1, problems, record_calls
-from tests.support.federation import Federation, federation
+from tests.e2e.datacenters.test_shared_objects import DENY, PRIMARY_IS_DC1, problems, record_calls
+from tests.support.nodes.federation import Federation, federation
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 RULES = 'service "shop" { policy = "write" intentions = "write" } node_prefix "" { policy = "read" }'

@@ -11,8 +11,8 @@ import pytest
 from playwright.async_api import Browser, Page, Route, expect
 
 from node.backend.protocol.load_rpcs import CallerLoad, Load, ServerLoad
-from tests.support.acl import ROOT, ask, guarded, token_with
-from tests.support.http_api import Node, SigningBackend
+from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.api.http_api import Node, SigningBackend
 from tests.support.promises import PATIENCE_S
 from tests.ui import meshes
 from tests.ui.site import backend_of, check, instance, register, servers

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from playwright.async_api import Page, expect
 
-from tests.support.http_api import Node
+from tests.support.api.http_api import Node
 from tests.ui.test_forms import GATEWAY, PER_KEY, ROUTE, TLS, click, control, stored, submit
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from playwright.async_api import Locator, Page, expect
 
-from tests.support.gateways import certificate_for
-from tests.support.http_api import Node
+from tests.support.api.http_api import Node
+from tests.support.gateways.ingress import certificate_for
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

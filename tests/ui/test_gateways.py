@@ -17,8 +17,8 @@ from node.backend.protocol.reports import ReportCalls
 from raftstate.model.proxy.observations import FailureStreak, ProxyObservations
 from raftstate.model.proxy.traffic import TappedCall
 from raftstate.model.wire import to_msgpack
-from tests.support.acl import ROOT, ask, guarded, token_with
-from tests.support.http_api import Node
+from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.api.http_api import Node
 from tests.ui import meshes
 from tests.ui.gateways import RATE_LIMITED, add_gateways, add_routes, requests, route, rule
 from tests.ui.site import backend_of

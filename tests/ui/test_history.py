@@ -9,9 +9,9 @@ import pytest
 from playwright.async_api import Browser, Page, Route, expect
 
 from node.observability.audit_log.actors import KEY
-from tests.support.federation import federation
-from tests.support.http_api import Node
-from tests.support.rpc import eventually
+from tests.support.api.http_api import Node
+from tests.support.api.rpc import eventually
+from tests.support.nodes.federation import federation
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 MARKUP = "alice <img src=x>"

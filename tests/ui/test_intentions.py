@@ -13,7 +13,7 @@ from playwright.async_api import Page, expect
 from proxy.authz import compile_policy
 from raftstate.model.rows.intention import Intention
 from raftstate.model.values.identity import Identity
-from tests.support.http_api import Node
+from tests.support.api.http_api import Node
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -10,7 +10,7 @@ from urllib.parse import quote
 import pytest
 from playwright.async_api import Page, expect
 
-from tests.support.http_api import Node
+from tests.support.api.http_api import Node
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -12,10 +12,10 @@ import pytest
 import pytest_asyncio
 from playwright.async_api import Browser, Page, Route, expect
 
-from tests.support.federation import Datacenter
-from tests.support.peering import clusters
+from tests.support.nodes.federation import Datacenter
+from tests.support.nodes.peering import clusters
 from tests.support.promises import PATIENCE_S
-from tests.support.vault import Vault, vault_server
+from tests.support.trust.vault import Vault, vault_server
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.external]
 

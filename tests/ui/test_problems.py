@@ -12,8 +12,8 @@ import pytest
 from playwright.async_api import Browser, Page, expect
 
 from node.backend.protocol.consensus_rpcs import ProbedServer, ServerState
-from tests.support.acl import ROOT, guarded
-from tests.support.http_api import Node
+from tests.support.api.acl import ROOT, guarded
+from tests.support.api.http_api import Node
 from tests.support.promises import PATIENCE_S
 from tests.ui import meshes
 from tests.ui.site import backend_of, check, instance, register

@@ -8,7 +8,7 @@ from playwright.async_api import Locator, Page, expect
 
 from node.observability.traffic.breakdown import Figures, ServiceBreakdown
 from node.observability.traffic.uncounted import UncountedCaller
-from tests.support.http_api import Node
+from tests.support.api.http_api import Node
 from tests.ui import meshes
 from tests.ui.site import backend_of, instance, register
 

@@ -7,7 +7,7 @@ import re
 import pytest
 from playwright.async_api import Page, expect
 
-from tests.support.http_api import Node
+from tests.support.api.http_api import Node
 from tests.ui.test_keys import lock_holder, put
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

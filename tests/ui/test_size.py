@@ -10,7 +10,7 @@ from playwright.async_api import Page, expect
 from raftstate.model.rows.catalog import Node as CatalogNode
 from raftstate.model.rows.catalog import ServiceInstance
 from raftstate.state.commands import CatalogRegister
-from tests.support.http_api import Node
+from tests.support.api.http_api import Node
 from tests.ui import meshes
 from tests.ui.site import backend_of
 

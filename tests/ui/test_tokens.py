@@ -13,8 +13,8 @@ import pytest_asyncio
 from playwright.async_api import Browser, Page, expect
 
 from raftstate.model.rows.acl import ANONYMOUS_ID, MANAGEMENT_ID
-from tests.support.acl import ROOT, ask, guarded
-from tests.support.http_api import Node
+from tests.support.api.acl import ROOT, ask, guarded
+from tests.support.api.http_api import Node
 from tests.support.promises import PATIENCE_S
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.certs import TestCA
+from tests.support.trust.certs import TestCA
 
 
 @pytest.fixture(scope="session")

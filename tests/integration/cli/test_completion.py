@@ -12,7 +12,7 @@ import pytest
 
 from cli.commands.completion import names as completion_names
 from cli.main import main
-from tests.support.http_api import serving
+from tests.support.api.http_api import serving
 
 SCRIPT = """
     source <(lictor completion bash)

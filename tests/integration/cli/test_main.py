@@ -13,7 +13,7 @@ import pytest
 from cli.command_table import GROUPS, TOP_LEVEL_COMMANDS, load
 from cli.main import find, main
 from cli.terminal.flags import parse
-from tests.support.fake_agent import agent
+from tests.support.api.fake_agent import agent
 
 
 def test_the_help_lists_every_command_once() -> None:

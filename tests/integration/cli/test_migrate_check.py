@@ -19,11 +19,11 @@ from node.migration.mirror.trust import read_roots, trust_command
 from node.migration.snapshot import read_keys_and_sessions, take_snapshot
 from raftstate.model.rows.migration import Phase
 from raftstate.state.commands import EndMigration, SetMigrationPhase, StageHandover, StartMigration
-from tests.e2e.support_dev import LICTOR, running
-from tests.support.acl import ROOT
+from tests.support.api.acl import ROOT
+from tests.support.consul.recorded import RECORDINGS, RecordedConsul, recorded_consul
+from tests.support.nodes.dev_agent import LICTOR, running
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
-from tests.support.recorded_consul import RECORDINGS, RecordedConsul, recorded_consul
 
 CLUSTER_ID = "1ebf203f-0eb3-752e-d492-41e0a332a6da"
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from raftstate.model.proxy.breakdown import Outcomes
 from raftstate.model.proxy.draining import OPEN_CALLS_PATH
-from tests.support.small_mesh import poll, small_mesh
+from tests.support.nodes.small_mesh import poll, small_mesh
 
 
 async def test_a_request_is_open_until_it_ends(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import pytest
 
-from tests.support.sidecars import App, echo
+from tests.support.sidecars.agentless import App, echo
 
 
 @pytest.mark.parametrize("iterations", range(7))

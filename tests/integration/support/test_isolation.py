@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 
 from cli.compiled import ROOT
-from tests.support.hosts import require_hosts
+from tests.support.system.hosts import require_hosts
 
 BINDING = """
 import socket
 import pytest
-from tests.support.isolation import host_network
+from tests.support.plugins.isolation import host_network
 
 kept = []
 

@@ -18,7 +18,7 @@ from tests.property.transfers.cases import ENVOY_ROUTES, ROUTES, generate
 from tests.property.transfers.compare import differences
 from tests.property.transfers.envoy import running_envoy
 from tests.property.transfers.paths import CA
-from tests.support.isolation import isolate
+from tests.support.plugins.isolation import isolate
 
 
 def main() -> int:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from functools import cache
 from typing import Literal, NamedTuple
 
-from tests.support.http_peers import Fields
+from tests.support.http.peers import Fields
 
 Protocol = Literal["stream", "http/1.0", "http/1.1", "h2"]
 Framing = Literal["length", "chunks", "trailers", "eof"]

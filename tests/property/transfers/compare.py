@@ -13,7 +13,7 @@ from tests.property.transfers.cases import Case, Event, Observations, Pace
 from tests.property.transfers.envoy import Envoy
 from tests.property.transfers.paths import Proxies, alpn_of, certificates, proxies
 from tests.property.transfers.wire import Wire, meanwhile, new_socket
-from tests.support import socket_time
+from tests.support.timing import socket_time
 
 CASE_TIMEOUT_S = 400.0
 """In virtual time. The generator's slowest case takes half of it."""

@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any
 
 from cli.commands.connect.envoy import find_binary
-from tests.support.certs import TestCA
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
+from tests.support.trust.certs import TestCA
 
 _TYPES = "type.googleapis.com/envoy.extensions."
 

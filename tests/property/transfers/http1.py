@@ -7,8 +7,8 @@ from contextlib import suppress
 
 from tests.property.transfers.cases import Body, Call, Case, Observations, Received
 from tests.property.transfers.wire import Wire, meanwhile
-from tests.support.http_peers import Fields
-from tests.support.socket_time import pause
+from tests.support.http.peers import Fields
+from tests.support.timing.socket_time import pause
 
 UPGRADE = b"connection: upgrade\r\nupgrade: echo\r\n"
 CLOSE = b"connection: close\r\n"

@@ -14,8 +14,8 @@ from h2.settings import SettingCodes
 
 from tests.property.transfers.cases import Body, Call, Case, Observations, Received
 from tests.property.transfers.wire import Wire, meanwhile
-from tests.support.http_peers import Fields
-from tests.support.socket_time import pause
+from tests.support.http.peers import Fields
+from tests.support.timing.socket_time import pause
 from tests.unit.proxy.http.h2.support_inbound import Connection
 
 INITIAL_WINDOW = 65_535

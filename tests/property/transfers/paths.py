@@ -19,10 +19,10 @@ from raftstate.model.proxy.external import ExternalTls
 from raftstate.model.proxy.sidecar import Endpoint, GatewayListener, ListenerCertificate
 from tests.property.transfers.cases import Case, Event
 from tests.property.transfers.envoy import Envoy
-from tests.support.certs import TestCA
-from tests.support.egress import egress, outside, server_tls, trusting
-from tests.support.gateways import PARENTS, Entries, Gateway, certificate_for, gateway, https, to_all
-from tests.support.sidecars import Member, Mesh
+from tests.support.gateways.egress import egress, outside, server_tls, trusting
+from tests.support.gateways.ingress import PARENTS, Entries, Gateway, certificate_for, gateway, https, to_all
+from tests.support.sidecars.agentless import Member, Mesh
+from tests.support.trust.certs import TestCA
 
 DRAIN_TIMEOUT_S = 1000.0
 """Longer than any case."""

@@ -11,7 +11,7 @@ from typing import Any
 
 from proxy.net.tcp import LINGER_RESET
 from tests.property.transfers.cases import Pace
-from tests.support.socket_time import pause
+from tests.support.timing.socket_time import pause
 
 
 def new_socket(*, small_buffers: bool) -> socket.socket:

@@ -14,7 +14,7 @@ from node.agent.store import SavedService
 from node.config.definitions.services_and_checks import ServiceDefinition
 from node.host.files import file_name, write_private
 from node.migration.adoption import MARKER
-from tests.support import fake_agent
+from tests.support.api import fake_agent
 
 
 def test_what_an_application_has_renewed_in_consul_is_left_alone(tmp_path: Path) -> None:

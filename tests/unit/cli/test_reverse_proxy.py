@@ -9,7 +9,7 @@ import pytest
 from cli.api.client import Api
 from cli.commands.kv import watch
 from cli.errors import NoAgent, OutcomeUnknown, UserFacingError
-from tests.support.fake_agent import LICTOR_VERSION, Reply, agent
+from tests.support.api.fake_agent import LICTOR_VERSION, Reply, agent
 
 
 def page(status: int, **headers: str) -> Reply:

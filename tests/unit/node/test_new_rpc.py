@@ -9,7 +9,7 @@ from node.backend.acl.queries import QUERIES, check_declared
 from node.backend.acl.tokens import using_token
 from node.backend.protocol.declarations import OPERATOR_READ, RPCS, Callers, OperatorRpc, Retry, Spec, call_operator
 from node.errors import Refused
-from tests.support.cluster import cluster
+from tests.support.nodes.cluster import cluster
 
 SECRET = "the-management-token"
 

@@ -23,10 +23,10 @@ from raftstate.model.levels import RequiredLevel
 from raftstate.state import commands as c
 from raftstate.state.families import BadQuery, run_query
 from tests.property import test_state_laws as laws
-from tests.support import state_commands
-from tests.support.local_backend import LocalBackend
-from tests.support.newer import DeletePeer, Peer, SetPeer, new_table
-from tests.support.state_log import Log
+from tests.support.api.local_backend import LocalBackend
+from tests.support.state import commands as state_commands
+from tests.support.state.log import Log
+from tests.support.state.newer import DeletePeer, Peer, SetPeer, new_table
 
 
 @pytest.fixture(autouse=True)

@@ -10,7 +10,7 @@ from cli.api.outages import read_patiently
 from cli.errors import NoLeader
 from node import waiting
 from node.waiting import polls, wait_until
-from tests.support.virtual_time import VirtualClock
+from tests.support.timing.virtual_time import VirtualClock
 
 
 @pytest.fixture(autouse=True)

@@ -11,7 +11,7 @@ from proxy.mux.core import CLOSE_STALL_S, MuxStream
 from proxy.mux.flow import BASE_WINDOW_BYTES
 from proxy.net.closing import CHECK_S, LINGER_S, Closings
 from tests.property.test_proxy_mux import Wire
-from tests.support.virtual_time import in_virtual_time
+from tests.support.timing.virtual_time import in_virtual_time
 
 LARGE = b"x" * (3 * BASE_WINDOW_BYTES)
 """More than a stream may send before it gets credit."""

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from raftstate.model.proxy.draining import OpenCalls
-from tests.support.loops import with_mesh
-from tests.support.sidecars import Mesh
-from tests.support.small_mesh import poll
+from tests.support.nodes.small_mesh import poll
+from tests.support.sidecars.agentless import Mesh
+from tests.support.timing.loops import with_mesh
 
 
 @with_mesh

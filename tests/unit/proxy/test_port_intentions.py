@@ -10,7 +10,7 @@ import pytest
 from proxy.authz import compile_policy
 from raftstate.model.rows.intention import ALLOW, DENY, HTTPMatch, Intention, Permission, as_stored, as_written
 from raftstate.model.values.identity import Identity
-from tests.support import released
+from tests.support.nodes import released
 
 ALLOWS = Intention("web", "api", action=ALLOW, ports=("metrics",))
 PERMITS = Intention("web", "api", permissions=(Permission(ALLOW, HTTPMatch(path_prefix="/")),), ports=("metrics",))

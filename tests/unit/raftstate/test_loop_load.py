@@ -15,10 +15,10 @@ from node.backend.protocol.wire import ApplyReply, encode
 from node.backend.rpc.methods import Call, Methods
 from raftstate.loop_load import LOOP
 from raftstate.state.commands import KVSet
-from tests.support.http_api import serving
+from tests.support.api.http_api import serving
+from tests.support.api.rpc import rpc_ends
+from tests.support.api.server_parts import server_writes
 from tests.support.promises import PATIENCE_S
-from tests.support.rpc import rpc_ends
-from tests.support.server_parts import server_writes
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import asyncio
 import random
 
 from raftstate.timeouts import TICK_S, Timeouts
-from tests.support.virtual_time import in_virtual_time
+from tests.support.timing.virtual_time import in_virtual_time
 
 
 @in_virtual_time

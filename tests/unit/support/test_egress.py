@@ -7,7 +7,7 @@ import socket
 import ssl
 from pathlib import Path
 
-from tests.support.egress import server_tls, serving_tls, trusting
+from tests.support.gateways.egress import server_tls, serving_tls, trusting
 
 
 async def test_connections_are_closed_on_exit_even_during_a_handshake(tmp_path: Path) -> None:

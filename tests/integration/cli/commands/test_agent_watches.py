@@ -14,7 +14,7 @@ from node.config.consul.merge import merge
 from node.config.consul.translate import DEV, translate
 from node.errors import ConfigErrors
 from node.waiting import wait_until
-from tests.support.fake_agent import Reply, agent
+from tests.support.api.fake_agent import Reply, agent
 from tests.support.promises import PATIENCE_S
 
 HOST = Host("web-1", {"lo": ["127.0.0.1"]})

@@ -15,7 +15,7 @@ from cli.errors import UsageError
 from node.api.desired_state.batches import BATCH_ROWS_MAX, separates_related, split_batches
 from node.api.desired_state.plan import Change, batch_body, diff_lines, merge_states, plan
 from node.api.desired_state.rows import DesiredState, Row, entry_from_api, parse_rows, to_document
-from tests.support.fake_agent import agent
+from tests.support.api.fake_agent import agent
 
 HCL = """
 # Consul's spelling of keys, or this

@@ -17,7 +17,7 @@ import pytest
 
 from cli.commands.agent.debug import REDACTED, redacted, redacted_text
 from cli.main import main
-from tests.support.fake_agent import FakeAgent, Reply, agent
+from tests.support.api.fake_agent import FakeAgent, Reply, agent
 from tests.ui import meshes
 
 FILTERED = {"x-consul-results-filtered-by-acls": "true"}  # as a proxy may spell it

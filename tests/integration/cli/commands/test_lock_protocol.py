@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from cli.commands.kv.lock_protocol import SEMAPHORE_FLAGS
-from tests.support.http_api import Node, serving
+from tests.support.api.http_api import Node, serving
 
 
 async def locked(node: Node, *words: str) -> tuple[int, str]:

@@ -16,7 +16,7 @@ from cli.commands.upgrade.inventory import Inventory
 from cli.commands.upgrade.preview import preview
 from cli.main import main
 from node.version import LICTOR_VERSION
-from tests.support.fake_agent import FakeAgent, agent
+from tests.support.api.fake_agent import FakeAgent, agent
 
 NODES = {"web": "client", "server-1": "server", "server-2": "server", "server-3": "server"}
 

@@ -37,9 +37,9 @@ from raftstate.model.proxy.sidecar import (
     SidecarUpstream,
 )
 from raftstate.model.wire import to_json
-from tests.support.certs import TRUST_DOMAIN, TestCA
 from tests.support.promises import PATIENCE_S
-from tests.support.sidecars import Mesh
+from tests.support.sidecars.agentless import Mesh
+from tests.support.trust.certs import TRUST_DOMAIN, TestCA
 
 
 class ScriptedAgent:

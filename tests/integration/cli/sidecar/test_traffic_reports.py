@@ -22,7 +22,19 @@ from raftstate.model.proxy.traffic import CallerCounts, EjectedInstance, Refusal
 from raftstate.model.values.latency import Histogram
 from raftstate.model.values.outcomes import Outcomes
 from raftstate.model.wire import to_json
-from tests.support.released import RELEASES, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, Release, command, released
+from tests.support.nodes.released import (
+    RELEASES,
+    V0_2,
+    V0_3,
+    V0_4,
+    V0_5,
+    V0_6,
+    V0_7,
+    V0_8,
+    Release,
+    command,
+    released,
+)
 
 
 class Counted:

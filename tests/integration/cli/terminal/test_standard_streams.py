@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import cli
-from tests.support.fake_agent import agent
+from tests.support.api.fake_agent import agent
 
 FILE_BYTES_MAX = 1000
 ROWS = b'[{"Key": "a", "Flags": 0, "Value": "' + b"QUFB" * 20_000 + b'"}]'

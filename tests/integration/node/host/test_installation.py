@@ -26,7 +26,7 @@ from node.host.installation import (
     install_method,
 )
 from node.version import ENVOY_VERSION_MIN, LICTOR_VERSION
-from tests.support.archives import unpack
+from tests.support.system.archives import unpack
 
 BUILD_FILES = (
     *("setup.py", "pyproject.toml", "README.md", ".gitattributes", "MANIFEST.in"),

@@ -19,8 +19,8 @@ from node.errors import NodeError
 from node.host.service_manager import inherited_sockets, notify_ready, remove_stored_socket, store_socket
 from node.processes.startup.consul_start import ConsulStart
 from node.security.join_port.port import JoinPort
-from tests.support.managed import Managed
 from tests.support.ports import free_ports
+from tests.support.system.managed import Managed
 
 
 @pytest.mark.parametrize("abstract", [False, True])

@@ -24,9 +24,9 @@ from proxy.telemetry.failures import FailureLog
 from raftstate.entries.flat_plan import flat_plan
 from raftstate.model.proxy.gateway_filters import ClientAddresses
 from raftstate.model.proxy.sidecar import GatewayListener
-from tests.support.gateways import PARENTS, Gateway, gateway, listener_plan, listener_upstream
+from tests.support.gateways.ingress import PARENTS, Gateway, gateway, listener_plan, listener_upstream
 from tests.support.ports import free_ports
-from tests.support.sidecars import Member, Mesh
+from tests.support.sidecars.agentless import Member, Mesh
 
 both_versions = pytest.mark.parametrize("version", ["--http1.1", "--http2-prior-knowledge"])
 TEXT = random.Random(0).randbytes(1_500_000).hex().encode()

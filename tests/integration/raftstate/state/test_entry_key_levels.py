@@ -14,7 +14,7 @@ from raftstate.entries.schema import type_info_of
 from raftstate.model.levels import LEVEL, NO_LEVEL, RequiredLevel, level_required_by_keys
 from raftstate.state.commands import Batch, BatchChange, SetConfigEntry
 from raftstate.state.levels import required_level
-from tests.support.released import RELEASES, command, released
+from tests.support.nodes.released import RELEASES, command, released
 
 SMALLEST_ENTRIES = """
 import json

@@ -12,7 +12,7 @@ import pytest
 
 from cli.api.client import Api
 from cli.main import main
-from tests.support.acl import ROOT, guarded, token_with
+from tests.support.api.acl import ROOT, guarded, token_with
 
 ACCESSOR = "5e0f52c1-7a1b-4a57-9c3e-0d6b1f2a8c44"
 STEPS = (

@@ -15,7 +15,7 @@ from cli.errors import NoAgent, NoLeader, OutcomeUnknown, Rejected, UsageError, 
 from cli.main import main
 from cli.terminal.flags import Args
 from node.errors import UnknownOutcome
-from tests.support.fake_agent import LICTOR_VERSION, Reply, agent
+from tests.support.api.fake_agent import LICTOR_VERSION, Reply, agent
 from tests.support.promises import Since
 
 

@@ -21,7 +21,7 @@ from node.api.client.address import AgentAddress
 from node.api.client.tls import client_context
 from node.api.client.tls_settings import TlsSettings
 from node.security.tls.certificates import create_node_ca, issue_node_cert, node_names
-from tests.support.fake_agent import Server
+from tests.support.api.fake_agent import Server
 
 SETTINGS = (
     "HTTP_ADDR", "HTTP_SSL", "HTTP_SSL_VERIFY", "HTTP_AUTH", "HTTP_TOKEN", "HTTP_TOKEN_FILE", "CACERT", "CAPATH",

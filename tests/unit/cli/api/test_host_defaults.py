@@ -14,7 +14,7 @@ from cli.terminal.flags import Args
 from node.host.directory import HostDirectory
 from node.host.host_socket import socket_address
 from node.host.host_tokens import save_tokens
-from tests.support.fake_agent import agent
+from tests.support.api.fake_agent import agent
 
 
 @pytest.mark.parametrize(

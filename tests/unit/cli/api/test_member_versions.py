@@ -10,7 +10,7 @@ import pytest
 from cli.commands.check import cluster
 from cli.commands.check.finding import OK, WARNING
 from cli.main import main
-from tests.support.fake_agent import agent
+from tests.support.api.fake_agent import agent
 
 
 def member(name: str, version: str | None, status: int = 1) -> dict[str, Any]:

@@ -15,7 +15,7 @@ from node.migration.importing.plan import History, compare
 from node.migration.importing.rows import Content, intention_row, node_row, node_writes
 from node.processes.sidecar.registered import as_proxy_service
 from node.processes.sidecar.upstreams import parse_upstream
-from tests.support.http_api import Node, serving
+from tests.support.api.http_api import Node, serving
 
 PORTS = [{"Name": "http", "Port": 8080, "Default": True}, {"Name": "grpc", "Port": 9090, "Default": False}]
 

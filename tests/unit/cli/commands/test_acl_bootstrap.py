@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cli.main import main
-from tests.support.fake_agent import LICTOR_VERSION, agent
+from tests.support.api.fake_agent import LICTOR_VERSION, agent
 
 SECRET = "0b7e2a44-1111-4222-8333-444455556666"
 

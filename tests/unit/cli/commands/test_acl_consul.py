@@ -11,7 +11,7 @@ import pytest
 from cli.commands.acl.rows import changed_links
 from cli.main import main
 from cli.terminal.flags import Args
-from tests.support.fake_agent import agent
+from tests.support.api.fake_agent import agent
 
 POLICY = {"ID": "p-1", "Name": "web", "Description": "", "Rules": 'key "a" {}\n', "CreateIndex": 7}
 TOKEN = {

@@ -12,7 +12,7 @@ import pytest
 from cli.main import main
 from cli.terminal.input.files import BYTES_MAX
 from raftstate.state import commands as c
-from tests.support.http_api import Node, serving
+from tests.support.api.http_api import Node, serving
 
 Lictor = Callable[..., Awaitable[tuple[int, str, str]]]
 TCP_SERVICE = 'ConfigEntries { Kind = "service-defaults" Name = "db" Protocol = "tcp" }\n'

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from cli.main import main
-from tests.support.http_api import Node, serving
+from tests.support.api.http_api import Node, serving
 
 PEOPLE, ROBOTS = ({"Providers": [{"Name": name}]} for name in ("people", "robots"))
 ENTRY = {"Kind": "service-intentions", "Name": "shop"}

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from cli.main import main
-from tests.support.fake_agent import agent
+from tests.support.api.fake_agent import agent
 
 
 @pytest.fixture

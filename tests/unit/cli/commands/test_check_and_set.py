@@ -11,7 +11,7 @@ import pytest
 from cli.commands.kv import command as kv
 from cli.commands.mesh import config
 from cli.main import main
-from tests.support.http_api import Node, serving
+from tests.support.api.http_api import Node, serving
 
 
 def test_the_flags_are_described_the_same_everywhere() -> None:

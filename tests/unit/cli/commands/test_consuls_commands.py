@@ -15,7 +15,7 @@ from cli.errors import UsageError
 from cli.main import main
 from cli.terminal.flags import Args, parse
 from cli.terminal.unsupported import COMMANDS
-from tests.support.fake_agent import agent
+from tests.support.api.fake_agent import agent
 
 VEC = [0.0] * 8
 

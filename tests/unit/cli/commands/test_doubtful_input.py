@@ -16,8 +16,8 @@ from node.api.client.tls_settings import TlsSettings
 from node.config.consul.agent import ConsulAgent
 from node.processes.startup.configured import ConfiguredAgent
 from node.security.tls.certificates import create_node_ca
-from tests.support.fake_agent import agent
-from tests.support.http_api import serving
+from tests.support.api.fake_agent import agent
+from tests.support.api.http_api import serving
 
 UPSTREAM = '{"destination_name": "db", "local_bind_port": 9001, %s}'
 SIDECAR = '"connect": {"sidecar_service": {"proxy": {"upstreams": [%s]}}}'

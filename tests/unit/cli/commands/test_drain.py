@@ -10,8 +10,8 @@ import pytest
 
 from cli.main import main
 from raftstate.model.proxy.draining import OPEN_CALLS_PATH, InstanceCalls, OpenCalls
-from tests.support.fake_agent import Reply, agent
-from tests.support.virtual_time import STARTED_AT, VirtualClock
+from tests.support.api.fake_agent import Reply, agent
+from tests.support.timing.virtual_time import STARTED_AT, VirtualClock
 
 IDLE = InstanceCalls(
     "api-1", "api", accepts_calls=True, has_proxy=True, calls=OpenCalls(activity=7), critical_checks=()

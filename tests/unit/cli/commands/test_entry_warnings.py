@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from cli.main import main
-from tests.support.http_api import Node, serving
+from tests.support.api.http_api import Node, serving
 
 GATEWAY = {"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "web", "Port": 8080}]}
 DEFAULTS = {"Kind": "service-defaults", "Name": "shop", "Protocol": "http"}

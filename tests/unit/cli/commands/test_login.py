@@ -16,9 +16,9 @@ from yarl import URL
 from cli.commands.acl import login
 from cli.errors import UsageError, UserFacingError
 from cli.main import run
-from tests.support.acl import ROOT, ask, guarded
-from tests.support.http_api import Node
-from tests.support.provider import CLIENT, SECRET, Provider, Signer, provider
+from tests.support.api.acl import ROOT, ask, guarded
+from tests.support.api.http_api import Node
+from tests.support.trust.provider import CLIENT, SECRET, Provider, Signer, provider
 
 
 @pytest.fixture(autouse=True)

@@ -19,7 +19,7 @@ from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.machine import StateMachine
 from raftstate.storage.archive import ArchiveWriter
 from raftstate.storage.snapshot_format import SnapshotEncoder, SnapshotHeader
-from tests.support.fake_agent import agent
+from tests.support.api.fake_agent import agent
 
 
 def _snapshot(chunks: int = 3) -> bytes:

@@ -14,7 +14,7 @@ from cli.main import main
 from node.agent.agent import token_users
 from node.api.http.requests.context import CONTEXT
 from raftstate.storage.snapshot_format import SnapshotEncoder, SnapshotHeader
-from tests.support.acl import ROOT, guarded, token_with
+from tests.support.api.acl import ROOT, guarded, token_with
 from tests.unit.node.agent.test_sidecar_silence import SIDECAR
 from tests.unit.node.api.http.acl.support_acl_api import get, put
 from tests.unit.node.api.http.test_walkthrough import SERVER_SIDECAR

@@ -21,7 +21,7 @@ from node.api.client.exchange import Headers
 from node.api.client.response import Response
 from raftstate.state.machine import StateMachine
 from raftstate.storage.snapshot_format import SnapshotEncoder, SnapshotHeader
-from tests.support.fake_agent import Server
+from tests.support.api.fake_agent import Server
 
 STALL_S = 0.5
 Capture = pytest.CaptureFixture[str]

@@ -15,8 +15,8 @@ from node.backend.protocol import history_rpcs as h
 from node.backend.state_reads.store_reads import StoreReads
 from node.observability.history.listing import list_history
 from raftstate.state import commands as c
-from tests.support import http_api
-from tests.support.history import EVERYTHING, Recorded
+from tests.support.api import http_api
+from tests.support.state.history import EVERYTHING, Recorded
 
 PRIVATE_KEY = b"-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n"
 

@@ -23,9 +23,9 @@ from node.migration.importing.importer import Importer
 from node.migration.importing.plan import History, absent, compare
 from node.migration.importing.read import read_content, read_unsupported
 from node.migration.importing.rows import NODE, Content, node_writes
-from tests.support.acl import ROOT, ask, guarded, token_with
-from tests.support.fake_agent import Reply, agent
-from tests.support.http_api import Node
+from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.api.fake_agent import Reply, agent
+from tests.support.api.http_api import Node
 
 ACCESSOR, SECRET = str(uuid.UUID(int=7 << 64)), str(uuid.UUID(int=8 << 64))
 PUBLIC_KEY = (

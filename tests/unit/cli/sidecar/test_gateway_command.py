@@ -13,7 +13,7 @@ from cli.errors import UserFacingError
 from cli.main import main
 from cli.terminal.flags import Args
 from proxy.clusters.external.forward_proxy import ForwardProxy
-from tests.support.fake_agent import LICTOR_VERSION, agent
+from tests.support.api.fake_agent import LICTOR_VERSION, agent
 
 GATEWAY = ["connect", "envoy", "-gateway"]
 

@@ -9,7 +9,7 @@ import pytest
 from node.processes.sidecar.public_address import PublicAddress, public_address
 from node.processes.sidecar.registered import preserved_fields
 from raftstate.model.values.address import listen_address
-from tests.support.http_api import serving
+from tests.support.api.http_api import serving
 
 BIND = {"bind_address": "10.0.0.9"}
 

@@ -17,8 +17,8 @@ from node.processes.sidecar.startup import RetryingApi
 from proxy.redirect import installed
 from proxy.redirect.registration import SidecarPorts
 from proxy.redirect.rules import Redirection
-from tests.support import fake_agent
-from tests.support.http_api import eventually
+from tests.support.api import fake_agent
+from tests.support.api.http_api import eventually
 from tests.unit.cli.sidecar.test_startup import UNVERIFIED
 from tests.unit.node.agent.proxy_config.test_sidecar_cache import STARTING, Servers, agent, opened, section, sections
 

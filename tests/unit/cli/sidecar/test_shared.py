@@ -12,7 +12,7 @@ from cli.main import main
 from cli.terminal.flags import Args
 from node.host.host_tokens import save_tokens
 from node.host.installation import LICTOR
-from tests.support import fake_agent
+from tests.support.api import fake_agent
 
 
 @pytest.mark.parametrize(

@@ -28,8 +28,8 @@ from raftstate.model.proxy.sidecar import (
     SidecarUpstream,
 )
 from tests.integration.cli.sidecar.test_run import scripted
-from tests.support import fake_agent
-from tests.support.http_api import Node, serving
+from tests.support.api import fake_agent
+from tests.support.api.http_api import Node, serving
 from tests.support.ports import free_ports
 
 UNVERIFIED = [

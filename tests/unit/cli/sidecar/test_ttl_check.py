@@ -10,7 +10,7 @@ import pytest
 from cli.api.client import Api
 from node.processes.sidecar import app_checks
 from node.waiting import wait_until
-from tests.support.http_api import serving
+from tests.support.api.http_api import serving
 from tests.support.promises import PATIENCE_S
 
 

@@ -24,7 +24,7 @@ from node.config.definitions.services_and_checks import ServiceDefinition
 from node.config.input.config_entries import stored_entry
 from node.config.input.consul_json import loads
 from node.errors import ConfigErrors
-from tests.support.fake_agent import agent
+from tests.support.api.fake_agent import agent
 
 HOST = Host("web-1", {"lo": ["127.0.0.1"], "eth0": ["10.0.0.5"]}, "/srv")
 Ways = Mapping[str, Callable[[Path], Any]]

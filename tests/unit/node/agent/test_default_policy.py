@@ -7,7 +7,7 @@ from contextlib import aclosing
 from pathlib import Path
 
 from raftstate.model.proxy.sidecar_headers import ENVOY
-from tests.support.http_api import serving
+from tests.support.api.http_api import serving
 from tests.support.promises import PATIENCE_S
 
 

@@ -20,8 +20,8 @@ from node.agent.checks.runner import CheckResult, run_probe
 from node.config.definitions.check_targets import parse_url
 from node.config.definitions.services_and_checks import CheckDefinition
 from raftstate.model.rows.catalog import CRITICAL, PASSING
-from tests.support.certs import TestCA
 from tests.support.promises import PATIENCE_S
+from tests.support.trust.certs import TestCA
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 

@@ -9,7 +9,7 @@ import pytest
 
 from node.agent.streams.open_calls import CallCounter
 from raftstate.model.proxy.draining import DEFAULT_DRAIN_S, OpenCalls, drain_time_s
-from tests.support.virtual_time import in_virtual_time
+from tests.support.timing.virtual_time import in_virtual_time
 
 OLD = OpenCalls({"web": 1}, {"web": 2, "cart": 1}, activity=10)
 NEW = OpenCalls({"web": 4, "cart": 1}, {"web": 8}, activity=5)

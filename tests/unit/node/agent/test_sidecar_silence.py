@@ -19,7 +19,7 @@ from node.config.definitions.services_and_checks import CheckDefinition
 from raftstate.model.proxy.route_traffic import RouteCounts
 from raftstate.model.proxy.sidecar import SidecarAck
 from raftstate.model.proxy.traffic import CallerCounts, SidecarTraffic
-from tests.support.http_api import Node, eventually, serving
+from tests.support.api.http_api import Node, eventually, serving
 from tests.unit.node.api.http.test_walkthrough import SERVER_SIDECAR, register
 
 SIDECAR = "echo-server-1-sidecar-proxy"

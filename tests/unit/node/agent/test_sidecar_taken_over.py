@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from tests.support.http_api import Node, eventually, serving
+from tests.support.api.http_api import Node, eventually, serving
 from tests.unit.node.agent.test_sidecar_silence import SIDECAR, status
 from tests.unit.node.api.http.test_walkthrough import SERVER_SIDECAR, register
 

@@ -16,8 +16,8 @@ from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver, h
 from node.errors import NoLeader, Refused
 from raftstate.model.rows.acl import Token
 from raftstate.state import commands
-from tests.support.acl import ROOT, ask, guarded, token_with
-from tests.support.http_api import Node, eventually, serving
+from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.api.http_api import Node, eventually, serving
 
 RULES = 'service_prefix "web" { policy = "write" }'
 SIDECAR = {

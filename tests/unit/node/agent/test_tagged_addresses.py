@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.http_api import serving
+from tests.support.api.http_api import serving
 
 V4, V6 = "192.0.2.1", "2001:db8::1"
 

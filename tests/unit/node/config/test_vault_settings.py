@@ -14,7 +14,7 @@ from node.config.vault_settings import VaultSettings, from_api, parse_vault
 from node.errors import BadRequest, Refused
 from node.server.mesh_ca.vault_client import vault_session
 from raftstate.model.values.input_warnings import WarningsTo
-from tests.support.gateways import certificate_for
+from tests.support.gateways.ingress import certificate_for
 
 BASE = {"Address": "https://vault.example.com:8200", "RootPKIPath": "pki"}
 

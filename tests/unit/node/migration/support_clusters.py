@@ -17,7 +17,7 @@ from raftstate.model.rows.migration import ConsulServers, WholeNode
 from raftstate.state import commands as c
 from raftstate.state import migration
 from raftstate.state.migration_tables import job_of, migration_of
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 URLS = ("http://consul.example:8500",)
 

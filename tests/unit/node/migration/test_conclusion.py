@@ -10,7 +10,7 @@ from node.api.client.client import ApiClient
 from node.migration.clusters import Consul
 from node.migration.conclusion import Decision, decide
 from raftstate.model.rows.migration import Handover, Stage
-from tests.support.recorded_consul import recorded_consul
+from tests.support.consul.recorded import recorded_consul
 
 
 @pytest.mark.parametrize(

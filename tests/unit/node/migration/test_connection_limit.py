@@ -11,8 +11,8 @@ from node.migration.connection_limit import limit_warnings
 from node.migration.consul_client import ConsulClient
 from node.migration.errors import MigrationError
 from raftstate.model.rows.migration import ConsulServers
-from tests.support.fake_agent import agent
-from tests.support.recorded_consul import recorded_consul
+from tests.support.api.fake_agent import agent
+from tests.support.consul.recorded import recorded_consul
 
 SETTING = "limits.http_max_conns_per_client"
 FULL = 429, b"Your IP is issuing too many concurrent connections, please rate limit your calls\n"

@@ -18,8 +18,8 @@ from node.migration.forwarder import Forwarder
 from node.migration.ownership import Handling
 from raftstate.model.rows.migration import ConsulServers, Phase
 from raftstate.state import commands as c
-from tests.support.local_backend import LocalBackend
-from tests.support.virtual_time import in_virtual_time
+from tests.support.api.local_backend import LocalBackend
+from tests.support.timing.virtual_time import in_virtual_time
 from tests.unit.node.migration.support_clusters import URLS
 
 CONSUL_S = 2.0

@@ -25,7 +25,7 @@ from raftstate.model.rows.migration import Handover, Phase, Stage
 from raftstate.state import commands as c
 from raftstate.state.lock_delays import DelayedKeys
 from raftstate.state.migration_tables import job_of, migration_of
-from tests.support.virtual_time import STARTED_AT, VirtualClock, in_virtual_time
+from tests.support.timing.virtual_time import STARTED_AT, VirtualClock, in_virtual_time
 from tests.unit.node.migration.support_clusters import URLS, FakeConsul, FakeLictor, agent_row
 
 INDEX = 1000

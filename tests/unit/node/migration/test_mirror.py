@@ -18,7 +18,7 @@ from node.server.migration.operations import MigrationHandlers
 from raftstate.model.rows.acl import Policy, Token
 from raftstate.model.rows.migration import CONSUL_HEALTH, LICTOR_HEALTH, Phase
 from raftstate.state import commands as c
-from tests.support.virtual_time import in_virtual_time
+from tests.support.timing.virtual_time import in_virtual_time
 from tests.unit.node.migration.support_clusters import FakeConsul, FakeLictor, agent_row
 
 ID, OTHER_ID = (f"00000000-0000-4000-8000-00000000000{number}" for number in (7, 8))

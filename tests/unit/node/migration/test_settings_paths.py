@@ -6,7 +6,7 @@ from cli.api.client import Api
 from cli.errors import Rejected
 from node.backend.protocol.migration_rpcs import MigrationStatus
 from node.migration.mirror.settings import settings_paths
-from tests.support.fake_agent import agent
+from tests.support.api.fake_agent import agent
 
 
 def watches_intentions(status, body):

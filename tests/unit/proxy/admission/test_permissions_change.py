@@ -11,9 +11,9 @@ import pytest
 from proxy.authz import Decision, Request
 from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES, STREAMS_MAX
 from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission
-from tests.support.http_filter import WEB, App, Seen, policy_of, rig
+from tests.support.http.filter import WEB, App, Seen, policy_of, rig
 from tests.support.promises import PATIENCE_S
-from tests.support.sidecars import until
+from tests.support.sidecars.agentless import until
 from tests.unit.proxy.http.h2.support_inbound import setting
 
 SOURCES = {(WEB.service, WEB.instance)}

@@ -16,8 +16,8 @@ from proxy.http.h2.frames import PREFACE
 from proxy.http.options import HttpOptions
 from proxy.net.channel import READ_LIMIT_BYTES, Channel, EarlyBuffer
 from proxy.router.h2_app import AppHttp2Connection
-from tests.support.inbound import Caller, InboundSide
-from tests.support.sidecars import until
+from tests.support.http.inbound import Caller, InboundSide
+from tests.support.sidecars.agentless import until
 from tests.unit.proxy.http.h2.support_inbound import ALLOWED, DENIED, WEB, End, Sink
 
 

@@ -24,7 +24,7 @@ from raftstate.model.rows.jwt import (
     SidecarJwtProvider,
     VerifyClaim,
 )
-from tests.support.provider import Signer
+from tests.support.trust.provider import Signer
 
 SIGNER = Signer()
 ISSUER = "https://login.example.com"

@@ -15,9 +15,9 @@ from raftstate.model.proxy.sidecar import SidecarSelf
 from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission, with_jwt
 from raftstate.model.rows.jwt import ClaimHeader, JwtForwarding, JwtRequirement, ProviderRef, VerifyClaim
 from raftstate.model.values.identity import Identity
-from tests.support.http_filter import App, rig
+from tests.support.http.filter import App, rig
 from tests.support.promises import PATIENCE_S
-from tests.support.sidecars import Mesh, until
+from tests.support.sidecars.agentless import Mesh, until
 from tests.unit.proxy.admission.test_permissions_change import SOURCES, silent
 from tests.unit.proxy.authz.test_jwt import ISSUER, SIGNER, provider
 

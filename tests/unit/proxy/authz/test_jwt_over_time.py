@@ -10,8 +10,8 @@ from proxy.authz import JwtVerifier, key_refresh
 from proxy.authz import jwt as verification
 from proxy.authz.jwt import JwtRejected
 from proxy.authz.key_refresh import NEGATIVE_TTL_S, KeyRefreshes
-from tests.support.provider import Signer
-from tests.support.virtual_time import STARTED_AT, VirtualClock
+from tests.support.timing.virtual_time import STARTED_AT, VirtualClock
+from tests.support.trust.provider import Signer
 from tests.unit.proxy.authz.test_jwt import ASKED, ISSUER, SIGNER, provider, request
 
 NEW_SIGNER = Signer()

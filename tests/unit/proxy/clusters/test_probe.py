@@ -12,10 +12,10 @@ import pytest
 from proxy.clusters.probe import probe_instance
 from raftstate.model.proxy.sidecar import Endpoint, ProbeResult
 from raftstate.model.rows.certificates import Leaf, Revocation
-from tests.e2e.support_traffic import ask
-from tests.support.certs import TestCA
 from tests.support.ports import free_ports
-from tests.support.sidecars import Mesh
+from tests.support.sidecars.agentless import Mesh
+from tests.support.traffic.management import ask
+from tests.support.trust.certs import TestCA
 
 
 async def _try(mesh: Mesh, endpoint: Endpoint, leaf: Leaf | None = None) -> ProbeResult:

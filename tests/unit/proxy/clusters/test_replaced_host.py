@@ -12,7 +12,7 @@ from proxy.clusters.balancer import Balancer
 from raftstate.model.proxy.sidecar import Endpoint
 from raftstate.model.proxy.transparent import AMBIGUOUS
 from raftstate.state import commands as c
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 OTHER = Endpoint("other", "10.0.0.1", 20000, "api", "api")
 FAILED = Endpoint("old", "10.0.0.2", 20000, "api", "api", healthy=False)

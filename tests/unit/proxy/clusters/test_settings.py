@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from proxy.clusters.settings import UpstreamSettings, ignored_settings
-from tests.support.sidecars import Mesh
+from tests.support.sidecars.agentless import Mesh
 
 ALL = {
     "load_balancer": "maglev", "limits": {"max_connections": 3}, "connect_timeout_ms": 500, "panic_threshold": 0.5,

@@ -16,8 +16,8 @@ from node.api.client.tls_settings import TlsSettings
 from node.processes.sidecar.agent_stream import agent_endpoint
 from proxy.control import agent_client
 from proxy.control.agent_client import BODY_BYTES_MAX, HEAD_BYTES_MAX, AgentClient
-from tests.support.egress import server_tls
-from tests.support.gateways import certificate_for
+from tests.support.gateways.egress import server_tls
+from tests.support.gateways.ingress import certificate_for
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 CLOSE = b""

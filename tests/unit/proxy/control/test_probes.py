@@ -10,7 +10,7 @@ from node.processes.sidecar.agent_stream import run_check
 from proxy.control import probes
 from proxy.control.probes import Prober
 from raftstate.model.proxy.sidecar import ProbeRequest
-from tests.support.virtual_time import in_virtual_time, loop_clock
+from tests.support.timing.virtual_time import in_virtual_time, loop_clock
 
 
 @pytest.mark.parametrize(

@@ -19,11 +19,11 @@ from raftstate.entries import check_entry, compile_plan
 from raftstate.model.proxy.external import ExternalService
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.rows.intention import Intention
-from tests.support.egress import outside
-from tests.support.gateways import PARENTS, listener_upstream
-from tests.support.http_filter import parse_head
+from tests.support.gateways.egress import outside
+from tests.support.gateways.ingress import PARENTS, listener_upstream
+from tests.support.http.filter import parse_head
 from tests.support.ports import free_ports
-from tests.support.sidecars import Member, Mesh, allow, hang_up
+from tests.support.sidecars.agentless import Member, Mesh, allow, hang_up
 
 SIDECAR, INGRESS, EGRESS = "sidecar", "ingress gateway", "terminating gateway"
 CASES = [(role, version, version) for role in (SIDECAR, INGRESS, EGRESS) for version in ("http", "http2")]

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from tests.support.sidecars import until
+from tests.support.sidecars.agentless import until
 from tests.unit.proxy.filters.stage import SIDECAR, Server, stage
 
 

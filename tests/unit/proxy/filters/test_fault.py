@@ -15,8 +15,8 @@ from proxy.authz import Request
 from proxy.filters.fault import FaultFilter
 from raftstate.model.proxy.plan import Match
 from raftstate.model.proxy.request_tests import Fault, RequestTests
-from tests.support.http_filter import App, policy_of, rig
-from tests.support.sidecars import until
+from tests.support.http.filter import App, policy_of, rig
+from tests.support.sidecars.agentless import until
 from tests.unit.proxy.filters.stage import INGRESS, stage
 from tests.unit.proxy.http.h2.support_inbound import setting
 

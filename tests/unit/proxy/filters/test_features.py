@@ -16,8 +16,8 @@ from raftstate.model.proxy.request_limits import RequestLimit, RequestLimits
 from raftstate.model.proxy.request_tests import Fault, Mirror, RequestTests
 from raftstate.model.rows.intention import ALLOW, HTTPMatch, Intention, Permission
 from raftstate.model.rows.jwt import ClaimHeader, JwtForwarding
-from tests.support.otlp import Collector
-from tests.support.sidecars import until
+from tests.support.sidecars.agentless import until
+from tests.support.telemetry.otlp import Collector
 from tests.unit.proxy.authz.test_jwt import ASKED, ISSUER, SIGNER, provider
 from tests.unit.proxy.filters.stage import EGRESS, INGRESS, Stage, every_role_and_version, stage
 

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from tests.support.sidecars import hang_up, until
+from tests.support.sidecars.agentless import hang_up, until
 from tests.unit.proxy.filters.stage import INGRESS, RESET, stage
 
 either_client = pytest.mark.parametrize("case", [(INGRESS, "http", "http2"), (INGRESS, "http2", "http2")])

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 from msgspec.structs import replace
 
-from tests.support.sidecars import hang_up, until
+from tests.support.sidecars.agentless import hang_up, until
 from tests.unit.proxy.filters.stage import INGRESS, SIDECAR, Stage, every_role_and_version, stage
 
 ONE_PENDING = {"limits": {"max_pending_requests": 1}, "connect_timeout_ms": 60_000}

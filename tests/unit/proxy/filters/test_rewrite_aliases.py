@@ -17,7 +17,7 @@ from proxy.router.routes import Routing
 from raftstate.entries import check_entry, compile_plan
 from raftstate.entries.rate_limits import rate_limits
 from raftstate.model.proxy.plan import Plan
-from tests.support.gateways import PARENTS, Entries, listener_plan
+from tests.support.gateways.ingress import PARENTS, Entries, listener_plan
 
 HTTP: Entries = {("proxy-defaults", "global"): {"Config": {"protocol": "http"}}}
 EDGE: Entries = HTTP | {("api-gateway", "edge"): {"Listeners": [{"Name": "web", "Port": 80}]}}

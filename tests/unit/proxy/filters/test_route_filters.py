@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.sidecars import until
+from tests.support.sidecars.agentless import until
 from tests.unit.proxy.authz.test_jwt import provider
 from tests.unit.proxy.filters.stage import CASES, INGRESS, stage
 

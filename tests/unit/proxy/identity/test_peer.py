@@ -12,7 +12,7 @@ from proxy.identity.contexts import build_material, handshake_result, presented_
 from proxy.identity.peer import Revoked, TrustBundle, check_expected, check_peer, identity_of
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.values.identity import Identity
-from tests.support.certs import TRUST_DOMAIN, TestCA
+from tests.support.trust.certs import TRUST_DOMAIN, TestCA
 
 
 def der(pem: str) -> bytes:

@@ -9,7 +9,7 @@ import pytest
 from proxy.identity.ingress_tls import IngressCertificates
 from proxy.identity.ticket_keys import ROTATION_S, TicketSecret, new_keys
 from raftstate.model.proxy.sidecar import ListenerTls
-from tests.support.gateways import certificate_for
+from tests.support.gateways.ingress import certificate_for
 
 
 def resumed(

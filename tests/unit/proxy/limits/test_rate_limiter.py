@@ -13,7 +13,7 @@ from proxy.limits.rate_limiter import DEMANDS_MAX, KEYS_MAX, RequestLimiter
 from proxy.message.headers import headers_of
 from raftstate.model.proxy.plan import Match
 from raftstate.model.proxy.request_limits import RequestLimit, RequestLimits
-from tests.support.http_filter import App, rig
+from tests.support.http.filter import App, rig
 from tests.unit.proxy.http.h2.support_inbound import setting
 
 GET = b"GET %s HTTP/1.1\r\nHost: db\r\n\r\n"

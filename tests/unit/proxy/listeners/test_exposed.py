@@ -9,9 +9,9 @@ import msgspec
 import pytest
 
 from raftstate.model.proxy.expose import Expose, ExposedPath
+from tests.support.http.raw import RawAnswer, RawClient
 from tests.support.ports import free_ports
-from tests.support.raw_http import RawAnswer, RawClient
-from tests.support.sidecars import Member, Mesh, until
+from tests.support.sidecars.agentless import Member, Mesh, until
 
 HEAD = b"Host: x\r\nX-Forwarded-Client-Cert: URI=spiffe://forged\r\n\r\n"
 

@@ -8,7 +8,7 @@ import time
 from proxy.listeners.passthrough import Passthrough
 from proxy.net.poller import Poller
 from proxy.telemetry.egress import EgressTelemetry
-from tests.support.sidecars import until
+from tests.support.sidecars.agentless import until
 
 
 async def test_a_destination_is_reported_until_it_accepts_a_connection() -> None:

@@ -15,9 +15,9 @@ from msgspec.structs import replace
 
 from proxy.listeners import ingress_upstream
 from raftstate.model.proxy.sidecar import SidecarUpstream
-from tests.support.gateways import PARENTS, listener_upstream
+from tests.support.gateways.ingress import PARENTS, listener_upstream
 from tests.support.promises import PATIENCE_S
-from tests.support.sidecars import hang_up, until
+from tests.support.sidecars.agentless import hang_up, until
 from tests.unit.proxy.filters.stage import INGRESS, SIDECAR, Stage, stage
 
 GOAWAY = 7

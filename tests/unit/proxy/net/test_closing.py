@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from proxy.net.closing import CHECK_S, LINGER_S, LINGER_S_MAX, Closings, Progress
-from tests.support.virtual_time import in_virtual_time
+from tests.support.timing.virtual_time import in_virtual_time
 
 
 class Connection:

@@ -16,7 +16,7 @@ import pytest
 from proxy.net.event_loop import SidecarLoop
 from proxy.net.poller import READ, Poller
 from proxy.net.protocol import TransportProtocol
-from tests.support.sidecars import until
+from tests.support.sidecars.agentless import until
 from tests.unit.proxy.net.support_event_loop import (
     GIVEN_UP_S,
     PROMPT_S,

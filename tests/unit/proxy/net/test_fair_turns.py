@@ -13,8 +13,8 @@ import pytest
 from proxy.net.poller import ACCEPT, READ, Handler, Poller
 from proxy.net.protocol import TransportProtocol
 from proxy.net.tls import TlsTransport
-from tests.support.certs import TestCA
-from tests.support.tls_peers import context
+from tests.support.trust.certs import TestCA
+from tests.support.trust.tls_peers import context
 
 
 class Busy(Handler):

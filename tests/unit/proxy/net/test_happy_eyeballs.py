@@ -16,8 +16,8 @@ from proxy.channels.socket_channel import dial_with_poller
 from proxy.net.poller import Poller
 from proxy.net.reachable import probe_port
 from raftstate.model.rows.catalog import PASSING
-from tests.support.apps import serving_http
-from tests.support.gateways import Mirror
+from tests.support.apps.threads import serving_http
+from tests.support.gateways.ingress import Mirror
 
 SILENT, LIVE = "127.0.0.2", "127.0.0.1"
 WAIT_S = 10.0

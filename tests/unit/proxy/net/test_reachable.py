@@ -7,7 +7,7 @@ import socket
 import pytest
 
 from proxy.net.reachable import probe_port
-from tests.support.both_loops import all_loops
+from tests.support.timing.both_loops import all_loops
 
 
 @all_loops

@@ -18,9 +18,9 @@ from proxy.net.acceptor import Acceptor
 from proxy.net.poller import Poller
 from proxy.net.protocol import TransportProtocol
 from proxy.net.tcp import TcpTransport, numeric_address, resolve
-from tests.support.both_loops import all_loops
 from tests.support.promises import promptly
-from tests.support.sidecars import until
+from tests.support.sidecars.agentless import until
+from tests.support.timing.both_loops import all_loops
 
 
 class Recorder(TransportProtocol):

@@ -8,7 +8,7 @@ from typing import Any
 
 from raftstate.model.proxy.external import ExternalEndpoint, ExternalService
 from raftstate.model.proxy.sidecar import SidecarUpdate
-from tests.support.sidecars import Mesh
+from tests.support.sidecars.agentless import Mesh
 
 
 def service(name: str, port: int) -> ExternalService:

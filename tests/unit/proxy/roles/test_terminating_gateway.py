@@ -19,10 +19,10 @@ from raftstate.model.proxy.plan import Match
 from raftstate.model.proxy.request_limits import RequestLimit, RequestLimits
 from raftstate.model.proxy.request_tests import Fault, RequestTests
 from raftstate.model.proxy.sidecar import Endpoint
-from tests.support.apps import serving_http
-from tests.support.egress import egress, outside, server_tls, serving_tls, trusting
-from tests.support.gateways import Mirror, stored
-from tests.support.sidecars import Mesh, allow, naming, until
+from tests.support.apps.threads import serving_http
+from tests.support.gateways.egress import egress, outside, server_tls, serving_tls, trusting
+from tests.support.gateways.ingress import Mirror, stored
+from tests.support.sidecars.agentless import Mesh, allow, naming, until
 
 
 async def test_an_egress_call_uses_tls_and_needs_an_intention_for_the_external_service(tmp_path: Path) -> None:

@@ -13,8 +13,8 @@ from proxy.message.headers import headers_of
 from proxy.router.mirror import Mirrors
 from raftstate.model.proxy.request_tests import Mirror, MirrorCounts, RequestTests, merged_mirror_counts
 from raftstate.model.proxy.sidecar import SidecarUpstream
-from tests.support.http_filter import App, Seen, simple
-from tests.support.sidecars import Mesh, until
+from tests.support.http.filter import App, Seen, simple
+from tests.support.sidecars.agentless import Mesh, until
 
 
 async def serve(mesh: Mesh, app: App) -> int:

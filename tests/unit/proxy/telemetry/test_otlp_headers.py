@@ -11,8 +11,8 @@ from proxy.net.tasks import Tasks
 from proxy.roles.options import SidecarOptions
 from proxy.telemetry.otlp_headers import CHARS_MAX, endpoint_of, headers_of, read_headers, resource_of
 from proxy.telemetry.span_export import SpanExporter
-from tests.support.otlp import Collector
-from tests.support.sidecars import until
+from tests.support.sidecars.agentless import until
+from tests.support.telemetry.otlp import Collector
 from tests.unit.proxy.telemetry.test_span_export import recorded
 
 SECRET = "Bearer 5ecret"

@@ -23,8 +23,8 @@ from proxy.telemetry.span_export import (
     read_retry_after,
 )
 from proxy.telemetry.tracing import RequestTrace
-from tests.support.otlp import Collector
-from tests.support.sidecars import until
+from tests.support.sidecars.agentless import until
+from tests.support.telemetry.otlp import Collector
 
 TRACE, PARENT = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 ENTRY = Entry("inbound", "http/1.1", "web", "web-1", "db", "db-1", "GET", "/x", 200, "app", 12, 0.5)

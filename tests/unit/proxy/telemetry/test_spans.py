@@ -9,7 +9,7 @@ from proxy.telemetry.access_log import Entry
 from proxy.telemetry.spans import TEXT_MAX, encode_span, split_host
 from proxy.telemetry.tracing import RequestTrace
 from raftstate.model.proxy.sidecar import Key
-from tests.support.otlp import Span
+from tests.support.telemetry.otlp import Span
 
 TRACE, PARENT, OWN = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7", "a" * 16
 END_NS = 1_700_000_000_123_456_789

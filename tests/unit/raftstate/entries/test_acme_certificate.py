@@ -14,7 +14,7 @@ from raftstate.model.proxy.sidecar import ClientValidation
 from raftstate.model.rows.acme import AcmeAccount, AcmeCertificate
 from raftstate.model.wire import to_json
 from raftstate.state.commands import SetAcmeAccount, SetAcmeCertificate
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 ENTRY = {"Hosts": ["shop.example"], "TermsAgreed": True}
 NAMED = {"Listeners": [{"Name": "web", "Port": 443, "TLS": {"Certificates": [

@@ -13,7 +13,7 @@ from raftstate.model.proxy.plan import Plan, ResolverNode, RouterNode, SplitterN
 from raftstate.model.values.clusters import qualified_name
 from raftstate.model.values.filter import compile_filter
 from raftstate.state import commands as c
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 DEFAULTS, ROUTER, SPLITTER, RESOLVER = "service-defaults", "service-router", "service-splitter", "service-resolver"
 HTTP = {"Protocol": "http"}

@@ -14,7 +14,7 @@ from raftstate.entries.upstream_limits import gateway_limits, limits_by_service
 from raftstate.model.values.input_warnings import WarningsTo
 from raftstate.state import commands as c
 from raftstate.state.older_agents import substitute
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 OWN = {"Name": "own", "Port": 1, "TLS": {"Certificates": [{"Name": "site"}], "MinVersion": "TLSv1_2"}}
 RELAYED = {"Name": "relayed", "Port": 2, "Protocol": "tcp", "TLS": {"Mode": "passthrough"}}

@@ -10,7 +10,7 @@ from raftstate.entries import BadEntry, check_entry, check_new_entry
 from raftstate.entries.flat_plan import flat_plan
 from raftstate.entries.gateway_routes import common_hosts, covers
 from raftstate.model.proxy.plan import Plan, ResolverNode, RouterNode, SplitterNode
-from tests.support.gateways import listener_plan
+from tests.support.gateways.ingress import listener_plan
 
 GATEWAY = {
     "Listeners": [{"Name": "web", "Port": 8443, "Protocol": "http"}, {"Name": "db", "Port": 5432, "Protocol": "tcp"}]

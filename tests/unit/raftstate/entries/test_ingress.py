@@ -11,7 +11,7 @@ from raftstate.entries.gateway_status import services_behind
 from raftstate.entries.ingress import certificate_hosts, listeners_of
 from raftstate.entries.ingress_paths import ingress_paths
 from raftstate.model.proxy.plan import Plan
-from tests.support.gateways import listener_plan
+from tests.support.gateways.ingress import listener_plan
 from tests.unit.raftstate.entries.test_gateway_routes import services
 
 KIND = "ingress-gateway"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from raftstate.entries.ingress_paths import ingress_paths
-from tests.support.large_entries import gateway, hosts, route, rules
+from tests.support.state.large_entries import gateway, hosts, route, rules
 
 SITE = {"Kind": "inline-certificate", "Name": "site"}
 GATEWAY = {

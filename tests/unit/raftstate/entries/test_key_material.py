@@ -26,7 +26,7 @@ from raftstate.entries import BadEntry, check_new_entry
 from raftstate.entries.key_material import certificate_fields
 from raftstate.model.values import pem
 from raftstate.model.values.private_keys import has_private_key, redacted
-from tests.support.key_pairs import Pair
+from tests.support.trust.key_pairs import Pair
 
 PAIR, RSA = Pair(), rsa.generate_private_key(65537, 2048)
 JWK = json.loads(jwt.algorithms.ECAlgorithm.to_jwk(PAIR.private))

@@ -10,7 +10,7 @@ from raftstate.entries.checks import check_new_entry, read_entry
 from raftstate.entries.schema import BadEntry
 from raftstate.model.levels import level_required_by_value
 from raftstate.model.values.input_warnings import WarningsTo
-from tests.support.gateways import listener_plan, to_all
+from tests.support.gateways.ingress import listener_plan, to_all
 
 
 @pytest.mark.parametrize(

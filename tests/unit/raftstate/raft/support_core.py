@@ -12,7 +12,7 @@ from raftstate.raft.messages import (
     VoteReply,
 )
 from raftstate.raft.pysyncobj_adapter import REGULAR
-from tests.support.raft_memory import MemoryLog, MemorySnapshots
+from tests.support.raft.memory import MemoryLog, MemorySnapshots
 
 CONFIG = RaftConfig(heartbeat_s=0.1, election_timeout_min_s=0.5, election_timeout_max_s=1.0)
 

@@ -29,7 +29,7 @@ from raftstate.raft.messages import (
 )
 from raftstate.raft.pysyncobj_adapter import NO_OP
 from raftstate.replica.read_barriers import contact_ms
-from tests.support.raft_memory import MemoryLog
+from tests.support.raft.memory import MemoryLog
 from tests.unit.raftstate.raft.support_core import CONFIG, THREE, Lone, entries
 
 FIVE = Members.of(Member(name, name) for name in ("a", "b", "c", "d", "e"))

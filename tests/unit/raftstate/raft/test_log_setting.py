@@ -6,7 +6,7 @@ from raftstate.raft.core import Member, Members, RaftCore
 from raftstate.raft.log_setting import LogSetting
 from raftstate.raft.membership import Recovery
 from raftstate.raft.pysyncobj_adapter import prepare_log
-from tests.support.raft_memory import MemoryLog, MemorySnapshots
+from tests.support.raft.memory import MemoryLog, MemorySnapshots
 from tests.unit.raftstate.raft.test_core import CONFIG, THREE, Lone
 
 

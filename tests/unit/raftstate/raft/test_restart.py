@@ -11,8 +11,8 @@ from raftstate.raft.install_snapshot import members_dict
 from raftstate.raft.messages import AppendEntries, Heartbeat, PreVote, PreVoteReply, RequestVote, VoteReply
 from raftstate.raft.pysyncobj_adapter import NO_OP, REGULAR
 from raftstate.storage.journal import Journal
-from tests.support.raft_memory import MemoryLog, MemorySnapshots
-from tests.support.simdisk import SimDisk
+from tests.support.raft.memory import MemoryLog, MemorySnapshots
+from tests.support.raft.simdisk import SimDisk
 
 CONFIG = RaftConfig(heartbeat_s=0.1, election_timeout_min_s=0.5, election_timeout_max_s=1.0)
 THREE = Members.of(Member(name, name) for name in ("a", "b", "c"))

@@ -19,7 +19,7 @@ from raftstate.state import commands as c
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.machine import StateMachine
 from raftstate.storage.snapshot_format import SnapshotEncoder, SnapshotHeader
-from tests.support.raft_cluster import ReplicaCluster
+from tests.support.raft.cluster import ReplicaCluster
 
 AT = "2026-01-01T00:00:00Z"
 PATIENT = RaftConfig(heartbeat_s=0.1, election_timeout_min_s=1.5, election_timeout_max_s=2.5)

@@ -14,7 +14,7 @@ import pytest
 from raftstate.raft import messages as m
 from raftstate.raft.core import RaftCore
 from raftstate.raft.pysyncobj_adapter import REGULAR
-from tests.support.raft_memory import MemoryLog, MemorySnapshots
+from tests.support.raft.memory import MemoryLog, MemorySnapshots
 from tests.unit.raftstate.raft.support_core import CONFIG, THREE
 
 STORIES = {

@@ -17,7 +17,7 @@ from raftstate.raft.messages import AppendReply, Message
 from raftstate.replica.driver import APPLY_LATER_S, Driver
 from raftstate.storage.journal import Journal
 from raftstate.storage.journal_sync import Group, SyncDone
-from tests.support.simdisk import SimDisk
+from tests.support.raft.simdisk import SimDisk
 
 
 @dataclass

@@ -11,7 +11,7 @@ from raftstate.errors import NoQuorum, NotLeader
 from raftstate.raft.messages import AppendReply, Heartbeat
 from raftstate.replica.conditions import Conditions
 from raftstate.replica.read_barriers import ReadBarriers
-from tests.support.virtual_time import in_virtual_time
+from tests.support.timing.virtual_time import in_virtual_time
 from tests.unit.raftstate.raft.support_core import Lone
 
 TIMEOUT_S = 5.0

@@ -25,10 +25,10 @@ from raftstate.raft.election import CANDIDATE
 from raftstate.replica.replica import Replica
 from raftstate.replica.watch import Watches
 from raftstate.storage.disk_aio import DiskAio, SyncDone
+from tests.support.api.rpc import eventually
 from tests.support.promises import PATIENCE_S, Since
-from tests.support.raft_cluster import FAST, ReplicaCluster
-from tests.support.raft_machine import RegisterMachine, command
-from tests.support.rpc import eventually
+from tests.support.raft.cluster import FAST, ReplicaCluster
+from tests.support.raft.machine import RegisterMachine, command
 
 
 def registers(replica: Replica) -> dict[str, str]:

@@ -9,7 +9,7 @@ import pytest
 
 from raftstate.replica.watch import Watches
 from raftstate.state import commands as c
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 
 class Live:

@@ -9,7 +9,7 @@ from raftstate.model.rows.acl import ANONYMOUS_ID, MANAGEMENT_ID, NodeIdentity, 
 from raftstate.state import commands as c
 from raftstate.state.envelope import decode_envelope
 from raftstate.state.machine import StateMachine
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 SECRET = "ab" * 32
 

@@ -11,7 +11,7 @@ from raftstate.state import commands as c
 from raftstate.state.auth_methods import AuthMethods
 from raftstate.state.envelope import decode_envelope
 from raftstate.state.machine import StateMachine
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 SECRET = "ab" * 32
 WEB = TemplatedPolicy("builtin/service", TemplateVariables("web"))

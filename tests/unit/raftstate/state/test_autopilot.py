@@ -7,7 +7,7 @@ from raftstate.state import commands as c
 from raftstate.state.levels import required_level
 from raftstate.state.machine import StateMachine
 from raftstate.state.refusal import INVALID
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 
 def test_settings_are_defaults_until_they_are_set() -> None:

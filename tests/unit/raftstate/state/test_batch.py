@@ -8,7 +8,7 @@ from raftstate.model.rows.acl import Policy, Role
 from raftstate.model.rows.intention import Intention
 from raftstate.state import commands as c
 from raftstate.state.refusal import CONFLICT, INVALID
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 
 def _batch(*changes: c.BatchChange) -> c.Batch:

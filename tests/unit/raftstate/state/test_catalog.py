@@ -9,7 +9,7 @@ from raftstate.state import commands as c
 from raftstate.state.external import gateways_to, services_of
 from raftstate.state.intentions import resolve_reference
 from raftstate.state.levels import KEY, required_level
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 
 def test_health_shows_the_node_its_check_and_the_instances_own_in_order_of_id() -> None:

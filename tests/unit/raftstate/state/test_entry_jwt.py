@@ -10,7 +10,7 @@ from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.jwt import JwtRequirement, ProviderRef
 from raftstate.state import commands as c
 from raftstate.state.entry_jwt import EntryJwts
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 KIND = "service-intentions"
 PEOPLE, ROBOTS = ({"Providers": [{"Name": name}]} for name in ("people", "robots"))

@@ -7,8 +7,8 @@ import pytest
 from raftstate.model.rows.catalog import ALL_GATEWAYS, Node, ServiceInstance, ServiceProxy
 from raftstate.state import commands as c
 from raftstate.state import exports
-from tests.support.state_commands import PEERING_SETUP
-from tests.support.state_log import Log
+from tests.support.state.commands import PEERING_SETUP
+from tests.support.state.log import Log
 
 
 @pytest.mark.parametrize("kind", ["connect-proxy", *ALL_GATEWAYS])

@@ -5,7 +5,7 @@ import pytest
 from raftstate.model.rows import new_defaults
 from raftstate.state import commands as c
 from raftstate.state.host_certificates import renewal_problem
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 
 @pytest.mark.parametrize(("is_expelled", "problem"), [(False, "a later certificate has replaced it"), (True, "")])

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftstate.state import commands as c
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 JWT = {"Providers": [{"Name": "it"}]}
 PROVIDER = c.SetConfigEntry("jwt-provider", "it", {"JSONWebKeySet": {"Remote": {"URI": "https://login.example"}}})

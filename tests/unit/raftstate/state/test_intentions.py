@@ -6,7 +6,7 @@ import pytest
 
 from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission
 from raftstate.state import commands as c
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 IDS = iter(range(10**9))
 

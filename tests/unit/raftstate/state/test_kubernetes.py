@@ -8,7 +8,7 @@ from raftstate.model.rows.auth_method import AuthMethod, MethodConfig
 from raftstate.model.rows.catalog import Check, ServiceInstance, ServiceProxy
 from raftstate.model.rows.kubernetes import KubernetesPod, KubernetesService, PortMapping
 from raftstate.state import commands as c
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 NODE = "prod-a"
 QUERIES = [

@@ -11,7 +11,7 @@ from raftstate.model.wire import to_json
 from raftstate.state import commands as c
 from raftstate.state import kv_tables, levels
 from raftstate.state.kv import KEY_MAX, VALUE_MAX
-from tests.support.state_log import Log, at_level
+from tests.support.state.log import Log, at_level
 
 
 @pytest.fixture

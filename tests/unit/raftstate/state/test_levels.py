@@ -15,8 +15,8 @@ from raftstate.model.levels import NO_LEVEL, RequiredLevel, level_required_by_va
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c
 from raftstate.state.levels import KEY, level_of, required_level
-from tests.support.newer import KIND, new_kind
-from tests.support.state_log import Log
+from tests.support.state.log import Log
+from tests.support.state.newer import KIND, new_kind
 
 
 class Row(Wire, frozen=True):

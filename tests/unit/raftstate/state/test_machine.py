@@ -12,7 +12,7 @@ from raftstate.state import commands as c
 from raftstate.state import kv, requests
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.families import BadQuery, handlers, run_query
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 
 def test_a_retry_is_applied_once_also_after_a_snapshot() -> None:

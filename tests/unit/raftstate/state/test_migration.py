@@ -27,7 +27,7 @@ from raftstate.state.migration_tables import (
     job_of,
     migration_of,
 )
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 START = c.StartMigration(ConsulServers(("http://consul.example:8500",)))
 LOCK = KVEntry(1, "lock", 0, b"a", "s1", create_index=800, modify_index=900)

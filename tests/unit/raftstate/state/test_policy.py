@@ -12,7 +12,7 @@ from raftstate.model.rows.intention import Intention
 from raftstate.model.wire import to_json
 from raftstate.state import commands as c
 from raftstate.state.families import queries
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 
 def root(id: str) -> CARoot:

@@ -9,7 +9,7 @@ from raftstate.model.rows.catalog import Check
 from raftstate.model.rows.kv import BEHAVIOR_DELETE, Session
 from raftstate.model.wire import to_json
 from raftstate.state import commands as c
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 ID = "4b63a07a-57ac-4549-964d-a2d885100b79"
 

@@ -12,7 +12,7 @@ from raftstate.state.machine import StateMachine
 from raftstate.state.refusal import RESULT_DROPPED, REUSED
 from raftstate.state.request_ids import GENERATED
 from raftstate.state.snapshot import FORMAT
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 
 def send(machine: StateMachine, index: int, request_id: str, at: str, command: c.Command) -> object:

@@ -14,7 +14,7 @@ from raftstate.state import commands as c
 from raftstate.state.cluster_keys import key_state
 from raftstate.state.machine import StateMachine
 from raftstate.state.sealed import SEALED_FIELDS, sealed_values
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 NOT_SEALED = {
     ("cluster-keys", "recovery_key"),

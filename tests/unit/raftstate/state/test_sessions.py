@@ -13,7 +13,7 @@ from raftstate.state import commands as c
 from raftstate.state import kv_tables
 from raftstate.state.kv import KEY_MAX, SMALL_TREE_KEYS_MAX, VALUE_MAX
 from raftstate.state.sessions import CHECKS_MAX, LOCK_DELAY_NS_MAX
-from tests.support.state_log import Log, at_level
+from tests.support.state.log import Log, at_level
 
 SECOND_NS = 1_000_000_000
 CHECK_IDS = tuple(f"c{number}" for number in range(CHECKS_MAX + 1))

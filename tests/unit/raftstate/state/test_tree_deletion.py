@@ -12,7 +12,7 @@ from raftstate.model.rows.kv import RESERVED_PREFIX, Session
 from raftstate.state import commands as c
 from raftstate.state import kv, kv_tables, ordered_rows
 from raftstate.state.machine import StateMachine
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 NAMES = ["".join(letters) for length in (1, 2, 3) for letters in product("Aab", repeat=length)]
 QUERIES = [("kv.get", {"key": name}) for name in NAMES] + [("kv.list", {"prefix": name}) for name in ("", *NAMES)]

@@ -21,7 +21,7 @@ from raftstate.model.proxy.transparent import (
 from raftstate.model.rows.catalog import Check, ServiceProxy, TransparentProxy
 from raftstate.state import commands as c
 from raftstate.state.levels import KEY, required_level
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 
 def services(log: Log) -> dict[str, MeshService]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from raftstate.storage.journal import Journal
-from tests.support.simdisk import SimDisk
+from tests.support.raft.simdisk import SimDisk
 
 
 def journal(disk: SimDisk, **options: int) -> Journal:

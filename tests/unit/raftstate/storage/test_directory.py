@@ -11,8 +11,8 @@ from raftstate.errors import DataDamaged
 from raftstate.storage.directory import open_journal
 from raftstate.storage.journal import Journal
 from raftstate.storage.snapshots import SnapshotStore
-from tests.support.disk_damage import FILES, HARMS, damage
-from tests.support.simdisk import SimDisk
+from tests.support.raft.disk_damage import FILES, HARMS, damage
+from tests.support.raft.simdisk import SimDisk
 from tests.unit.raftstate.storage.support_journal import sync
 
 MARK = "raft/high-water-mark"

@@ -14,8 +14,8 @@ from raftstate.errors import JournalFailed
 from raftstate.storage.disk import RealDisk
 from raftstate.storage.journal import Journal
 from raftstate.storage.journal_format import segment_name
-from tests.support.journal_model import OPERATIONS, JournalRun, state_of
-from tests.support.simdisk import SimCrash, SimDisk
+from tests.support.raft.journal_model import OPERATIONS, JournalRun, state_of
+from tests.support.raft.simdisk import SimCrash, SimDisk
 from tests.unit.raftstate.storage.support_journal import filled, journal, sync
 
 

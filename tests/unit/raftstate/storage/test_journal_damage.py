@@ -8,7 +8,7 @@ from raftstate.errors import JournalDamaged, JournalFailed, NewerData
 from raftstate.model.levels import LEVEL
 from raftstate.storage.journal import Journal
 from raftstate.storage.journal_format import segment_name
-from tests.support.simdisk import SimCrash, SimDisk
+from tests.support.raft.simdisk import SimCrash, SimDisk
 from tests.unit.raftstate.storage.support_journal import filled, journal, sync
 
 

@@ -11,8 +11,8 @@ import pytest
 
 from raftstate.storage.journal import Entry, Journal, JournalDamaged, JournalFailed
 from raftstate.storage.journal_format import segment_name
-from tests.support.journal_model import state_of
-from tests.support.simdisk import SimDisk
+from tests.support.raft.journal_model import state_of
+from tests.support.raft.simdisk import SimDisk
 from tests.unit.raftstate.storage.support_journal import filled, journal, sync
 
 SEGMENT_BYTES = 400

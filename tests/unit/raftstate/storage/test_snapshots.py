@@ -12,7 +12,7 @@ from raftstate.errors import RaftError, SnapshotDamaged
 from raftstate.storage.disk import RealDisk
 from raftstate.storage.snapshot_format import SnapshotDecoder, SnapshotEncoder, SnapshotHeader
 from raftstate.storage.snapshots import SnapshotMeta, SnapshotStore, inspect
-from tests.support.simdisk import SimCrash, SimDisk
+from tests.support.raft.simdisk import SimCrash, SimDisk
 
 MEMBERS = {"server-1": {"address": "127.0.0.1:8300", "voter": True}}
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 from raftstate.transport import slow_receiver
 from raftstate.transport.link import Receiver
 from raftstate.transport.slow_receiver import FULL_SPEED, PIECE_BYTES, LinkSpeed, SlowReceiver
-from tests.support.virtual_time import in_virtual_time
+from tests.support.timing.virtual_time import in_virtual_time
 
 
 @in_virtual_time

@@ -18,7 +18,7 @@ from raftstate.raft.messages import BadMessage
 from raftstate.transport import peers
 from raftstate.transport.link import Receiver
 from raftstate.transport.slow_receiver import LinkSpeed
-from tests.support.raft_tls import TestCA, TlsNode
+from tests.support.raft.tls import TestCA, TlsNode
 
 Make = Callable[..., Any]
 

@@ -26,8 +26,8 @@ from cli.local.cluster.processes import DEAD, PAUSED, RUNNING, Process, _childre
 from cli.local.cluster.supervisor import Supervisor, log_tail
 from cli.main import main
 from node.config.file import load_config
-from tests.e2e.support_e2e import ROOT
-from tests.support.fake_agent import agent
+from tests.support.api.fake_agent import agent
+from tests.support.nodes.processes import ROOT
 from tests.support.promises import PATIENCE_S
 
 

@@ -13,9 +13,9 @@ import pytest
 
 from node.api.envoy.lazy_listener import LazyXdsListener
 from node.errors import NodeError
-from tests.support.both_loops import both_loops
-from tests.support.certs import TestCA
-from tests.support.sidecars import hang_up
+from tests.support.sidecars.agentless import hang_up
+from tests.support.timing.both_loops import both_loops
+from tests.support.trust.certs import TestCA
 
 
 class Echo:

@@ -23,9 +23,10 @@ from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from raftstate.state.machine import Applied
 from raftstate.state.refusal import Refused
-from tests.support.entry_costs import write
-from tests.support.http_api import serving
-from tests.support.large_entries import (
+from tests.support.api.http_api import serving
+from tests.support.api.server_parts import server_writes
+from tests.support.state.entry_costs import write
+from tests.support.state.large_entries import (
     HTTP,
     SHAPES,
     Body,
@@ -37,8 +38,7 @@ from tests.support.large_entries import (
     route,
     splitter,
 )
-from tests.support.server_parts import server_writes
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 ALL_SHAPES = [(kind, name) for kind, shapes in SHAPES.items() for name in shapes]
 TOO_MANY_HOSTS = route(Hostnames=hosts(10_001))
@@ -75,7 +75,7 @@ def set_entry(body: Body) -> c.Command:
 
 @pytest.fixture(scope="module")
 def costs() -> dict[tuple[str, str], dict[str, Any]]:
-    command = [sys.executable, "-m", "tests.support.entry_costs"]
+    command = [sys.executable, "-m", "tests.support.state.entry_costs"]
     done = subprocess.run(command, capture_output=True, text=True, check=True, cwd=Path(__file__).parents[5])
     return {(row["kind"], row["shape"]): row for row in map(json.loads, done.stdout.splitlines())}
 
@@ -85,7 +85,7 @@ def costs() -> dict[tuple[str, str], dict[str, Any]]:
 def test_each_kind_at_its_limits_is_served_under_a_memory_cap(
     kind: str, costs: dict[tuple[str, str], dict[str, Any]]
 ) -> None:
-    assert SHAPES.get(kind), "add the most costly shapes of this kind to tests/support/large_entries.py"
+    assert SHAPES.get(kind), "add the most costly shapes of this kind to tests/support/state/large_entries.py"
     assert {name: error for name in SHAPES[kind] if (error := costs[kind, name]["error"])} == {}
 
 

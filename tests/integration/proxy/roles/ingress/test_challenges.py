@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from proxy.identity.challenge_tls import ACME_IDENTIFIER_OID, PROTOCOL
 from raftstate.model.proxy.sidecar import GatewayListener, ListenerTls
 from raftstate.model.rows.acme import AcmeChallenge
-from tests.support.gateways import Gateway, certificate_for, gateway, https, to_all
-from tests.support.sidecars import Mesh
+from tests.support.gateways.ingress import Gateway, certificate_for, gateway, https, to_all
+from tests.support.sidecars.agentless import Mesh
 
 pytestmark = pytest.mark.external
 

@@ -9,9 +9,9 @@ import pytest
 
 from proxy.identity.ingress_tls import IngressCertificates
 from raftstate.model.proxy.sidecar import ClientValidation, ListenerTls
-from tests.support.apps import serving_http
-from tests.support.gateways import Mirror, certificate_for, gateway, https, stored, to_all
-from tests.support.sidecars import Mesh
+from tests.support.apps.threads import serving_http
+from tests.support.gateways.ingress import Mirror, certificate_for, gateway, https, stored, to_all
+from tests.support.sidecars.agentless import Mesh
 
 SHOP, PARTNER, STRANGER = (
     certificate_for("shop.example"),

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from raftstate.model.proxy.sidecar import ClientValidation, GatewayListener, ListenerCertificate
-from tests.support.gateways import certificate_for, gateway, https
-from tests.support.sidecars import Mesh
+from tests.support.gateways.ingress import certificate_for, gateway, https
+from tests.support.sidecars.agentless import Mesh
 
 pytestmark = pytest.mark.external
 

@@ -17,9 +17,9 @@ from proxy.listeners import ingress_upstream, slow_clients
 from proxy.listeners.ingress import IngressListener
 from proxy.net.memory_budget import ProcessMemory
 from raftstate.model.proxy.sidecar import GatewayListener
-from tests.support.apps import serving_http
-from tests.support.gateways import Gateway, Mirror, certificate_for, gateway, https, to_all
-from tests.support.http2_cases import (
+from tests.support.apps.threads import serving_http
+from tests.support.gateways.ingress import Gateway, Mirror, certificate_for, gateway, https, to_all
+from tests.support.http.http2_cases import (
     ACK,
     CUT,
     PING,
@@ -32,7 +32,7 @@ from tests.support.http2_cases import (
     string,
     window,
 )
-from tests.support.sidecars import Mesh, until
+from tests.support.sidecars.agentless import Mesh, until
 
 BIG = bytes(48 * 1024 * 1024)
 """More than sockets hold."""

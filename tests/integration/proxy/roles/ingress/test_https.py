@@ -15,10 +15,10 @@ from cryptography import x509
 
 from proxy.identity.ingress_tls import IngressCertificates
 from raftstate.model.proxy.sidecar import GatewayListener, ListenerCertificate, ListenerTls
-from tests.support.apps import serving_http
-from tests.support.gateways import Gateway, Mirror, certificate_for, gateway, https, stored, to_all
+from tests.support.apps.threads import serving_http
+from tests.support.gateways.ingress import Gateway, Mirror, certificate_for, gateway, https, stored, to_all
 from tests.support.promises import promptly
-from tests.support.sidecars import Member, Mesh, until
+from tests.support.sidecars.agentless import Member, Mesh, until
 
 
 def client(**versions: ssl.TLSVersion) -> ssl.SSLContext:

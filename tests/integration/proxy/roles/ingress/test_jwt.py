@@ -7,9 +7,9 @@ import json
 import pytest
 
 from raftstate.model.rows.jwt import ClaimHeader, JwtForwarding
-from tests.support.apps import serving_http
-from tests.support.gateways import PARENTS, Mirror, gateway
-from tests.support.sidecars import Mesh
+from tests.support.apps.threads import serving_http
+from tests.support.gateways.ingress import PARENTS, Mirror, gateway
+from tests.support.sidecars.agentless import Mesh
 from tests.unit.proxy.authz.test_jwt import ISSUER, SIGNER, provider
 
 pytestmark = pytest.mark.external

@@ -13,11 +13,11 @@ import msgspec
 import pytest
 
 from tests.integration.proxy.roles.ingress.test_https import client
-from tests.support.apps import QuietHandler, serving_http
-from tests.support.gateways import Gateway, Mirror, certificate_for, gateway, https, to_all
-from tests.support.grpc_echo import DOWN, UNARY, GrpcEcho
+from tests.support.apps.grpc_echo import DOWN, UNARY, GrpcEcho
+from tests.support.apps.threads import QuietHandler, serving_http
+from tests.support.gateways.ingress import Gateway, Mirror, certificate_for, gateway, https, to_all
 from tests.support.promises import promptly
-from tests.support.sidecars import Member, Mesh
+from tests.support.sidecars.agentless import Member, Mesh
 
 CERTIFICATE = certificate_for("shop.example")
 BIG = 3_000_000

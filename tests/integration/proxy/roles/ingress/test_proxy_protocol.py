@@ -10,9 +10,9 @@ import pytest
 from proxy.net.proxy_protocol import BadProxyHeader, ProxyHeader, header_v1, header_v2, parse_header
 from raftstate.entries.flat_plan import flat_plan
 from tests.integration.proxy.roles.ingress.test_shared_ports import TLS, connected, get, routes, tcp_route
-from tests.support.apps import serving_http
-from tests.support.gateways import Mirror, certificate_for, gateway, listener_plan
-from tests.support.sidecars import Mesh, until
+from tests.support.apps.threads import serving_http
+from tests.support.gateways.ingress import Mirror, certificate_for, gateway, listener_plan
+from tests.support.sidecars.agentless import Mesh, until
 
 V1 = b"PROXY TCP4 192.0.2.7 192.0.2.1 4711 443\r\n"
 V2 = b"\r\n\r\n\0\r\nQUIT\n" + bytes.fromhex("2111000c c0000207 c0000201 1267 01bb")

@@ -7,9 +7,9 @@ import pytest
 from raftstate.model.proxy.plan import Match
 from raftstate.model.proxy.request_limits import RequestLimit, RequestLimits
 from raftstate.model.proxy.sidecar import GatewayListener
-from tests.support.apps import serving_http
-from tests.support.gateways import Mirror, gateway, to_all
-from tests.support.sidecars import Mesh
+from tests.support.apps.threads import serving_http
+from tests.support.gateways.ingress import Mirror, gateway, to_all
+from tests.support.sidecars.agentless import Mesh
 
 pytestmark = pytest.mark.external
 

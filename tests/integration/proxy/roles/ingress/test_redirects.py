@@ -9,8 +9,8 @@ import pytest
 from proxy.filters.redirect import location
 from raftstate.model.proxy.plan import Redirect
 from raftstate.model.proxy.sidecar import GatewayListener
-from tests.support.gateways import PARENTS, certificate_for, gateway, https
-from tests.support.sidecars import Mesh
+from tests.support.gateways.ingress import PARENTS, certificate_for, gateway, https
+from tests.support.sidecars.agentless import Mesh
 
 
 def route(**redirect: Any) -> dict[str, Any]:

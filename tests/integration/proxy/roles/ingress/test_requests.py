@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from tests.support.apps import serving_http
-from tests.support.gateways import Gateway, Mirror, certificate_for, gateway, https, to_all
-from tests.support.sidecars import Mesh
+from tests.support.apps.threads import serving_http
+from tests.support.gateways.ingress import Gateway, Mirror, certificate_for, gateway, https, to_all
+from tests.support.sidecars.agentless import Mesh
 
 pytestmark = pytest.mark.external
 

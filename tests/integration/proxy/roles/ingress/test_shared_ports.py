@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from tests.integration.proxy.roles.ingress.test_https import client, serial, shown
-from tests.support.apps import serving_http
-from tests.support.gateways import Entries, Mirror, certificate_for, gateway, stored
-from tests.support.sidecars import Member, Mesh, until
+from tests.support.apps.threads import serving_http
+from tests.support.gateways.ingress import Entries, Mirror, certificate_for, gateway, stored
+from tests.support.sidecars.agentless import Member, Mesh, until
 
 TLS = {"Certificates": [{"Kind": "inline-certificate", "Name": "any"}]}
 HOSTNAMES = {"any": "", "wide": "*.example", "narrow": "*.shop.example", "exact": "www.shop.example"}

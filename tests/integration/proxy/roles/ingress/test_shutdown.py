@@ -8,9 +8,9 @@ from contextlib import suppress
 
 import pytest
 
-from tests.support.gateways import PARENTS, Gateway, certificate_for, gateway, https, to_all
+from tests.support.gateways.ingress import PARENTS, Gateway, certificate_for, gateway, https, to_all
 from tests.support.promises import promptly
-from tests.support.sidecars import Mesh, until
+from tests.support.sidecars.agentless import Mesh, until
 
 
 class SlowApp:

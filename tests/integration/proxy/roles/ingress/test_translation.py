@@ -12,9 +12,9 @@ import h2.events
 import msgspec
 import pytest
 
-from tests.support.gateways import Gateway, gateway, to_all
+from tests.support.gateways.ingress import Gateway, gateway, to_all
 from tests.support.promises import PATIENCE_S
-from tests.support.sidecars import Mesh
+from tests.support.sidecars.agentless import Mesh
 
 App = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 HINT = b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\n\r\n"

@@ -11,9 +11,9 @@ import pytest
 from proxy.net.trusted_proxies import TrustedProxies, normalize_address
 from raftstate.entries import BadEntry, check_entry
 from raftstate.model.proxy.sidecar import GatewayListener
-from tests.support.apps import serving_http
-from tests.support.gateways import Mirror, gateway, to_all
-from tests.support.sidecars import Mesh, until
+from tests.support.apps.threads import serving_http
+from tests.support.gateways.ingress import Mirror, gateway, to_all
+from tests.support.sidecars.agentless import Mesh, until
 
 VERSIONS = ["--http1.1", "--http2-prior-knowledge"]
 

@@ -8,9 +8,9 @@ import ssl
 
 import pytest
 
-from tests.support.apps import serving_http
-from tests.support.gateways import Mirror, certificate_for, gateway, https, to_all
-from tests.support.sidecars import Mesh, until
+from tests.support.apps.threads import serving_http
+from tests.support.gateways.ingress import Mirror, certificate_for, gateway, https, to_all
+from tests.support.sidecars.agentless import Mesh, until
 
 
 def call(port: int, context: ssl.SSLContext, session: ssl.SSLSession | None) -> tuple[bytes, bool, ssl.SSLSession]:

@@ -19,8 +19,8 @@ from node.errors import NodeError, Refused
 from raftstate.acl import READ
 from raftstate.model.rows.catalog import Node
 from raftstate.state import commands as c
-from tests.support.acl import token_with
-from tests.support.virtual_time import VirtualClock, in_virtual_time, loop_clock
+from tests.support.api.acl import token_with
+from tests.support.timing.virtual_time import VirtualClock, in_virtual_time, loop_clock
 from tests.unit.node.api.dns.test_without_servers import RULES, LostServers
 
 DAY_S = 86_400.0

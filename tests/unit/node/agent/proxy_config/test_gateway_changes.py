@@ -22,11 +22,11 @@ from raftstate.model.proxy.sidecar_changes import DeltaDecoder, certificates_of
 from raftstate.model.rows.catalog import Node as Host
 from raftstate.model.rows.catalog import ServiceInstance, ServiceProxy
 from raftstate.state import commands as c
-from tests.support.gateways import certificate_for
-from tests.support.http_api import Node, serving
-from tests.support.large_entries import HTTP, Body, batch_of, entry, gateway, route
+from tests.support.api.http_api import Node, serving
+from tests.support.gateways.ingress import certificate_for
 from tests.support.promises import PATIENCE_S
-from tests.support.work import counted
+from tests.support.state.large_entries import HTTP, Body, batch_of, entry, gateway, route
+from tests.support.timing.work import counted
 
 FEW, MANY = 20, 200
 TRIES = 3

@@ -13,8 +13,8 @@ import pytest
 from node.agent.proxy_config.key_sets import KeySets
 from node.security.login import fetch
 from raftstate.entries.kinds.jwt_provider import KeySource, LocalKeys, RemoteKeys
-from tests.support.http_api import Node, eventually, serving
-from tests.support.provider import Signer, provider
+from tests.support.api.http_api import Node, eventually, serving
+from tests.support.trust.provider import Signer, provider
 from tests.unit.node.api.http.test_walkthrough import SERVER_SIDECAR, open_stream, register
 
 SIDECAR = "echo-server-1-sidecar-proxy"

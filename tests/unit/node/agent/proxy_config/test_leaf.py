@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from node.security.tls import certificates as pki
-from tests.support.federation import federation
-from tests.support.http_api import serving
+from tests.support.api.http_api import serving
+from tests.support.nodes.federation import federation
 
 
 async def test_an_id_that_peers_may_reject_is_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from raftstate.model.proxy.normalization import ESCAPED_SLASH_ACTIONS, UNDERSCORE_ACTIONS, RequestNormalization
-from tests.support.http_api import serving
-from tests.support.large_entries import entry
+from tests.support.api.http_api import serving
+from tests.support.state.large_entries import entry
 from tests.unit.node.agent.proxy_config.test_gateway_changes import streaming
 
 SETTINGS = [

@@ -12,8 +12,8 @@ from node.agent.proxy_config.key_sets import jwks_url
 from node.errors import Refused
 from raftstate.state.commands import SetConfigEntry
 from raftstate.state.levels import required_level
-from tests.support.http_api import serving
-from tests.support.provider import provider
+from tests.support.api.http_api import serving
+from tests.support.trust.provider import provider
 from tests.unit.node.agent.proxy_config.test_jwt_providers import ENTRY, INTENTIONS, SIDECAR
 from tests.unit.node.api.http.test_walkthrough import SERVER_SIDECAR, open_stream, register
 

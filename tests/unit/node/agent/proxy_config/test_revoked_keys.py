@@ -16,8 +16,8 @@ from node.security.login import fetch
 from node.security.login.provider import Provider
 from raftstate.entries.kinds.jwt_provider import KeySource, RemoteKeys
 from raftstate.model.rows.auth_method import AuthMethod, MethodConfig
-from tests.support.http_api import eventually
-from tests.support.provider import Signer
+from tests.support.api.http_api import eventually
+from tests.support.trust.provider import Signer
 from tests.unit.node.security.login.test_fetch import TLS, answering
 
 OLD, NEW = Signer(), Signer()

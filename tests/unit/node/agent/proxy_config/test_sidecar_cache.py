@@ -29,8 +29,8 @@ from raftstate.model.proxy.sidecar_headers import CAPABILITY_HEADERS
 from raftstate.model.rows.acme import AcmeCertificate, certificate_key_name
 from raftstate.model.values.listener_name import listener_service
 from raftstate.state import commands
-from tests.support.gateways import certificate_for
-from tests.support.http_api import Node, SigningBackend, TestCa, eventually, serving
+from tests.support.api.http_api import Node, SigningBackend, TestCa, eventually, serving
+from tests.support.gateways.ingress import certificate_for
 
 STARTING = {"X-Lictor-Starting": "1"}
 PAIR = {"source": "web", "destination": "edge"}

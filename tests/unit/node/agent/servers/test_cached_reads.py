@@ -17,7 +17,7 @@ from node.backend.rpc.simulated_partitions import FaultFilter
 from node.errors import Refused, Unreachable
 from node.tasks import wait_for_event
 from raftstate.model.wire import to_msgpack
-from tests.support.virtual_time import in_virtual_time
+from tests.support.timing.virtual_time import in_virtual_time
 
 
 class Link:

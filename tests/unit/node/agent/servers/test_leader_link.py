@@ -23,7 +23,7 @@ from node.security.tls.contexts import Peer
 from node.tasks import Tasks
 from raftstate.model.levels import LEVEL
 from raftstate.state.commands import KVSet
-from tests.support.virtual_time import in_virtual_time
+from tests.support.timing.virtual_time import in_virtual_time
 
 OWN = "server-1"
 WRITE_S = 0.05

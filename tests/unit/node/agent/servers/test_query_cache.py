@@ -10,7 +10,7 @@ from node.agent.servers.query_cache import IDLE_TIMEOUT_S, SECOND_READ_WINDOW_S,
 from node.backend.interface import OMITTED, QueryResult
 from node.errors import Refused
 from node.tasks import wait_for_event
-from tests.support.virtual_time import in_virtual_time
+from tests.support.timing.virtual_time import in_virtual_time
 
 KEY = {"key": "a"}
 

@@ -23,7 +23,7 @@ from node.api.dns.server import DnsServer
 from node.backend.fairness.scheduler import scheduler
 from node.backend.fairness.usage import Party
 from node.config.settings import DnsSettings
-from tests.support.http_api import Node, eventually, serving
+from tests.support.api.http_api import Node, eventually, serving
 from tests.support.promises import PATIENCE_S
 
 

@@ -17,8 +17,8 @@ from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver
 from node.backend.interface import QueryResult
 from node.config.settings import DnsSettings
 from raftstate.state import commands
-from tests.support.acl import token_with
-from tests.support.http_api import Node, eventually, serving
+from tests.support.api.acl import token_with
+from tests.support.api.http_api import Node, eventually, serving
 from tests.support.promises import PATIENCE_S
 from tests.unit.node.agent.proxy_config.test_sidecar_cache import Servers
 from tests.unit.node.api.dns.test_server import ask

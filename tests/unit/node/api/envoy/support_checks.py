@@ -13,7 +13,7 @@ from node.api.envoy.session import Session
 from node.api.envoy.withdrawn_endpoints import HealthCheckAddress, label
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpdate, key_of
 from raftstate.model.rows.certificates import Revocation
-from tests.support.xds import make_snapshot, upstream
+from tests.support.envoy.xds import make_snapshot, upstream
 
 ENVOY = "backend-1-sidecar-proxy"
 

@@ -28,7 +28,7 @@ from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from raftstate.model.values.caller_name import caller_name
 from raftstate.model.values.identity import Identity
-from tests.support.xds import make_snapshot, upstream
+from tests.support.envoy.xds import make_snapshot, upstream
 
 WEB, API = Intention("web", "backend", action="allow"), Intention("api", "backend", action="allow")
 ANYONE = Intention("*", "backend", action="allow")

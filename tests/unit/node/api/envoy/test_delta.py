@@ -16,7 +16,7 @@ from node.api.envoy.snapshot import Snapshot
 from raftstate.model.proxy.sidecar import SidecarUpdate
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
-from tests.support.xds import make_snapshot, upstream
+from tests.support.envoy.xds import make_snapshot, upstream
 
 URL = types.ENDPOINTS
 ALLOW = Intention("web", "backend", action="allow")

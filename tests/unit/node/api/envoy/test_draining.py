@@ -9,7 +9,7 @@ from node.api.envoy.upstream_generations import UpstreamGenerations
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.hosts import expulsion_reason, host_pattern
-from tests.support.xds import make_snapshot
+from tests.support.envoy.xds import make_snapshot
 
 INSTANCE = Endpoint("host-1", "10.0.0.1", 20000, "db", "db-1")
 SERVING = SidecarUpstream("db", "db", "127.0.0.1", 7000, endpoints=(INSTANCE,))

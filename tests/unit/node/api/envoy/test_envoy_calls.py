@@ -16,7 +16,7 @@ from raftstate.model.proxy.traffic import CallerCounts
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.intention import AUDIT, DENY, HTTPMatch, Intention, Permission
 from raftstate.model.values.identity import Identity
-from tests.support.xds import DOMAIN, admits, make_snapshot
+from tests.support.envoy.xds import DOMAIN, admits, make_snapshot
 
 AT = 1_800_000_000.0
 ONLY_A = Intention("web", "backend", permissions=(Permission("allow", HTTPMatch(path_exact="/a")),), id="i1")

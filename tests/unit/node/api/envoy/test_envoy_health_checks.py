@@ -17,9 +17,9 @@ from node.api.envoy.withdrawn_endpoints import CHECKED_ENDPOINTS_MAX, REMOVAL_TI
 from raftstate.entries import check_entry, compile_plan
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream, key_of
 from raftstate.model.rows.certificates import Revocation
-from tests.support.both_loops import both_loops
-from tests.support.sidecars import hang_up, until
-from tests.support.xds import make_snapshot, upstream
+from tests.support.envoy.xds import make_snapshot, upstream
+from tests.support.sidecars.agentless import hang_up, until
+from tests.support.timing.both_loops import both_loops
 from tests.unit.node.api.envoy.support_checks import ENVOY, ONE, TWO, WAY, Asking, Envoy
 
 

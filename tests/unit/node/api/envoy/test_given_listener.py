@@ -10,7 +10,7 @@ import msgspec
 from node.api.envoy import messages, types
 from node.api.envoy.resources import Resources, resources
 from raftstate.model.rows.intention import Intention
-from tests.support.xds import make_snapshot
+from tests.support.envoy.xds import make_snapshot
 
 FILTER_NAMES = ["forged-headers", types.HTTP_RBAC, "logins", "router"]
 MANAGER = "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager"

@@ -17,8 +17,8 @@ from node.api.envoy.server import _Stream
 from node.api.envoy.session import Session
 from raftstate.model.proxy.sidecar import SidecarUpdate
 from raftstate.model.rows.intention import ENFORCE, HTTPMatch, Intention, Permission
+from tests.support.envoy.xds import make_snapshot
 from tests.support.promises import PATIENCE_S
-from tests.support.xds import make_snapshot
 from tests.unit.node.api.envoy.test_rejections import Envoy
 from tests.unit.node.api.envoy.test_stream import Context, nothing
 

@@ -10,7 +10,7 @@ import pytest
 from node.api.envoy.outbound import PASSTHROUGH, REJECTED, outbound_listener
 from raftstate.model.proxy.sidecar import SidecarUpstream
 from raftstate.model.proxy.transparent import ClusterIpRoute, MeshService, TransparentConfig
-from tests.support.xds import make_snapshot
+from tests.support.envoy.xds import make_snapshot
 
 OWN, DISPUTED, BARE = "192.0.2.1", "192.0.2.2", "192.0.2.3"
 DB = MeshService("db", "240.0.0.9", manual_addresses=(OWN,), ambiguous_addresses=(DISPUTED,))

@@ -11,7 +11,7 @@ from node.api.envoy.resources import Resources, resources
 from raftstate.entries import check_entry, compile_plan
 from raftstate.model.proxy.sidecar import Endpoint
 from raftstate.model.rows.certificates import Revocation
-from tests.support.xds import make_snapshot, upstream
+from tests.support.envoy.xds import make_snapshot, upstream
 
 DEFAULTS, ROUTER, SPLITTER, RESOLVER = "service-defaults", "service-router", "service-splitter", "service-resolver"
 WAY = "upstream:web"

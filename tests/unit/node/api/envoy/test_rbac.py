@@ -20,7 +20,7 @@ from proxy.message.headers import headers_of
 from raftstate.model.rows.certificates import Revocation
 from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission
 from raftstate.model.values.identity import Identity
-from tests.support.xds import admits, make_snapshot
+from tests.support.envoy.xds import admits, make_snapshot
 
 SIDES = st.sampled_from([("*", ""), ("web", ""), ("api", ""), ("web-1", "web"), ("web-2", "web"), ("web-1", "api")])
 OURS = st.sampled_from([("*", ""), ("backend", ""), ("backend-1", "backend"), ("backend-2", "backend"), ("db", "")])

@@ -14,7 +14,7 @@ from raftstate.model.proxy.expose import ExposedPath
 from raftstate.model.proxy.observations import ANY_SERVICE
 from raftstate.model.proxy.sidecar import SidecarUpdate
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
-from tests.support.xds import make_snapshot, upstream
+from tests.support.envoy.xds import make_snapshot, upstream
 
 EVERYTHING = Permission("allow", HTTPMatch(path_prefix="/"))
 ALLOW = Intention("web", "backend", action="allow")

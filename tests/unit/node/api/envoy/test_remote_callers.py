@@ -8,7 +8,7 @@ from node.api.envoy.resources import resources
 from node.api.envoy.snapshot import Snapshot
 from raftstate.model.rows.intention import AUDIT, Intention
 from raftstate.model.rows.linked_trust import LinkedTrust
-from tests.support.xds import make_snapshot
+from tests.support.envoy.xds import make_snapshot
 
 LINKED = (LinkedTrust("dc2", "two.consul", "dc2", ("DC2",)), LinkedTrust("peer:eu", "eu.consul", "dc1", ("EU",)))
 ANYONE = Intention("*", "backend", action="allow")

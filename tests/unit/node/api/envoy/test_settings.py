@@ -17,7 +17,7 @@ from proxy.message.local_reply import APP_DOWN_HEADER
 from raftstate.entries import check_entry, compile_plan
 from raftstate.model.proxy.plan import ResolverNode
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
-from tests.support.xds import make_snapshot, upstream
+from tests.support.envoy.xds import make_snapshot, upstream
 
 WAY = "upstream:web"
 

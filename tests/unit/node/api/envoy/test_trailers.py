@@ -10,7 +10,7 @@ from node.api.envoy import types
 from node.api.envoy.resources import resources
 from raftstate.model.proxy.sidecar import CallerTrust
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
-from tests.support.xds import make_snapshot
+from tests.support.envoy.xds import make_snapshot
 
 
 @pytest.mark.parametrize(("claim_headers", "enabled"), [((), True), (("x-user",), False)])

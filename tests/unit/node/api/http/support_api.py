@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.support.http_api import Node
+from tests.support.api.http_api import Node
 
 
 async def text(node: Node, method: str, path: str, **kwargs: Any) -> tuple[int, str]:

@@ -15,9 +15,9 @@ from node.observability.diagnosis.findings import CAUSES
 from raftstate.entries.key_material import field_of
 from raftstate.model.rows.acme import AcmeCertificate
 from raftstate.state.commands import SetAcmeCertificate
-from tests.support.acl import ROOT, ask, guarded, token_with
-from tests.support.http_api import serving
-from tests.support.key_pairs import Pair
+from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.api.http_api import serving
+from tests.support.trust.key_pairs import Pair
 
 READ_ALL = 'mesh = "read" operator = "read" service_prefix "" { policy = "read" }'
 SHOWN = {"Certificates": [{"Kind": "acme-certificate", "Name": "shop"}]}

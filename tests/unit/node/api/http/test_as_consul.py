@@ -14,7 +14,7 @@ from node.api.http.reads.selectors import row_filter
 from node.api.http.responses.catalog import CatalogServiceRow, HealthRow
 from raftstate.model.rows.catalog import Check
 from raftstate.model.values.filter import BadFilter
-from tests.support.http_api import serving
+from tests.support.api.http_api import serving
 from tests.unit.node.api.http.support_api import text
 
 

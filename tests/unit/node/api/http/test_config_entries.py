@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from cli.main import main
-from tests.support.http_api import serving
+from tests.support.api.http_api import serving
 
 RESOLVER = {
     "kind": "service-resolver", "name": "web", "default_subset": "v1", "connect_timeout": "2s",

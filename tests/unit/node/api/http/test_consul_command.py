@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.http_api import serving
+from tests.support.api.http_api import serving
 
 
 async def test_members_of_all_segments_are_listed(tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from raftstate.state.commands import SetCAConfig
-from tests.support.http_api import serving
+from tests.support.api.http_api import serving
 
 STORED = {"LeafCertTTL": "72h0m0s", "IntermediateCertTTL": "8760h0m0s", "PrivateKeyBits": 256}
 

@@ -11,7 +11,7 @@ from node.backend.protocol.reports import AgentTraffic, GetTraffic, PairTraffic,
 from raftstate.model.proxy.breakdown import BY_INSTANCE, BreakdownRow
 from raftstate.model.values.outcomes import Outcomes
 from raftstate.model.wire import to_msgpack
-from tests.support.acl import ROOT, ask, guarded, token_with
+from tests.support.api.acl import ROOT, ask, guarded, token_with
 
 DESTINATION = {"Addresses": ["pay.example"], "Port": 443}
 RULE = {

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from node.api.dns.instances import address_of
-from tests.support.http_api import Node, serving
+from tests.support.api.http_api import Node, serving
 
 REGISTER = "/v1/agent/service/register"
 

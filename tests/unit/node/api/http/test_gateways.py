@@ -13,8 +13,8 @@ import pytest
 from cli.main import main
 from node.observability.diagnosis.findings import CAUSES, NOTHING, Reason
 from node.observability.diagnosis.inquiry import IngressInquiry
-from tests.support.acl import ROOT, ask, guarded, token_with
-from tests.support.http_api import serving
+from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.api.http_api import serving
 
 CERTIFICATES = [{"Kind": "inline-certificate", "Name": "site"}]
 GATEWAY = {

@@ -11,8 +11,8 @@ import pytest
 
 from cli.commands.observe import top
 from cli.main import main
-from tests.support.acl import ROOT, ask, guarded, token_with
-from tests.support.http_api import Node
+from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.api.http_api import Node
 
 NODES = 'node_prefix "" { policy = "read" }\n'
 HIDDEN, NOT_REGISTERED, NO_SIDECAR = 27, 10, 12

@@ -12,7 +12,7 @@ import pytest
 
 from cli.main import main
 from node.api.http.requests.context import HttpOptions
-from tests.support.http_api import eventually, serving
+from tests.support.api.http_api import eventually, serving
 from tests.support.promises import PATIENCE_S
 from tests.unit.node.api.http.support_api import text
 

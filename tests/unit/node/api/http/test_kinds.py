@@ -14,9 +14,9 @@ import pytest
 from cli.main import main
 from node.api.http.ui.files import KINDS_FILE, files
 from raftstate.entries.kinds import KINDS, UNSUPPORTED_KINDS
-from tests.support.acl import ROOT, ask, guarded, token_with
-from tests.support.http_api import Node, serving
-from tests.support.newer import KIND, new_kind
+from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.api.http_api import Node, serving
+from tests.support.state.newer import KIND, new_kind
 
 ENTRY = {"Kind": KIND, "Name": "edge", "Port": 8443, "Listeners": [{"Service": "web"}]}
 

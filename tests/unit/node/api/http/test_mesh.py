@@ -11,8 +11,8 @@ from typing import Any
 from node.backend.interface import Contact, QueryResult
 from node.errors import NoLeader
 from raftstate.model.proxy.traffic import CallerCounts, ObservedRequest, SidecarTraffic
-from tests.support.acl import ROOT, ask, guarded, token_with
-from tests.support.http_api import Node, SigningBackend, TestCa, eventually, serving
+from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.api.http_api import Node, SigningBackend, TestCa, eventually, serving
 from tests.support.promises import PATIENCE_S
 from tests.unit.node.agent.test_sidecar_silence import SIDECAR, opened
 from tests.unit.node.api.http.test_walkthrough import register

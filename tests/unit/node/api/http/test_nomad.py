@@ -12,8 +12,8 @@ from cli.api.client import Api
 from cli.commands.connect.gateway_bootstrap import read_bootstrap
 from cli.main import main
 from cli.terminal.flags import Args
-from tests.support.certs import TestCA
-from tests.support.http_api import serving
+from tests.support.api.http_api import serving
+from tests.support.trust.certs import TestCA
 
 SOCKET = "alloc/tmp/consul_grpc.sock"
 

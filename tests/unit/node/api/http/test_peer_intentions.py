@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from node.api.desired_state.rows import batch_operation, intention_from_api, parse_rows
-from tests.support.http_api import serving
+from tests.support.api.http_api import serving
 
 EXACT = "/v1/connect/intentions/exact?destination=api&source="
 ENTRY = {

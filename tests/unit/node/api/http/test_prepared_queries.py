@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.acl import ROOT, ask, guarded, token_with
-from tests.support.http_api import Node, serving
+from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.api.http_api import Node, serving
 from tests.unit.node.api.http.acl.support_acl_api import get, put
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.http_api import serving
+from tests.support.api.http_api import serving
 
 
 async def test_an_instance_whose_sidecar_is_down_is_unreachable(tmp_path: Path) -> None:

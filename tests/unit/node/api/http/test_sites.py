@@ -24,7 +24,7 @@ from node.host.installation import envoy_install_command
 from node.processes.startup.host_services import HostServices
 from node.security.tls import certificates as pki
 from node.security.tls.https import https_context
-from tests.support.http_api import SigningBackend, TestCa, serving
+from tests.support.api.http_api import SigningBackend, TestCa, serving
 from tests.support.ports import free_ports
 
 

@@ -11,8 +11,8 @@ from urllib.parse import urlsplit
 import pytest
 
 from node.errors import NodeError, NoLeader, Refused, UnknownOutcome, Unreachable
-from tests.support.http_api import serving
-from tests.support.rpc import eventually
+from tests.support.api.http_api import serving
+from tests.support.api.rpc import eventually
 
 
 @pytest.mark.parametrize(

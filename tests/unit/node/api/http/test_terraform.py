@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from multidict import CIMultiDict
 
-from tests.support.acl import ROOT, guarded
-from tests.support.http_api import Node
+from tests.support.api.acl import ROOT, guarded
+from tests.support.api.http_api import Node
 
 HEADERS = CIMultiDict([("X-Consul-Token", ROOT), *[("Content-Type", "application/json")] * 2])
 INDEXES = {"CreateIndex": 0, "ModifyIndex": 0}

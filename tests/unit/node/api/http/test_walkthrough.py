@@ -9,7 +9,7 @@ from typing import Any
 
 import aiohttp
 
-from tests.support.http_api import Node, serving
+from tests.support.api.http_api import Node, serving
 from tests.support.promises import PATIENCE_S
 
 SERVER_SIDECAR = {

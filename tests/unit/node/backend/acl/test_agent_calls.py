@@ -13,7 +13,7 @@ from node.errors import Refused
 from raftstate.acl import DENY_ALL
 from raftstate.model.rows.catalog import KIND_CONNECT_PROXY, KIND_INGRESS_GATEWAY, ServiceInstance, ServiceProxy
 from raftstate.state.commands import RegisterService
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 WEB = ServiceInstance("n1", "web", "web")
 GATEWAY = ServiceInstance("n1", "edge", "edge", kind=KIND_INGRESS_GATEWAY)

@@ -15,7 +15,7 @@ from raftstate.acl import DENY, READ, WRITE, BadRules, parse_rules
 from raftstate.acl.rules import NAME_CHARS_MAX, RULES_CHARS_MAX
 from raftstate.model.rows.acl import Grants
 from raftstate.model.rows.catalog import ServiceInstance, ServiceProxy
-from tests.support.permissions import Grant, all_but, only
+from tests.support.api.permissions import Grant, all_but, only
 
 
 def token(rules: str) -> Principal:

@@ -18,7 +18,7 @@ from node.backend.acl.token_versions import (
 from node.backend.protocol.wire import ApplyReply, encode
 from node.errors import OutdatedToken
 from raftstate.state.commands import KVSet
-from tests.support.virtual_time import in_virtual_time
+from tests.support.timing.virtual_time import in_virtual_time
 from tests.unit.node.agent.servers.test_cached_reads import Link
 
 

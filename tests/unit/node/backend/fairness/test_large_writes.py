@@ -11,7 +11,7 @@ from node.backend.fairness.large_writes import SMALL_BYTES_MAX, WINDOW_BYTES, La
 from node.backend.fairness.scheduler import WAIT_S_MAX, scheduler
 from node.backend.fairness.usage import Party
 from node.errors import Throttled
-from tests.support.virtual_time import in_virtual_time, loop_clock
+from tests.support.timing.virtual_time import in_virtual_time, loop_clock
 
 GREEDY = Party("n1", "t1", "KVSet")
 OTHER = Party("n2", "t1", "KVSet")

@@ -6,7 +6,7 @@ import pytest
 
 from node.backend.fairness import usage
 from node.backend.fairness.usage import PERIOD_S, Ledger, Party, Usage
-from tests.support.virtual_time import VirtualClock
+from tests.support.timing.virtual_time import VirtualClock
 
 PARTY = Party("n1", "t1", "kv.list")
 

@@ -17,8 +17,8 @@ from node.config.settings import RequestLimits
 from node.errors import Throttled
 from raftstate.model.rows.new_defaults import AGENT_LIMITS
 from raftstate.state import commands as c
-from tests.support.local_backend import LocalBackend
-from tests.support.virtual_time import in_virtual_time, loop_clock
+from tests.support.api.local_backend import LocalBackend
+from tests.support.timing.virtual_time import in_virtual_time, loop_clock
 
 PARTY = Party("n1", "t1", "kv.get")
 ENFORCING = RequestLimits("enforcing", read_rate=1, write_rate=2, rpc_rate=1, rpc_max_burst=5)

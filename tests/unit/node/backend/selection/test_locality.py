@@ -21,7 +21,7 @@ from node.backend.selection.locality import (
 )
 from raftstate.model.rows.catalog import Check, InstanceHealth, ServiceInstance
 from raftstate.model.rows.catalog import Node as NodeRow
-from tests.support.http_api import Node, serving
+from tests.support.api.http_api import Node, serving
 
 
 @pytest.mark.parametrize(

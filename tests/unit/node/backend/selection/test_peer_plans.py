@@ -16,8 +16,8 @@ from raftstate.model.rows.peering import ExportedService, ExportedSplit, Exporte
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from raftstate.state.peer_queries import PEER_QUERIES
-from tests.support.state_commands import PEERING_SETUP
-from tests.support.state_log import Log
+from tests.support.state.commands import PEERING_SETUP
+from tests.support.state.log import Log
 
 SUBSETS = {"Subsets": {name: {"Filter": f"Service.Meta.version == {name}"} for name in ("v1", "v2")}}
 HTTP = {"defaults": {"Protocol": "http"}}

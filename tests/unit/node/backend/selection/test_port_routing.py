@@ -13,7 +13,7 @@ from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.rows.port_table import PortTable
 from raftstate.model.rows.ports import ServicePort, ports_from_pairs
 from raftstate.state import commands as c
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 
 def ports(**numbers: int) -> tuple[ServicePort, ...]:

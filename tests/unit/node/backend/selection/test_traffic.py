@@ -28,7 +28,7 @@ from raftstate.model.proxy.plan import Target
 from raftstate.model.proxy.sidecar import FORMER_ENDPOINTS_MAX, Endpoint, SidecarUpstream, by_key
 from raftstate.model.rows.catalog import CRITICAL, WARNING, Check, InstanceHealth, Node, ServiceInstance, ServiceProxy
 from raftstate.state import commands as c
-from tests.support.http_api import eventually, serving
+from tests.support.api.http_api import eventually, serving
 from tests.unit.node.api.http.test_walkthrough import CLIENT_SIDECAR, SERVER_SIDECAR, open_stream
 
 Moment = tuple[frozenset[int], frozenset[int], bool]

@@ -15,8 +15,8 @@ from raftstate.model.rows.kv import group_keys
 from raftstate.state import catalog_queries, ordered_rows
 from raftstate.state import commands as c
 from raftstate.state.result import Scan, scan_of
-from tests.support.local_backend import LocalBackend
-from tests.support.virtual_time import in_virtual_time
+from tests.support.api.local_backend import LocalBackend
+from tests.support.timing.virtual_time import in_virtual_time
 
 
 async def test_a_change_replaces_few_pages_and_every_server_cuts_alike() -> None:

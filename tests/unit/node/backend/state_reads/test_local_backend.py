@@ -23,7 +23,7 @@ from raftstate.state.commands import (
     RegisterService,
     UpsertIntention,
 )
-from tests.support.local_backend import LocalBackend
+from tests.support.api.local_backend import LocalBackend
 from tests.support.promises import PATIENCE_S
 
 

@@ -18,9 +18,9 @@ from node.backend.state_reads.views import Rows, merge
 from node.errors import BadRequest, NodeError, Unreachable
 from raftstate.model.rows.catalog import Node, ServiceInstance
 from raftstate.state.commands import CatalogRegister, DeregisterService, KVDelete, KVSet
-from tests.support.both_loops import both_loops
-from tests.support.local_backend import LocalBackend
-from tests.support.rpc import eventually, rpc_ends
+from tests.support.api.local_backend import LocalBackend
+from tests.support.api.rpc import eventually, rpc_ends
+from tests.support.timing.both_loops import both_loops
 
 PARAMS = {"prefix": "k/"}
 

@@ -11,7 +11,7 @@ from raftstate.model.rows.replication import ObjectKey, Primary, ReplicationStat
 from raftstate.state import commands as c
 from raftstate.state.global_objects import global_keys, global_row
 from raftstate.state.machine import Applied
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 FOLLOWING = ReplicationState(Primary("dc1", origin="dc1"), is_secondary=True, source_cluster="one")
 

@@ -16,7 +16,7 @@ from node.multicluster.replication.global_writes import (
 )
 from raftstate.model.rows.intention import Intention
 from raftstate.state import commands as c
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 from tests.unit.node.multicluster.replication.pair import new_secondary, policy, replicate, token
 
 

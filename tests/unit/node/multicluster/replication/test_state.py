@@ -19,7 +19,7 @@ from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from raftstate.state import global_changes
 from raftstate.state.machine import StateMachine
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 from tests.unit.node.multicluster.replication.pair import (
     FOLLOWING,
     changes_for,

@@ -18,7 +18,7 @@ from raftstate.model.rows.auth_method import AuthMethod, MethodConfig
 from raftstate.model.rows.intention import Intention
 from raftstate.state import commands as c
 from raftstate.state.families import handlers
-from tests.support.state_commands import SETUP, commands_of
+from tests.support.state.commands import SETUP, commands_of
 from tests.unit.node.observability.audit_log.test_records import ACCESSOR, Log
 
 SECRET = "5ec2e700-0000-4000-8000-000000000000"

@@ -13,7 +13,7 @@ from node.backend.protocol.wire import OperatorRequest
 from node.errors import NodeError, NoLeader, Refused
 from node.observability.audit_log.actors import Actors
 from node.observability.audit_log.events import Events
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 SECRET = "hunter2"
 REMOVAL = OperatorRequest("raft.remove_peer", {"id": "s3"}, caller=Caller(API, "web-1", "10.0.0.1"))

@@ -25,7 +25,7 @@ from raftstate.state import commands as c
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.machine import StateMachine
 from raftstate.state.sealed import SEALED_FIELDS, SealedEntryField
-from tests.support.state_log import at_level
+from tests.support.state.log import at_level
 
 AT, SECRET, ACTOR = "2026-01-01T00:00:00+00:00", "hunter2", '{"Origin":"api","Node":"web-1"}'
 ACCESSOR = "6f1c22d0-0000-4000-8000-000000000000"

@@ -5,7 +5,7 @@ import pytest
 from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import NOTE, STOPPED, WARNING
 from node.observability.diagnosis.rules.ca_schedules import clocks_in_the_past, rotations
-from tests.support.clocks import DAY_S
+from tests.support.timing.clocks import DAY_S
 
 EXTERNAL = {"Obstacle": "an external CA signs it"}
 

@@ -9,7 +9,7 @@ from node.observability.diagnosis.catalog.configuration import LISTENER_NOT_LIST
 from node.observability.diagnosis.engine import trace
 from node.observability.diagnosis.findings import Problem
 from raftstate.model.proxy.observations import ClosedPort, ProxyObservations
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 from tests.ui import meshes
 
 MOVED = ClosedPort("web", 8443, 8444, had_traffic=True)

@@ -11,7 +11,7 @@ from node.backend.acl.tokens import Principal
 from node.host.process_state.status import Condition
 from node.observability.diagnosis.collector import Collector
 from raftstate.acl import DENY, compile_rules, parse_rules
-from tests.support.permissions import Grant, all_but, only
+from tests.support.api.permissions import Grant, all_but, only
 
 CONDITIONS = (Condition("backup-failing", "No space left on device"),)
 READ_NODE = Grant.of("node:read n1")

@@ -9,7 +9,7 @@ import pytest
 from node.errors import NO_LINK
 from node.observability.diagnosis.clusters import Datacenters
 from node.observability.diagnosis.findings import DEGRADED, STOPPED, WARNING
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 
 LINK = {"Datacenter": "dc2", "State": "up", "Servers": [], "Dialable": True, "InboundOnly": False, "ReturnError": ""}
 

@@ -18,7 +18,7 @@ from node.observability.diagnosis.evidence import Decision, Evidence, Servers
 from node.observability.diagnosis.findings import DEGRADED, REFUSED, STOPPED, WARNING, Code, Finding, Subject
 from node.observability.diagnosis.reference import all_codes
 from raftstate.model.rows.intention import Intention
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 from tests.ui import meshes
 from tests.unit.node.observability.diagnosis.test_problems import app, sidecar, unavailable
 

@@ -16,7 +16,7 @@ from node.observability.diagnosis.rules.streaks import sustained_failures
 from node.observability.traffic.merge import time_text
 from proxy.message import local_reply
 from raftstate.model.proxy.observations import APP_REGRESSION, OUTBOUND, FailureStreak, ProxyObservations
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 from tests.ui import meshes
 from tests.unit.node.observability.diagnosis.test_problems import app, found, sidecar
 from tests.unit.node.observability.diagnosis.test_why import API, WEB, explain

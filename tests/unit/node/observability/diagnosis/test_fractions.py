@@ -12,7 +12,7 @@ from node.observability.diagnosis.rules.streaks import sustained_failures
 from proxy.message import local_reply
 from raftstate.model.proxy.observations import INBOUND, OUTBOUND, FailureStreak, ProxyObservations
 from raftstate.model.proxy.traffic import SERVER_ERROR
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 from tests.ui import meshes
 
 ENDS = [("web", OUTBOUND), ("api", INBOUND)]

@@ -12,7 +12,7 @@ from node.observability.diagnosis.findings import NOTHING, Reason
 from node.observability.diagnosis.instances import InstanceStatus
 from node.observability.diagnosis.path import Path, Verdict
 from raftstate.model.rows.catalog import NODE_WARNING, Check, ServiceInstance
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 from tests.ui import meshes
 
 WEB, SYNC = InstanceStatus("web-1", "n1"), "k8s-sync-prod"

@@ -10,7 +10,7 @@ from node.observability.diagnosis.instances import InstanceStatus
 from node.observability.diagnosis.path import Path, Verdict
 from raftstate.model.proxy.sidecar import ProbeResult
 from raftstate.model.rows.intention import Intention
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 from tests.ui import meshes
 from tests.unit.node.observability.diagnosis.test_why import API, WEB, explain
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from node.observability.diagnosis.clusters import Peerings
 from node.observability.diagnosis.findings import STOPPED
 from raftstate.model.rows.peering import TERMINATED, Peering
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 from tests.ui import meshes
 
 

@@ -11,7 +11,7 @@ from node.observability.diagnosis.findings import WARNING
 from node.observability.diagnosis.rules.configuration import untrusted_forwarders
 from raftstate.model.proxy.observations import Dependencies, UpstreamState
 from raftstate.model.rows.intention import Intention
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 from tests.ui import meshes
 from tests.unit.node.observability.diagnosis.test_report import report
 

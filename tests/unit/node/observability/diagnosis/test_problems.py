@@ -24,7 +24,7 @@ from raftstate.model.rows.catalog import (
     ServiceProxy,
 )
 from raftstate.model.values.clusters import cluster_of, qualified_name
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 from tests.ui import meshes
 
 

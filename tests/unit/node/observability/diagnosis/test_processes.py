@@ -9,7 +9,7 @@ from cli.commands.check import cluster
 from cli.commands.check.diagnosis import diagnosed
 from node.backend.protocol.consensus_rpcs import Consensus, ProbedServer, ServerState, SlowServer
 from node.observability.diagnosis.evidence import Servers
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 
 UNIT = {"UnitState": "activating (auto-restart)", "IsExpected": True, "IsRunning": False}
 FAILS = {"StartFailed": True, "IsRunning": False, "Error": "port 80 is in use"}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 
 NOW, HOUR_S = 1e9, 3600.0
 

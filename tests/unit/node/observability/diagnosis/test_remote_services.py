@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from cli.commands.observe.overview import status_lines
 from node.observability.diagnosis.routing import Routing
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 from tests.ui import meshes
 
 

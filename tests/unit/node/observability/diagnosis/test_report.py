@@ -21,7 +21,7 @@ from raftstate.model.proxy.observations import Dependencies, FailureStreak, Prox
 from raftstate.model.proxy.plan import Plan
 from raftstate.model.proxy.sidecar import ProbeResult
 from raftstate.model.rows.catalog import InstanceHealth, Node, ServiceInstance
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 from tests.ui import meshes
 
 GATEWAY = {"Listeners": [{"Name": "web", "Port": 80, "Protocol": "http"}]}

@@ -18,7 +18,7 @@ from raftstate.model.proxy.sidecar import ProbeResult
 from raftstate.model.rows.catalog import KIND_TERMINATING_GATEWAY, ServiceProxy
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from raftstate.model.values.identity import Identity
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 from tests.ui import meshes
 from tests.unit.node.observability.diagnosis.test_problems import app, sidecar
 from tests.unit.node.observability.diagnosis.test_why import API, WEB

@@ -12,7 +12,7 @@ from node.backend.protocol.down_rpcs import DownReport
 from node.host.process_state.status import Condition
 from node.observability.diagnosis.evidence import Servers
 from raftstate.model.rows.catalog import CRITICAL, SERF_HEALTH, Check
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 from tests.unit.node.observability.diagnosis.test_problems import app
 
 FULL = {"c": DownReport("c", "No space left on device")}

@@ -10,7 +10,7 @@ import pytest
 from node.backend.protocol.reports import AgentTraffic
 from node.observability.traffic.merge import traffic_of
 from raftstate.model.proxy.observations import FailureStreak, ProxyObservations
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 from tests.ui import meshes
 
 

@@ -23,7 +23,7 @@ from raftstate.model.proxy.observations import (
 )
 from raftstate.model.proxy.sidecar import ProbeResult
 from raftstate.model.proxy.transparent import AMBIGUOUS, DirectInstance, MeshService, upstream_name
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 from tests.ui import meshes
 
 

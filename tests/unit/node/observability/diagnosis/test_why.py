@@ -21,7 +21,7 @@ from node.observability.traffic.snapshot import ProxyState, Traffic
 from raftstate.model.proxy.observations import Dependencies
 from raftstate.model.proxy.sidecar import ProbeResult
 from raftstate.model.rows.catalog import NODE_WARNING, Check
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 from tests.ui import meshes
 
 WEB, API = InstanceStatus("web-1", "n1"), InstanceStatus("api-1", "n2", probe=ProbeResult(address="10.0.0.2:20000"))

@@ -12,7 +12,7 @@ from node.observability.diagnosis.ingress import parse_url
 from node.observability.diagnosis.inquiry import IngressInquiry, UrlTrace
 from raftstate.model.proxy.plan import Backend, GatewayRoute, GatewayRule, Match, Plan, Redirect, Route
 from raftstate.model.proxy.route_filters import PathModifier, RouteFilters
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 
 REWRITE = RouteFilters(path_rewrite=PathModifier(replace_prefix_match="/v2"))
 

@@ -27,7 +27,7 @@ from raftstate.model.rows.prepared_query import PreparedQuery, ServiceQuery
 from raftstate.model.values.operations import IMPORT_PREFIX, request_ids, undo_operation
 from raftstate.state import commands as c
 from raftstate.state.prepared_queries import PreparedQueries
-from tests.support.history import EVERYTHING, Recorded
+from tests.support.state.history import EVERYTHING, Recorded
 
 QUERY = PreparedQuery("1", ServiceQuery("db"), "nearest-db")
 

@@ -27,8 +27,8 @@ from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.kv import Session
 from raftstate.model.values.operations import request_ids
 from raftstate.state import commands as c
-from tests.support.history import EVERYTHING, Recorded
-from tests.support.rpc import eventually
+from tests.support.api.rpc import eventually
+from tests.support.state.history import EVERYTHING, Recorded
 
 PEM = b"-----BEGIN EC PRIVATE KEY-----\nabc"
 ROLLOUT = Canary("api", "1", "version=2", "", Schedule((10.0, 100.0), 60.0, 1), state="running", step=1)

@@ -22,7 +22,7 @@ from raftstate.model.rows.catalog import Check, Node
 from raftstate.model.rows.kv import HISTORY_PURGE_KEY
 from raftstate.model.values.operations import request_ids
 from raftstate.state import commands as c
-from tests.support.history import EVERYTHING, Recorded
+from tests.support.state.history import EVERYTHING, Recorded
 
 SMALL = 64 * 1024
 

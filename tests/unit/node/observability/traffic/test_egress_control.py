@@ -14,7 +14,7 @@ from node.observability.traffic.ledger import KEEP_S
 from node.observability.traffic.merge import traffic_of
 from proxy.authz import compile_policy
 from raftstate.model.proxy.transparent import MESH_ONLY, EgressCounts
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 
 CLOSED = {("mesh", "mesh"): {"TransparentProxy": {"MeshDestinationsOnly": True}}}
 NOW = 1e9

@@ -7,7 +7,7 @@ import pytest
 from node.observability.traffic import breakdown_ledger
 from node.observability.traffic.breakdown_ledger import SubsetTotals
 from raftstate.model.proxy.breakdown import BY_INSTANCE, BY_SUBSET, BreakdownRow
-from tests.support.canary import outcomes
+from tests.support.traffic.canary import outcomes
 
 
 def row(subset: str, calls: int, errors: int = 0, by: str = BY_SUBSET, service: str = "shop") -> BreakdownRow:

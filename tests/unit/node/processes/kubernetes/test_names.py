@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cli.main import main
-from tests.support.pods import PodCluster, pod_cluster
+from tests.support.system.pods import PodCluster, pod_cluster
 
 
 async def lictor(cluster: PodCluster, capsys: pytest.CaptureFixture[str], command: str) -> str:

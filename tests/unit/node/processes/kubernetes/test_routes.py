@@ -22,8 +22,8 @@ from raftstate.model.rows.catalog import Node
 from raftstate.model.rows.kubernetes import KubernetesPod
 from raftstate.state import commands as c
 from raftstate.state.levels import required_level
-from tests.support.pods import SYNC_NODE, PodCluster, pod_cluster
-from tests.support.traffic import SUBSETS
+from tests.support.system.pods import SYNC_NODE, PodCluster, pod_cluster
+from tests.support.traffic.instances import SUBSETS
 
 IP = "10.96.0.1"
 

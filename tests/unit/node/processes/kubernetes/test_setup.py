@@ -20,8 +20,8 @@ from node.errors import Refused
 from raftstate.model.rows.intention import Intention
 from raftstate.model.values.pod_identity import Account, account_of
 from raftstate.state.commands import RenameNode
-from tests.support.acl import ROOT, ask, guarded, token_with
-from tests.support.http_api import Node
+from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.api.http_api import Node
 from tests.unit.node.api.http.acl.support_acl_api import get, put
 from tests.unit.node.api.http.acl.test_kubernetes_login import REVIEWER, api_server
 

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from node.backend.protocol.down_rpcs import ReportDown
 from node.processes.startup import down_reporter
 from node.processes.startup.down_reporter import REPEAT_S, DownReporter
-from tests.support.virtual_time import in_virtual_time
+from tests.support.timing.virtual_time import in_virtual_time
 
 
 @in_virtual_time

@@ -14,7 +14,7 @@ from node.security.ca import issuers
 from node.security.ca.bundles import Chain
 from node.server.mesh_ca import external_ca, vault_client
 from raftstate.model.rows.certificates import ExternalCaState
-from tests.support.diagnosis import diagnose
+from tests.support.diagnosis.evidence import diagnose
 
 NOW, DAY = datetime(2030, 1, 10, tzinfo=UTC), timedelta(days=1)
 

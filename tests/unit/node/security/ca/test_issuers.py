@@ -15,7 +15,7 @@ from node.security.ca.name_constraints import forbidden_hosts
 from node.security.ca.signing import Signer, create_root, new_key
 from node.security.ca.trials import Trials
 from raftstate.clock import utc_now
-from tests.support.corporate_cas import Habit, OpensslCa
+from tests.support.trust.corporate_cas import Habit, OpensslCa
 
 pytestmark = pytest.mark.external
 DOMAIN = "mesh.consul"

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from node.errors import Refused
 from node.security.login.verify import BadToken, key_id, keys_of, pem_key, verify_token
 from raftstate.model.rows.auth_method import MethodConfig
-from tests.support.provider import Signer
+from tests.support.trust.provider import Signer
 
 SIGNER, OTHER = Signer(), Signer()
 PLAIN = MethodConfig()

@@ -12,7 +12,7 @@ from node.errors import BadRequest
 from node.server.acl_management.lockout import apply_unless_lockout, locks_out
 from raftstate.model.rows.acl import MANAGEMENT_ID, Policy, Role, Token
 from raftstate.state import commands as c
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 MANAGEMENT: dict[str, Any] = {"policies": (MANAGEMENT_ID,)}
 BY_POLICY: dict[str, Any] = {"policies": ("admin",)}

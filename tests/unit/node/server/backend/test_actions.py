@@ -14,8 +14,8 @@ from node.backend.protocol.key_rpcs import RecordBackup
 from node.server.backend import actions as module
 from node.server.backend.actions import ATTEMPTS_MAX, KEPT_MAX, REPORTED_S, RETRY_S, Actions
 from node.server.keys.backups import Backups
-from tests.support.local_backend import LocalBackend
-from tests.support.virtual_time import in_virtual_time
+from tests.support.api.local_backend import LocalBackend
+from tests.support.timing.virtual_time import in_virtual_time
 
 
 @pytest.fixture

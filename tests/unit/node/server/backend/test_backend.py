@@ -12,7 +12,7 @@ from raftstate.replica.types import ReadStamp
 from raftstate.replica.watch import Watches
 from raftstate.state import commands as c
 from raftstate.state.machine import StateMachine
-from tests.support.server_parts import server_writes
+from tests.support.api.server_parts import server_writes
 
 
 class FarAhead:

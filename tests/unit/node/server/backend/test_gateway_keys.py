@@ -30,10 +30,10 @@ from raftstate.model.rows.acme import AcmeCertificate, AcmeChallenge, certificat
 from raftstate.model.rows.catalog import Node, ServiceInstance
 from raftstate.model.values.listener_name import ACME_LISTENER
 from raftstate.state.commands import CatalogRegister, SetAcmeCertificate, SetConfigEntry
-from tests.support.certs import TestCA
-from tests.support.cluster import cluster
+from tests.support.nodes.cluster import cluster
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
+from tests.support.trust.certs import TestCA
 
 REF = {"Kind": "inline-certificate", "Name": "site"}
 GATEWAY = {"Listeners": [{"Name": "web", "Port": 8443, "Protocol": "http", "TLS": {"Certificates": [REF]}}]}

@@ -19,7 +19,7 @@ from node.server.backend.handed_over_streams import RETRY_S
 from node.server.backend.lag_monitor import BEHIND_AFTER_S, INTERVAL_S
 from raftstate.errors import RaftError
 from raftstate.model.wire import to_msgpack
-from tests.support.virtual_time import in_virtual_time
+from tests.support.timing.virtual_time import in_virtual_time
 
 NOTICED_S = 2 * INTERVAL_S + BEHIND_AFTER_S + 0.1
 

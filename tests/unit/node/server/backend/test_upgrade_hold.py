@@ -13,8 +13,8 @@ from raftstate.model.levels import LEVEL
 from raftstate.state.commands import KVSet
 from raftstate.state.levels import HOLD_KEY, remaining_hold_s
 from raftstate.state.machine import StateMachine
-from tests.support.local_backend import LocalBackend
-from tests.support.virtual_time import in_virtual_time
+from tests.support.api.local_backend import LocalBackend
+from tests.support.timing.virtual_time import in_virtual_time
 
 
 def below_level():

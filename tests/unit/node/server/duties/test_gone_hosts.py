@@ -9,7 +9,7 @@ from raftstate.model.rows.hosts import Host, StoredJoinToken
 from raftstate.state import commands as c
 from raftstate.state.hosts import Hosts, is_banned, keep_hosts, latest_expulsion
 from raftstate.state.step import Step
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 HOST_ID = "ab" * 8
 

@@ -26,8 +26,8 @@ from raftstate.model.rows.kv import Session
 from raftstate.state import commands as c
 from raftstate.state.envelope import any_command
 from raftstate.state.hosts import is_banned
-from tests.support.state_log import Log
-from tests.support.virtual_time import in_virtual_time, loop_clock
+from tests.support.state.log import Log
+from tests.support.timing.virtual_time import in_virtual_time, loop_clock
 
 NODE_TTL_S = 5.0
 DEREGISTER_AFTER_S = 60.0

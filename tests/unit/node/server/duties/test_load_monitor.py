@@ -9,7 +9,7 @@ import pytest
 
 from node.backend.protocol.load_rpcs import HISTORY_S, GetLoad
 from node.server.duties.load_monitor import TICK_S, LoadMonitor
-from tests.support.virtual_time import in_virtual_time, loop_clock
+from tests.support.timing.virtual_time import in_virtual_time, loop_clock
 
 
 @in_virtual_time

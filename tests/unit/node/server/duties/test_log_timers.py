@@ -14,8 +14,8 @@ from raftstate.model.rows.kv import Session
 from raftstate.state import commands as c
 from raftstate.state import requests
 from raftstate.state.lock_delays import DelayedKeys
-from tests.support.state_log import Log
-from tests.support.virtual_time import in_virtual_time
+from tests.support.state.log import Log
+from tests.support.timing.virtual_time import in_virtual_time
 
 
 class Replica(Log):

@@ -8,7 +8,7 @@ from node.server.duties import liveness as module
 from node.server.duties.liveness import MonitoredNodes
 from raftstate.model.rows.catalog import CRITICAL, PASSING, SERF_HEALTH, Check, Node
 from raftstate.state import commands as c
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 
 def alive(node: str, status: str = PASSING) -> c.RegisterCheck:

@@ -8,7 +8,7 @@ from node.server.duties.silent_nodes import TOGETHER_FACTOR, TOGETHER_S, SilentN
 from raftstate.model.rows.catalog import Check
 from raftstate.model.rows.hosts import StoredJoinToken
 from raftstate.state import commands as c
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 AFTER_S = 100
 

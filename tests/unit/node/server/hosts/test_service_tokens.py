@@ -15,7 +15,7 @@ from node.server.hosts.service_tokens import find_service_token
 from raftstate.model.rows.acl import MANAGEMENT_ID, ServiceIdentity, Token
 from raftstate.model.rows.hosts import HOST_ID_BYTES, accessor_id_for, token_description
 from raftstate.state import commands as c
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 HOST_IDS = {"n1": "01" * HOST_ID_BYTES, "n2": "02" * HOST_ID_BYTES}
 

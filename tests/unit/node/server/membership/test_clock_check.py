@@ -17,7 +17,7 @@ from node.security.tls.certificates import generate_ca
 from node.security.tls.node_warnings import HostClock
 from node.server.membership.clock_check import INTERVAL_S, ServerClocks
 from raftstate.clock import utc_now
-from tests.support.virtual_time import in_virtual_time
+from tests.support.timing.virtual_time import in_virtual_time
 
 DOWN, OLD_RELEASE = None, True
 

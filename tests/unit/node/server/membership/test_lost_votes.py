@@ -13,7 +13,7 @@ from node.server.membership.discovery import PAUSED_WAIT_S, Presence
 from node.server.membership.lost_votes import SILENT_S, LostVotes
 from raftstate.model.reason_codes import DUPLICATE_SERVER, MAYBE_A_COPY
 from raftstate.raft.membership import Member
-from tests.support.virtual_time import in_virtual_time
+from tests.support.timing.virtual_time import in_virtual_time
 
 MEMBER = Member("s2", "10.0.0.2:8300")
 ELSEWHERE = "10.0.0.9:8300"

@@ -12,7 +12,7 @@ from node.errors import Refused
 from node.server.membership.discovery import PAUSED_WAIT_S, Presence
 from node.server.membership.moved_server import COPY_FILE, RETRY_S, refuse_known_copy, require_moved
 from raftstate.raft.membership import Member
-from tests.support.virtual_time import in_virtual_time
+from tests.support.timing.virtual_time import in_virtual_time
 
 
 async def start(directory, presence):

@@ -6,7 +6,7 @@ from node.server.membership.own_name import record_own_name
 from raftstate.state import commands as c
 from raftstate.state import levels
 from raftstate.state.hosts import is_banned
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 HOST_ID = "ab" * 8
 

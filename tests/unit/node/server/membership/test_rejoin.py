@@ -8,10 +8,10 @@ import pytest
 
 from node.server.membership.rejoin import JOIN, LEAVE, Marker, MarkerDamaged, RejoinMarker
 from raftstate.errors import JournalFailed, RaftError, Stopped
-from tests.support.raft_cluster import ReplicaCluster
-from tests.support.raft_machine import command
-from tests.support.rpc import eventually
-from tests.support.simdisk import SimCrash, SimDisk
+from tests.support.api.rpc import eventually
+from tests.support.raft.cluster import ReplicaCluster
+from tests.support.raft.machine import command
+from tests.support.raft.simdisk import SimCrash, SimDisk
 
 DATA = Path("/data")
 

@@ -10,7 +10,7 @@ from node.backend.protocol.consensus_rpcs import BeginRepair, RepairRecord
 from node.server.membership.repair_admission import KEY, TURN_S, RepairAdmission
 from raftstate.raft.membership import Member
 from raftstate.state.commands import KVSet
-from tests.support.state_log import Log
+from tests.support.state.log import Log
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from node.server.membership.startup import bootstrap_entries, predates_elections
 from raftstate.raft.core import Member, Members
 from raftstate.raft.pysyncobj_adapter import prepare_log
 from raftstate.storage.journal import Journal
-from tests.support.simdisk import SimCrash, SimDisk
+from tests.support.raft.simdisk import SimCrash, SimDisk
 
 FOUNDERS = Members.of(Member(name, f"{name}:8300") for name in ("a", "b", "c"))
 

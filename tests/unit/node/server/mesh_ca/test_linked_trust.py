@@ -13,8 +13,8 @@ from raftstate.model.rows.link import Link
 from raftstate.model.rows.linked_trust import LinkedTrust
 from raftstate.model.rows.peering import ACTIVE, PeerDescription, Peering
 from raftstate.state import commands as c
-from tests.support.certs import TestCA
-from tests.support.state_log import Log
+from tests.support.state.log import Log
+from tests.support.trust.certs import TestCA
 
 PEERING_ID = "11111111-2222-3333-4444-555555555555"
 

@@ -17,9 +17,9 @@ from proxy.clusters.external.tunnel import Tunnels, connect_request
 from proxy.net.no_proxy import parse_no_proxy
 from proxy.net.tasks import Tasks
 from raftstate.model.proxy.external import ExternalEndpoint
-from tests.support.egress import egress, outside, server_tls, serving_tls, trusting
+from tests.support.gateways.egress import egress, outside, server_tls, serving_tls, trusting
 from tests.support.ports import free_ports
-from tests.support.sidecars import Mesh
+from tests.support.sidecars.agentless import Mesh
 from tests.unit.proxy.clusters.external.test_kept_connections import Stage
 
 ESTABLISHED = b"HTTP/1.1 200 Connection established\r\n\r\n"

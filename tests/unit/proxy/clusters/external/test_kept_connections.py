@@ -18,9 +18,9 @@ from proxy.net.tcp import Address
 from raftstate.model.proxy.external import ExternalEndpoint, ExternalService
 from raftstate.model.proxy.request_tests import Mirror, RequestTests
 from raftstate.model.proxy.sidecar import SidecarUpstream
-from tests.support.egress import Egress, egress, serving_tls
+from tests.support.gateways.egress import Egress, egress, serving_tls
 from tests.support.ports import free_ports
-from tests.support.sidecars import Mesh, allow, until
+from tests.support.sidecars.agentless import Mesh, allow, until
 
 
 class Server:

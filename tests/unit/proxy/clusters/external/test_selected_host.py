@@ -23,8 +23,8 @@ from proxy.net.tcp import Address
 from raftstate.model.proxy.external import ExternalEndpoint, ExternalService, ExternalTls
 from raftstate.model.proxy.sidecar import SidecarUpstream
 from raftstate.model.proxy.transparent import MeshService, TransparentConfig
-from tests.support.egress import Egress, egress, server_tls, serving_tls, trusting
-from tests.support.sidecars import Mesh, allow, hang_up, until
+from tests.support.gateways.egress import Egress, egress, server_tls, serving_tls, trusting
+from tests.support.sidecars.agentless import Mesh, allow, hang_up, until
 from tests.unit.proxy.clusters.external.test_kept_connections import Server
 
 PORT = 8080

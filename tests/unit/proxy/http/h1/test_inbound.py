@@ -8,9 +8,9 @@ import json
 import pytest
 
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
-from tests.support.http_filter import App, Rig, Seen, policy_of, rig, simple, undated
+from tests.support.http.filter import App, Rig, Seen, policy_of, rig, simple, undated
 from tests.support.promises import PATIENCE_S
-from tests.support.socket_time import in_socket_time
+from tests.support.timing.socket_time import in_socket_time
 from tests.unit.proxy.http.h1.support_inbound import GET, replies, wait_for
 
 ONLY_PUBLIC = policy_of(

@@ -9,9 +9,9 @@ import struct
 
 import pytest
 
-from tests.support.http_filter import App, Seen, rig
+from tests.support.http.filter import App, Seen, rig
 from tests.support.promises import PATIENCE_S, promptly
-from tests.support.socket_time import in_socket_time
+from tests.support.timing.socket_time import in_socket_time
 from tests.unit.proxy.http.h1.support_inbound import GET, replies, wait_for
 
 

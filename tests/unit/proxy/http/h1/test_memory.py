@@ -15,9 +15,9 @@ from proxy.http.options import HttpOptions
 from proxy.net.channel import NO_PEER, Channel, Data
 from proxy.net.memory_budget import MemoryBudget
 from proxy.router.h1_app import AppHttp1Connection
-from tests.support.http_filter import ALLOW_ALL, WEB
-from tests.support.inbound import Caller, InboundHttp
-from tests.support.sidecars import until
+from tests.support.http.filter import ALLOW_ALL, WEB
+from tests.support.http.inbound import Caller, InboundHttp
+from tests.support.sidecars.agentless import until
 
 HEAD = b"GET /x HTTP/1.1\r\nHost: db\r\nX-One: 1\r\n"
 CHUNKED = HEAD + b"Transfer-Encoding: chunked\r\n\r\n"

@@ -12,7 +12,7 @@ from proxy.http.h1.parser import RequestParser
 from proxy.http.options import HttpOptions
 from proxy.net.memory_budget import MemoryBudget
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
-from tests.support.http_filter import Answer, App, Seen, policy_of, rig, simple
+from tests.support.http.filter import Answer, App, Seen, policy_of, rig, simple
 from tests.support.promises import PATIENCE_S
 from tests.unit.proxy.http.h1.support_inbound import GET, replies
 

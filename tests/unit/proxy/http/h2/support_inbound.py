@@ -21,7 +21,7 @@ from proxy.http.options import HttpOptions
 from proxy.net.channel import Channel, Data
 from proxy.router.h2_app import AppHttp2Connection
 from raftstate.model.values.identity import Identity
-from tests.support.inbound import Caller, InboundHttp2
+from tests.support.http.inbound import Caller, InboundHttp2
 from tests.support.promises import PATIENCE_S
 
 ALLOWED = Decision(True, None, "test")

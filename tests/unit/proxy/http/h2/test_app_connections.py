@@ -16,8 +16,8 @@ from proxy.authz import Decision, Request
 from proxy.http.h2.downstream import GOAWAY_RETRIES_MAX
 from proxy.http.h2.frames import STREAM_ID_MAX
 from proxy.router.h2_app import STREAMS_BEFORE_SETTINGS
-from tests.support.sidecars import until
-from tests.support.virtual_time import in_virtual_time
+from tests.support.sidecars.agentless import until
+from tests.support.timing.virtual_time import in_virtual_time
 from tests.unit.proxy.http.h2.support_inbound import ALLOWED, DENIED, setting
 
 

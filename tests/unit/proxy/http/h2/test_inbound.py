@@ -22,9 +22,9 @@ from proxy.http.h2.frames import PREFACE
 from proxy.http.options import HttpOptions
 from proxy.net.channel import Channel
 from raftstate.model.rows.intention import Permission
-from tests.support.inbound import Caller, InboundHttp2
-from tests.support.sidecars import until
-from tests.support.virtual_time import in_virtual_time
+from tests.support.http.inbound import Caller, InboundHttp2
+from tests.support.sidecars.agentless import until
+from tests.support.timing.virtual_time import in_virtual_time
 from tests.unit.proxy.http.h2.support_inbound import ALLOWED, DENIED, WEB, Sink, frames, setting
 
 

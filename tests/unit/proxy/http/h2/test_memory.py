@@ -10,7 +10,7 @@ from hyperframe.frame import DataFrame, PingFrame, SettingsFrame
 from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES
 from proxy.http.h2.exchange import COALESCE_BYTES, Part, ReplayBuffer, add_data
 from proxy.net.memory_budget import MemoryBudget
-from tests.support.virtual_time import in_virtual_time
+from tests.support.timing.virtual_time import in_virtual_time
 from tests.unit.proxy.http.h2.support_inbound import Setting, setting
 
 

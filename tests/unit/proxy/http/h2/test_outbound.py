@@ -17,7 +17,7 @@ from proxy.errors import StreamRefused
 from proxy.http.h2.frames import PREFACE
 from proxy.http.h2.upstream import Http2UpstreamConnection
 from proxy.mux.frames import DENIED, DRAINING
-from tests.support.virtual_time import in_virtual_time
+from tests.support.timing.virtual_time import in_virtual_time
 from tests.unit.proxy.http.h2.support_inbound import Sink, frames
 from tests.unit.proxy.http.h2.support_outbound import Aim, Links, setting
 

@@ -11,7 +11,7 @@ from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES
 from proxy.http.h2.streams import Window
 from proxy.http.h2.window_growth import GROWTH_RTT_S_MIN, STREAM_WINDOW_BYTES_MAX
 from proxy.net.memory_budget import MIN_WINDOW_BYTES, ProcessMemory
-from tests.support.virtual_time import in_virtual_time
+from tests.support.timing.virtual_time import in_virtual_time
 from tests.unit.proxy.http.h2.support_inbound import Setting, setting
 
 ROUND_TRIP_S = 26 * GROWTH_RTT_S_MIN

@@ -7,8 +7,8 @@ import time
 import pytest
 
 from proxy.telemetry.metrics import merged
-from tests.support.gateways import certificate_for, gateway, https
-from tests.support.sidecars import Mesh
+from tests.support.gateways.ingress import certificate_for, gateway, https
+from tests.support.sidecars.agentless import Mesh
 
 
 @pytest.mark.parametrize("workers", [1, 2])

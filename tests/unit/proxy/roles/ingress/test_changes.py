@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpdate, SidecarUpstream
 from raftstate.model.proxy.sidecar_changes import DeltaDecoder, DeltaEncoder
-from tests.support.gateways import certificate_for, gateway, https, listener_upstream, to_all
-from tests.support.sidecars import Mesh
-from tests.support.work import counted
+from tests.support.gateways.ingress import certificate_for, gateway, https, listener_upstream, to_all
+from tests.support.sidecars.agentless import Mesh
+from tests.support.timing.work import counted
 
 FEW, MANY = 10, 150
 

@@ -12,10 +12,10 @@ from msgspec import to_builtins
 from msgspec.structs import replace
 
 from tests.integration.proxy.roles.ingress.test_shared_ports import TLS, connected, get, routes, tcp_route
-from tests.support.apps import serving_http
-from tests.support.diagnosis import diagnose
-from tests.support.gateways import Mirror, certificate_for, gateway
-from tests.support.sidecars import Mesh
+from tests.support.apps.threads import serving_http
+from tests.support.diagnosis.evidence import diagnose
+from tests.support.gateways.ingress import Mirror, certificate_for, gateway
+from tests.support.sidecars.agentless import Mesh
 from tests.ui import meshes
 
 BALANCED = {"TrustedProxies": ["127.0.0.1"], "ProxyProtocol": {"Accept": True}}

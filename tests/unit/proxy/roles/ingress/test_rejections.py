@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from proxy.telemetry.refusals import LocalRejections
 from raftstate.model.proxy.sidecar import SidecarSelf, SidecarUpstream
-from tests.support.gateways import listener_upstream, to_all
+from tests.support.gateways.ingress import listener_upstream, to_all
 
 ME = SidecarSelf("edge-proxy", "edge", "edge-1", "n1", "dc1", "example.consul", "127.0.0.1", 1, "127.0.0.1", 0)
 

@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 from node.backend.selection.proxy_settings import upstream_overrides
-from tests.support.gateways import listener_upstream, to_all
-from tests.support.sidecars import until
+from tests.support.gateways.ingress import listener_upstream, to_all
+from tests.support.sidecars.agentless import until
 from tests.unit.proxy.filters.stage import INGRESS, RESET, Server, _sidecar, stage
 
 pytestmark = pytest.mark.parametrize("case", [(INGRESS, "http", "http"), (INGRESS, "http2", "http")], ids="-".join)

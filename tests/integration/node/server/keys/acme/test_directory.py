@@ -18,9 +18,9 @@ from node.server.keys.acme.directory import Directory, new_account_key, signing_
 from node.server.keys.acme.schedule import OrderError
 from proxy.identity.ingress_tls import names_of
 from raftstate.entries.kinds.acme_certificate import HTTP_01, TLS_ALPN_01, AcmeEntry, ExternalAccount
-from tests.support.gateways import certificate_for, stored
-from tests.support.pebble import LocalPebble, local_pebble
+from tests.support.gateways.ingress import certificate_for, stored
 from tests.support.ports import free_ports
+from tests.support.trust.pebble import LocalPebble, local_pebble
 
 pytestmark = pytest.mark.external
 

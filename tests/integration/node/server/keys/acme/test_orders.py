@@ -27,10 +27,10 @@ from raftstate.errors import RaftError
 from raftstate.model.rows.acme import AcmeCertificate, certificate_key_name
 from raftstate.state.acme_certificates import AcmeAccounts, AcmeCertificates
 from raftstate.state.commands import DeleteConfigEntry, SetAcmeCertificate, SetConfigEntry
-from tests.support.key_pairs import Pair
-from tests.support.pebble import LocalPebble, local_pebble
-from tests.support.rpc import eventually
-from tests.support.state_log import Log
+from tests.support.api.rpc import eventually
+from tests.support.state.log import Log
+from tests.support.trust.key_pairs import Pair
+from tests.support.trust.pebble import LocalPebble, local_pebble
 
 pytestmark = pytest.mark.external
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from tests.support.acl import ROOT, ask
-from tests.support.http_api import Node
+from tests.support.api.acl import ROOT, ask
+from tests.support.api.http_api import Node
 
 N1 = {"NodeName": "n1", "Datacenter": "dc1"}
 

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from raftstate.model.rows.acl import ANONYMOUS_ID, MANAGEMENT_ID
-from tests.support.acl import ROOT, ask, guarded, token_with
-from tests.support.http_api import serving
+from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.api.http_api import serving
 from tests.unit.node.api.http.acl.support_acl_api import N1, get, put
 
 

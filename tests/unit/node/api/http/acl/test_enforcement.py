@@ -22,7 +22,7 @@ from raftstate.model.rows.acl import ANONYMOUS_ID
 from raftstate.model.rows.kv import Session
 from raftstate.state import commands as c
 from raftstate.state.commands import SessionCreate
-from tests.support.acl import ROOT, ask, guarded, token_with
+from tests.support.api.acl import ROOT, ask, guarded, token_with
 from tests.support.promises import PATIENCE_S
 from tests.unit.node.api.http.acl.support_acl_api import N1, get, put
 

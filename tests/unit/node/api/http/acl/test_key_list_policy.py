@@ -13,7 +13,7 @@ from node.backend.acl.stored_rows import StoredRows
 from node.backend.acl.tokens import TokenResolver
 from node.errors import Refused
 from raftstate.state import commands as c
-from tests.support.acl import ROOT, ask, guarded, token_with
+from tests.support.api.acl import ROOT, ask, guarded, token_with
 
 RULES = 'key_prefix "" { policy = "read" } key_prefix "app/" { policy = "list" } key "app/b" { policy = "deny" }'
 

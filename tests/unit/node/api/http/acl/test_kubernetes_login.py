@@ -20,10 +20,10 @@ from node.security.tls.contexts import TlsFiles
 from node.security.tls.shared_ca import install_shared_ca
 from raftstate.model.levels import level_required_by_value
 from raftstate.model.rows.auth_method import AuthMethod
-from tests.support.acl import ROOT, ask, guarded, token_with
-from tests.support.certs import TestCA
-from tests.support.fake_agent import agent
-from tests.support.http_api import Node
+from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.api.fake_agent import agent
+from tests.support.api.http_api import Node
+from tests.support.trust.certs import TestCA
 from tests.unit.node.api.http.acl.support_acl_api import get, put
 
 REVIEWER = "reviewer.account.token"

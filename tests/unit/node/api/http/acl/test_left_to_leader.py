@@ -19,8 +19,8 @@ from raftstate.model.rows.acl import Policy, Token
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.kv import Session
 from raftstate.state import commands as c
-from tests.support import http_api
-from tests.support.acl import ask, guarded
+from tests.support.api import http_api
+from tests.support.api.acl import ask, guarded
 
 SESSION = "00000000-0000-4000-8000-000000000001"
 HOST = {"Node": "host", "Address": "127.0.0.2"}

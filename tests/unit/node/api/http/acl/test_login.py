@@ -13,9 +13,9 @@ from yarl import URL
 from node.security.login import fetch
 from node.security.login.verify import BadToken, verify_token
 from raftstate.model.rows.auth_method import MethodConfig
-from tests.support.acl import ROOT, ask, guarded, token_with
-from tests.support.http_api import Node
-from tests.support.provider import CLIENT, SECRET, Provider, Signer, provider
+from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.api.http_api import Node
+from tests.support.trust.provider import CLIENT, SECRET, Provider, Signer, provider
 from tests.unit.node.api.http.acl.support_acl_api import get, put
 
 REDIRECT = "http://localhost:8550/oidc/callback"

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.acl import ROOT, ask, guarded
-from tests.support.http_api import Node
+from tests.support.api.acl import ROOT, ask, guarded
+from tests.support.api.http_api import Node
 from tests.unit.node.api.http.acl.support_acl_api import get, put
 from tests.unit.node.api.http.acl.test_kubernetes_login import api_server
 

@@ -13,7 +13,7 @@ from node.backend.fairness import scheduler
 from raftstate.model.rows.catalog import Node, ServiceInstance
 from raftstate.model.values import filter as filters
 from raftstate.state.commands import CatalogRegister
-from tests.support.acl import ROOT, ask, guarded
+from tests.support.api.acl import ROOT, ask, guarded
 
 
 @pytest.mark.parametrize(

@@ -16,9 +16,9 @@ from node.api.http.reads import lists
 from node.backend.fairness.scheduler import scheduler
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.state import commands as c
-from tests.support.acl import ROOT, ask, guarded, token_with
-from tests.support.http_api import eventually, serving
-from tests.support.work import counted
+from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.api.http_api import eventually, serving
+from tests.support.timing.work import counted
 
 KEYS = [f"app/{number:04}" for number in range(600)]
 

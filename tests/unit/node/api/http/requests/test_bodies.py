@@ -8,8 +8,8 @@ from pathlib import Path
 
 from node.api.http.endpoints.table import all_routes
 from node.api.http.requests.context import Route
-from tests.support.http_api import Node, serving
-from tests.support.work import counted
+from tests.support.api.http_api import Node, serving
+from tests.support.timing.work import counted
 from tests.unit.node.api.http.support_api import text
 
 GZIP = {"Content-Encoding": "gzip"}

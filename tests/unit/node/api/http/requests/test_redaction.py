@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from node.api.http.requests.redaction import without_private_keys
-from tests.support.http_api import serving
+from tests.support.api.http_api import serving
 from tests.unit.node.api.http.support_api import text
 
 PEM = (

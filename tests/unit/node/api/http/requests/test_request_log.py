@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from node.api.http.requests.request_log import LINES_PER_WINDOW, WINDOW_S, Exchange, RequestLog
-from tests.support.http_api import serving
+from tests.support.api.http_api import serving
 from tests.unit.node.api.http.support_api import text
 
 SECRET = "6b1d0c52-0000-4000-8000-000000000001"

@@ -15,8 +15,8 @@ from node.backend.fairness.scheduler import scheduler
 from node.backend.fairness.usage import Party
 from node.backend.overload.limits import READ_RATE, RPC_RATE, WRITE_RATE
 from node.errors import Throttled
-from tests.support.acl import ROOT, ask, guarded, token_with
-from tests.support.raw_http import RawClient
+from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.http.raw import RawClient
 from tests.unit.node.api.http.server.front.support_front import get
 
 

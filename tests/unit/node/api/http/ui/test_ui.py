@@ -11,7 +11,7 @@ from setuptools import Distribution
 from setuptools.config.pyprojecttoml import apply_configuration
 
 from node.api.http.ui.files import ASSETS, KINDS_FILE, files
-from tests.support.http_api import Node, serving
+from tests.support.api.http_api import Node, serving
 
 ROOT = Path(__file__).parents[6]
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.http_api import Node, serving
+from tests.support.api.http_api import Node, serving
 
 ENTRY = {"Kind": "service-router", "Name": "api", "Routes": [{"Destination": {"Service": "api"}}]}
 HTTP = {"Kind": "service-defaults", "Name": "api", "Protocol": "http"}

@@ -18,7 +18,7 @@ from node.server.keys.acme import directory, transport
 from node.server.keys.acme.directory import Directory, certificate_id, new_account_key, signing_request
 from node.server.keys.acme.schedule import OrderError, backoff_s, retry_after_s
 from raftstate.entries.kinds.acme_certificate import HTTP_01, AcmeEntry
-from tests.support.scripted_ca import ScriptedCa, problem, scripted_ca
+from tests.support.trust.scripted_ca import ScriptedCa, problem, scripted_ca
 
 RFC_ID = "aYhba4dGQEHhs3uEe6CuLN4ByNQ.AIdlQyE"
 """The example in RFC 9773, section 4.1."""

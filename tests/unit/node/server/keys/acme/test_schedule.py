@@ -21,7 +21,7 @@ from node.server.keys.acme.schedule import (
 from raftstate.entries.kinds.acme_certificate import AcmeEntry
 from raftstate.model.rows.acme import AcmeCertificate
 from raftstate.model.values.times import format_time
-from tests.support.gateways import certificate_for
+from tests.support.gateways.ingress import certificate_for
 
 ENTRY = AcmeEntry(hosts=("shop.example",))
 HELD = AcmeCertificate(

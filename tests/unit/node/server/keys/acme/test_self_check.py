@@ -12,9 +12,9 @@ from node.server.keys.acme import self_check
 from raftstate.entries.kinds.acme_certificate import HTTP_01, TLS_ALPN_01
 from raftstate.model.proxy.sidecar import GatewayListener, ListenerTls
 from raftstate.model.rows.acme import AcmeChallenge
-from tests.support.gateways import gateway
+from tests.support.gateways.ingress import gateway
 from tests.support.ports import free_ports
-from tests.support.sidecars import Mesh
+from tests.support.sidecars.agentless import Mesh
 
 ASKED = AcmeChallenge("shop.example", "token-1", "token-1.thumbprint")
 LATER = AcmeChallenge("shop.example", "token-2", "token-2.thumbprint")

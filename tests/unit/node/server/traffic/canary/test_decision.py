@@ -16,7 +16,7 @@ from node.server.traffic.canary.sampling import Sampler
 from raftstate.model.levels import level_required_by_value
 from raftstate.model.rows.canary import DEFAULT_THRESHOLDS, Canary, Margin, Sample, Schedule
 from raftstate.model.values.outcomes import Outcomes
-from tests.support.canary import outcomes
+from tests.support.traffic.canary import outcomes
 
 NEW = Canary("shop", "id", "version=v2", "", Schedule((5.0, 25.0, 50.0, 100.0), 20.0, 100, {}, DEFAULT_THRESHOLDS))
 RUNNING = replace(NEW, state="running", step=1)

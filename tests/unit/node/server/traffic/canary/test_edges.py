@@ -19,8 +19,8 @@ from raftstate.model.rows.canary import Canary, Sample
 from raftstate.model.rows.catalog import Check, ServiceProxy
 from raftstate.model.values.outcomes import Outcomes
 from raftstate.state import commands as c
-from tests.support.canary import HTTP, outcomes
-from tests.support.state_log import Log
+from tests.support.state.log import Log
+from tests.support.traffic.canary import HTTP, outcomes
 from tests.unit.node.server.traffic.canary.test_decision import GOOD, IDLE, LONG, NEW, RUNNING, after
 
 

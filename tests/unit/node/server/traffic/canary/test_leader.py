@@ -19,9 +19,9 @@ from raftstate.model.rows.replication import Primary, ReplicationState
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from raftstate.state import refusal
-from tests.support.canary import HTTP, outcomes
-from tests.support.local_backend import LocalBackend
-from tests.support.virtual_time import in_virtual_time, loop_clock
+from tests.support.api.local_backend import LocalBackend
+from tests.support.timing.virtual_time import in_virtual_time, loop_clock
+from tests.support.traffic.canary import HTTP, outcomes
 
 STEP_S = 30
 GOOD = {"stable": outcomes(200), "canary": outcomes(200)}
@@ -272,7 +272,7 @@ async def test_the_first_entries_must_be_within_the_limits(monkeypatch: pytest.M
     def reject(*entries: object) -> None:
         raise refusal.Refused(refusal.TOO_LARGE, "too large")
 
-    monkeypatch.setattr("tests.support.local_backend.require_within_limits", reject)
+    monkeypatch.setattr("tests.support.api.local_backend.require_within_limits", reject)
     rollout = Rollout()
     await rollout.write(c.SetConfigEntry("service-defaults", "shop", HTTP))
     await rollout.deploy("v1")

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from node.api.http.requests.context import HttpOptions
-from tests.support.http_api import Node, serving
+from tests.support.api.http_api import Node, serving
 
 WEB = {
     "Node": "n2",

@@ -22,9 +22,9 @@ from node.api.http.server.front.heads import Head, parse_head
 from node.backend.acl.tokens import hash_secret
 from node.errors import NodeError
 from raftstate.state.commands import DeleteToken, KVSet
-from tests.support.acl import guarded, token_with
-from tests.support.http_api import Node, eventually, serving
-from tests.support.raw_http import RawClient
+from tests.support.api.acl import guarded, token_with
+from tests.support.api.http_api import Node, eventually, serving
+from tests.support.http.raw import RawClient
 
 
 def register(port: int) -> dict[str, Any]:

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from node.host import draining
-from tests.support.http_api import Node, eventually, serving
+from tests.support.api.http_api import Node, eventually, serving
+from tests.support.http.raw import RawClient
 from tests.support.promises import PATIENCE_S
-from tests.support.raw_http import RawClient
 from tests.unit.node.api.http.server.front.support_front import HOST, READ, get, put
 
 WRITE = put("/v1/kv/a", b"value")

@@ -13,9 +13,9 @@ from node.backend.acl.tokens import hash_secret
 from node.backend.interface import QueryResult
 from raftstate.model.rows.acl import Policy, Token
 from raftstate.state.commands import DeleteToken, UpsertPolicy
-from tests.support.acl import ROOT, guarded, token_with
-from tests.support.acl import ask as ask_with
-from tests.support.raw_http import RawAnswer, RawClient
+from tests.support.api.acl import ROOT, guarded, token_with
+from tests.support.api.acl import ask as ask_with
+from tests.support.http.raw import RawAnswer, RawClient
 from tests.unit.node.api.http.server.front.support_front import WEB, both, get, own, put
 
 
@@ -170,7 +170,7 @@ async def test_a_repeated_read_obeys_max_stale(tmp_path: Path) -> None:
     async with both(tmp_path) as (_, fast, _):
         request = get("/v1/health/service/web?max_stale=10s")
         (fresh,) = await ask(fast, request)
-        with patch("tests.support.local_backend.QueryResult", a_minute_old):
+        with patch("tests.support.api.local_backend.QueryResult", a_minute_old):
             (aged,) = await ask(fast, request)
         assert [answer.header("X-Consul-Effective-Consistency") for answer in (fresh, aged)] == ["stale", "leader"]
 

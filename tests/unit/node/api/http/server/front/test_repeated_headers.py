@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from node.api.http.server.front.repeated_headers import BUFFERED_BYTES_MAX, RequestStream
-from tests.support.http_api import serving
-from tests.support.raw_http import RawClient
+from tests.support.api.http_api import serving
+from tests.support.http.raw import RawClient
 from tests.unit.node.api.http.server.front.support_front import HOST, get, put
 
 KV = "/v1/kv/p"

@@ -9,8 +9,8 @@ from typing import Any
 
 from node.backend.interface import Applied
 from raftstate.state import commands as c
-from tests.support.http_api import Node, eventually, serving
-from tests.support.raw_http import RawClient
+from tests.support.api.http_api import Node, eventually, serving
+from tests.support.http.raw import RawClient
 
 HOST = b"Host: 127.0.0.1:8500\r\n"
 

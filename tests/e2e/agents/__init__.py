@@ -1,0 +1,1 @@
+"""Client agents: starting, settings, registrations and cached reads."""

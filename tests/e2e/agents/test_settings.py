@@ -1,0 +1,169 @@
+"""Settings on real agents: additions to a ``cluster.toml``, the cluster's values, an upgrade and a rollback."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from node.processes.sidecar.startup import RetryingApi
+from node.waiting import wait_until
+from tests.support.nodes.released import V0_6, command, released
+from tests.support.nodes.set_up_hosts import SetUpHost, set_up_hosts
+from tests.support.ports import free_ports
+from tests.support.promises import PATIENCE_S
+
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).parents[3]
+POLICY = "DefaultIntentionPolicy"
+WITHOUT_PODS = """
+import asyncio, os, sys
+if sys.argv[1] == "kubernetes":
+    try:
+        from node.kubernetes import agent  # up to 0.7.0
+    except ImportError:
+        from node.processes.kubernetes import agent
+    join = agent.join_cluster  # a pod has its own DNS port
+    agent.join_cluster = lambda *args, **more: join(*args[:4], args[4] | {"dns_port": 0}, **more)
+    agent.SOCKET = os.environ["SOCKET"]
+    agent._watch_pods = lambda agent: asyncio.Event().wait()
+from cli.main import main
+sys.exit(main(sys.argv[1:]))
+"""
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SetUpHost]:
+    """A server whose settings are not the defaults."""
+    with set_up_hosts(tmp_path_factory.mktemp("settings"), "server") as (server,):
+        server.set_up_server()
+        server.shell("lictor settings set dns_domain mesh.example; lictor join-token create -name all >join.token")
+        yield server
+
+
+@contextmanager
+def agent(server: SetUpHost, host: SetUpHost, tree: Path, arguments: Sequence[str]) -> Iterator[RetryingApi]:
+    socket = server.home / "pod.sock"
+    address = f"unix://{socket}" if arguments[0] == "kubernetes" else host.api().address
+    variables = os.environ | {"NODE_NAME": "node", "NODE_IP": "127.0.0.1", "SOCKET": str(socket)}
+    program = command(tree, "-c", WITHOUT_PODS, *arguments)
+    file = host.home / "log"
+    with file.open("w") as log, subprocess.Popen(program, stderr=log, env=variables) as process:
+        try:
+            assert wait_until(lambda: "ready: " in file.read_text(), 2 * PATIENCE_S), file.read_text()
+            yield RetryingApi(address, token=server.token("management"), retry_for_s=PATIENCE_S)
+        finally:
+            process.terminate()
+
+
+def effective(api: RetryingApi) -> dict[str, Any]:
+    return api.get("/v1/agent/self").json()["DebugConfig"]
+
+
+def test_a_joined_host_takes_further_files_and_follows_its_server(server: SetUpHost, tmp_path: Path) -> None:
+    host = SetUpHost(tmp_path / "joined")
+    watch = {"type": "nodes", "args": ["touch", str(tmp_path / "watched")]}
+    added = {
+        "service": {"name": "web"},
+        "watches": [watch],
+        "acl": {"tokens": {"default": server.token("management")}},
+    }
+    (tmp_path / "added.json").write_text(json.dumps(added))
+    flags = f"agent {host.flags} -data-dir {host.directory} -token-file {server.home}/join.token -set log.json=true"
+    with agent(server, host, ROOT, flags.split()) as api:
+        file = host.directory / "cluster.toml"
+        written = file.read_text()
+        file.write_text(f'{written}include = ["{tmp_path}/added.json"]\n')
+        api.put("/v1/agent/reload")
+        assert "web" in api.get("/v1/agent/services").json()
+        assert wait_until((tmp_path / "watched").exists, PATIENCE_S)
+        file.write_text(written)
+        api.put("/v1/agent/reload")
+        assert api.get("/v1/agent/services").json() == {}
+
+        server.shell(
+            """sed -i '/^.cluster/a default_intention_policy = "allow"' lictor/cluster.toml; lictor reload"""
+        )
+        assert wait_until(lambda: effective(api)[POLICY] == "allow", PATIENCE_S)
+        access = ("-http-addr", api.address, "-token-file", f"{server.directory}/tokens/management")
+        listing = subprocess.check_output([*server.program, "settings", "list", *access], text=True)
+        assert "allow cluster, from the configuration of server" in " ".join(listing.split())
+        server.shell("sed -i /default_intention_policy/d lictor/cluster.toml; lictor reload")
+        assert wait_until(lambda: effective(api)[POLICY] == "deny", PATIENCE_S)
+    assert file.read_text() == written
+    assert all("@message" in json.loads(line) for line in (host.home / "log").read_text().splitlines())
+
+
+def test_a_sidecar_and_its_workers_log_json(server: SetUpHost) -> None:
+    flags = f"-http-addr {server.api().address} -token-file {server.directory}/tokens/management"
+    sidecar = {"Port": free_ports(1)[0]}
+    service = {"Name": "api", "Port": 1, "Connect": {"SidecarService": sidecar}}
+    server.api(server.token("management")).put("/v1/agent/service/register", service)
+    program = [*server.program, *f"connect -sidecar-for api -workers 2 -verbose -log-json {flags}".split()]
+    file = server.home / "sidecar.log"
+    with file.open("w") as log, subprocess.Popen(program, stdout=log, stderr=log) as process:
+        try:
+            assert wait_until(lambda: "is ready" in file.read_text(), 2 * PATIENCE_S), file.read_text()
+        finally:
+            process.terminate()
+    assert all("@message" in json.loads(line) for line in file.read_text().splitlines())
+
+
+@pytest.fixture(scope="module")
+def old_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SetUpHost]:
+    """A server that 0.6.0 has set up. It now allows by default, and has been upgraded."""
+    with set_up_hosts(tmp_path_factory.mktemp("old"), "server") as (server,):
+        current = server.program
+        server.program = command(released(V0_6), "-m", "cli")
+        server.set_up_server(f"-recovery-file {server.home}/recovery.key")
+        server.stop()
+        server.shell("""sed -i '/^.cluster/a default_intention_policy = "allow"' lictor/cluster.toml""")
+        server.program = current
+        server.shell("lictor setup server; lictor join-token create -name all >join.token")
+        yield server
+
+
+@pytest.mark.parametrize("way", ["handwritten", "setup", "token", "consul", "kubernetes"])
+def test_an_upgrade_and_its_rollback_keep_the_settings(old_server: SetUpHost, way: str, tmp_path: Path) -> None:
+    old = released(V0_6)
+    token = old_server.home / "join.token"
+    with set_up_hosts(tmp_path, way) as (host,):
+        if way == "setup":
+            host.program = command(old, "-m", "cli")
+            host.join(token)
+            host.stop()
+        if way == "handwritten":
+            write_by_hand(old_server, host)
+        own = f"agent {host.flags} -data-dir {host.directory}"
+        arguments = {
+            "token": f"{own} -token-file {token}",
+            "consul": f'{own} -bind 127.0.0.1 -hcl join_token_file="{token}" -hcl acl{{enabled=true}}',
+            "kubernetes": f"kubernetes agent -cluster k -data-dir {host.directory} -token-file {token}",
+        }.get(way, f"agent -config {host.directory}/cluster.toml -node {way}")
+        seen = []
+        for tree in (old, ROOT, old):
+            with agent(old_server, host, tree, arguments.split()) as api:
+                assert api.put("/v1/kv/key", b"").json()
+                seen.append({key: value for key, value in effective(api).items() if "Version" not in key})
+            if way == "token":  # 0.6.0 takes ports only at the join
+                arguments = arguments.replace(host.flags, f"-node {way}")
+    before, upgraded, rolled_back = seen
+    assert before[POLICY] == ("deny" if way == "handwritten" else "allow")
+    assert {key: upgraded[key] for key in before} == before == rolled_back
+
+
+def write_by_hand(server: SetUpHost, host: SetUpHost) -> None:
+    server.shell(f"lictor tls cert create -dir lictor/tls -node {host.name} -role client")
+    host.directory.mkdir()
+    (host.directory / "cluster.toml").write_text(
+        f'[cluster]\nacl_enabled = true\ntls_dir = "{server.directory}/tls"\n'
+        f'[nodes.server]\nrole = "server"\nrpc_port = {server.rpc_port}\n'
+        f'[nodes.{host.name}]\nrole = "client"\nhttp_port = {host.http_port}\ndns_port = 0\n'
+    )

@@ -1,0 +1,1 @@
+"""Intentions, JWTs and external authorization at the proxies."""

@@ -1,0 +1,1 @@
+"""Other commands of the CLI, and the manual's examples."""

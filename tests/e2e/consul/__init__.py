@@ -1,0 +1,1 @@
+"""Consul's clients and tools, and the migration from Consul."""

@@ -1,0 +1,1 @@
+"""Federation, replication and peering."""

@@ -1,0 +1,1 @@
+"""What `status`, `why` and `check` report, and whether their advice works."""

@@ -1,0 +1,1 @@
+"""Envoy as a sidecar, alone and beside the built-in proxy."""

@@ -1,0 +1,228 @@
+"""Which connections a revocation closes at an Envoy and which stay open, for both kinds of caller."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import ssl
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+
+from node.waiting import wait_until
+from raftstate.model.values.caller_name import caller_name
+from tests.support.envoy.calls import ENDED_S, Busy, answer, chains, ends, untouched
+from tests.support.envoy.sidecars import (
+    ENVOY,
+    GREETING,
+    LICTOR,
+    TIMEOUT_S,
+    allow,
+    call,
+    echo,
+    forbid,
+    restore,
+    revoke,
+    stand,
+    tls_of,
+    upstream,
+)
+from tests.support.nodes.processes import Mesh
+from tests.support.promises import Since
+
+pytestmark = pytest.mark.slow
+
+
+@contextmanager
+def busy(*addresses: str) -> Iterator[list[Busy]]:
+    """Hold a busy connection to each of these."""
+    for address in addresses:
+        assert wait_until(lambda at=address: call(at) != b"", TIMEOUT_S), address
+    found = [Busy(address) for address in addresses]
+    try:
+        yield found
+    finally:
+        for one in found:
+            one.close()
+
+
+@pytest.mark.parametrize("kind", [ENVOY, LICTOR])
+def test_a_denial_closes_only_that_callers_connections(stage: Mesh, kind: str) -> None:
+    other = LICTOR if kind == ENVOY else ENVOY
+    with echo() as port:
+        stand(stage, ENVOY, "vault", port, host=1)
+        for name, of in (("shop", kind), ("till", kind), ("kiosk", other)):
+            allow(stage, name, "vault")
+            stand(stage, of, name, 0, "-upstreams", "vault")
+        assert wait_until(
+            lambda: {f"{name}:{name}-1" for name in ("shop", "till", "kiosk")} <= chains(stage, "vault-2"), TIMEOUT_S
+        )
+        shop, till, kiosk = (upstream(stage, f"{name}-1", "vault") for name in ("shop", "till", "kiosk"))
+        with busy(shop, till, kiosk) as (shops, tills, kiosks):
+            allow(stage, "somebody", "vault")
+            untouched(stage, "vault-2", shops, tills, kiosks)
+            since = Since()
+            forbid(stage, "shop", "vault")
+            ends(shops, since)
+            assert call(shop) == b""
+            untouched(stage, "vault-2", tills, kiosks)
+            since = Since()
+            body = {"Action": "deny"}
+            stage.api().put("/v1/connect/intentions/exact", body, {"source": "kiosk", "destination": "vault"})
+            ends(kiosks, since)
+            untouched(stage, "vault-2", tills)
+            allow(stage, "shop", "vault")
+            assert wait_until(lambda: call(shop) != b"", TIMEOUT_S), "it may come again"
+            untouched(stage, "vault-2", tills)
+
+
+def test_a_denial_under_allow_all_closes_the_denied_callers_connections(stage: Mesh) -> None:
+    allow(stage, "*", "vault")
+    with echo() as port:
+        stand(stage, ENVOY, "vault", port, host=1)
+        stand(stage, ENVOY, "shop", 0, "-upstreams", "vault")
+        stand(stage, LICTOR, "till", 0, "-upstreams", "vault")
+        assert wait_until(lambda: {"shop", "till"} <= chains(stage, "vault-2"), TIMEOUT_S)
+        with busy(upstream(stage, "shop-1", "vault"), upstream(stage, "till-1", "vault")) as (shops, tills):
+            # A service that comes is told apart from now on, and nobody else notices.
+            stage.api(1).put("/v1/agent/service/register", {"Name": "newcomer", "ID": "newcomer-2"})
+            assert wait_until(lambda: "newcomer" in chains(stage, "vault-2"), TIMEOUT_S)
+            untouched(stage, "vault-2", shops, tills)
+            since = Since()
+            body = {"Action": "deny"}
+            stage.api().put("/v1/connect/intentions/exact", body, {"source": "till", "destination": "vault"})
+            ends(tills, since)
+            untouched(stage, "vault-2", shops)
+
+
+@pytest.mark.parametrize(("gone", "stays"), [(ENVOY, LICTOR), (LICTOR, ENVOY)])
+def test_revoking_an_instance_leaves_other_instances_of_its_service_connected(
+    stage: Mesh, gone: str, stays: str
+) -> None:
+    allow(stage, "shop", "vault")
+    with echo() as port:
+        stand(stage, ENVOY, "vault", port, host=1)
+        stand(stage, gone, "shop", 0, "-upstreams", "vault")
+        stand(stage, stays, "shop", 0, "-upstreams", "vault", host=1)
+        assert wait_until(lambda: {"shop:shop-1", "shop:shop-2"} <= chains(stage, "vault-2"), TIMEOUT_S)
+        first = upstream(stage, "shop-1", "vault")
+        with busy(first, upstream(stage, "shop-2", "vault", host=1)) as (ones, twos):
+            since = Since()
+            revoke(stage, "shop-1")
+            ends(ones, since)
+            assert call(first) in (b"", GREETING), "it may hear the greeting of an app that speaks first"
+            untouched(stage, "vault-2", twos)
+            restore(stage, "shop-1")
+            assert wait_until(lambda: call(first) == b"one hello\n", TIMEOUT_S)
+            untouched(stage, "vault-2", twos)
+
+
+class Stranger:
+    """A caller that is no sidecar: it has a certificate of a service and says what it likes of its name."""
+
+    def __init__(self, mesh: Mesh, service: str) -> None:
+        self._tls = tls_of(mesh, service)
+
+    def connect(self, port: int, name: str | None) -> ssl.SSLSocket:
+        raw = socket.create_connection(("127.0.0.1", port), TIMEOUT_S)
+        try:
+            return self._tls.wrap_socket(raw, server_hostname=name)
+        except OSError:
+            raw.close()
+            raise
+
+    def call(self, port: int, name: str | None) -> bytes:
+        """Return what a call is answered, without the app's greeting."""
+        with self.connect(port, name) as stream:
+            return answer(stream)
+
+
+def test_a_caller_that_lies_about_its_name_gains_nothing(stage: Mesh) -> None:
+    allow(stage, "shop", "vault")
+    allow(stage, "till", "vault")
+    with echo() as port:
+        stand(stage, ENVOY, "vault", port)
+        stand(stage, LICTOR, "shop", 0, "-upstreams", "vault")
+        public = stage.api().get("/v1/agent/service/vault-1-sidecar-proxy").json()["Port"]
+        assert wait_until(lambda: {"shop:shop-1", "shop", "till"} <= chains(stage, "vault-1"), TIMEOUT_S)
+        shop, till, other = (Stranger(stage, name) for name in ("shop", "till", "other"))
+        echoed = b"one hello\n"
+        assert wait_until(lambda: till.call(public, None) == echoed, TIMEOUT_S), "a name is not needed"
+        assert till.call(public, "vault.default.dc1.internal") == echoed, "what others put there does not matter"
+        assert till.call(public, caller_name("till", "till-7")) == echoed
+        for lie in (caller_name("shop", "shop-1"), caller_name("shop", "shop-9")):
+            assert till.call(public, lie) == b"", "another service's name"
+            assert other.call(public, lie) == b"", "of one that may not come at all"
+        assert shop.call(public, caller_name("shop", "shop-1")) == b"", "another instance's name"
+        assert shop.call(public, caller_name("shop", "shop-9")) == echoed
+        with contextlib.ExitStack() as held:
+            names = (None, "vault.example", caller_name("till", "till-7"))
+            lives = [held.enter_context(till.connect(public, name)) for name in names]
+            assert [answer(one) for one in lives] == [echoed] * 3
+            since = Since()
+            forbid(stage, "till", "vault")
+            for live in lives:
+                assert wait_until(lambda one=live: answer(one) == b"", TIMEOUT_S)
+            since.took(ENDED_S, "the withdrawal, whatever name it gave,")
+
+
+@pytest.mark.parametrize("kind", [ENVOY, LICTOR])
+def test_calls_to_a_revoked_instance_close_and_calls_to_other_services_continue(stage: Mesh, kind: str) -> None:
+    for name in ("store", "vault"):
+        allow(stage, "shop", name)
+    with echo("one") as first, echo("two") as second:
+        stand(stage, kind, "store", first)
+        stand(stage, ENVOY, "vault", second)
+        stand(stage, ENVOY, "shop", 0, "-upstreams", "store,vault")
+        store, vault = (upstream(stage, "shop-1", name) for name in ("store", "vault"))
+        with busy(store, vault) as (stores, vaults):
+            stand(stage, kind, "store", second, host=1)
+            assert wait_until(lambda: {call(store) for _ in range(4)} == {b"one hello\n", b"two hello\n"}, TIMEOUT_S)
+            since = Since()
+            revoke(stage, "store-1")
+            try:
+                ends(stores, since)
+                # The callee may have ended them before the caller's Envoy knew: a call may yet come to it, in vain.
+                assert wait_until(lambda: {call(store) for _ in range(6)} == {b"two hello\n"}, TIMEOUT_S)
+                untouched(stage, "shop-1", vaults)
+            finally:
+                restore(stage, "store-1")
+
+
+@pytest.mark.parametrize("kind", [ENVOY, LICTOR])
+@pytest.mark.usefixtures("without_draining")
+def test_a_deregistered_instances_envoy_closes_its_calls(stage: Mesh, kind: str) -> None:
+    allow(stage, "shop", "store")
+    with echo("one") as first, echo("two") as second:
+        stand(stage, ENVOY, "store", first)
+        stand(stage, kind, "shop", 0, "-upstreams", "store")
+        store = upstream(stage, "shop-1", "store")
+        with busy(store) as (ones,):
+            stand(stage, ENVOY, "store", second, host=1)
+            assert wait_until(lambda: call(store) == b"two hello\n", TIMEOUT_S)
+            with busy(*[store] * 4) as more:
+                since = Since()
+                stage.api().put("/v1/agent/service/deregister/store-1")
+                ends(ones, since)
+                # The callee's own Envoy may have ended them before the caller's knew, as above.
+                assert wait_until(lambda: {call(store) for _ in range(6)} == {b"two hello\n"}, TIMEOUT_S)
+                untouched(stage, "store-2", *(one for one in more if not one.ended_at))
+
+
+def test_a_cluster_change_applies_immediately(stage: Mesh) -> None:
+    """Envoy waits for its instances to be told anew, for 15 s when nobody does."""
+    allow(stage, "shop", "store")
+    with echo() as port:
+        stand(stage, ENVOY, "store", port)
+        stand(stage, ENVOY, "shop", 0, "-upstreams", "store")
+        address = upstream(stage, "shop-1", "store")
+        assert wait_until(lambda: call(address) == b"one hello\n", TIMEOUT_S)
+        since = Since()
+        limits = {"UpstreamConfig": {"Overrides": [{"Name": "store", "Limits": {"MaxConnections": 0}}]}}
+        stage.api().put("/v1/config", {"Kind": "service-defaults", "Name": "shop", **limits})
+        try:
+            assert wait_until(lambda: call(address) == b"", TIMEOUT_S)
+            since.took(5.0, "the change")
+        finally:
+            stage.api().write("DELETE", "/v1/config/service-defaults/shop")

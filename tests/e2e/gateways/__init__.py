@@ -1,0 +1,1 @@
+"""Ingress, API, terminating and mesh gateways."""

@@ -1,0 +1,1 @@
+"""Local clusters, the demo, the tutorials and the pytest plugin."""

@@ -1,0 +1,1 @@
+"""Servers: membership, reads, writes, failures and recovery."""

@@ -1,0 +1,59 @@
+"""A server accepts connections before it has loaded its state, and until it has almost stopped."""
+
+import asyncio
+from contextlib import aclosing
+from pathlib import Path
+
+import pytest
+
+from node.backend.protocol import wire
+from node.errors import NoPath, Stopped
+from raftstate.replica.replica import Replica
+from raftstate.state.commands import KVSet
+from tests.support.api.rpc import eventually
+from tests.support.nodes.cluster import cluster
+from tests.support.nodes.federation import federation
+
+
+async def first(events):
+    async with aclosing(events):
+        return await anext(events)
+
+
+async def test_a_subscription_starts_with_what_was_stored_before_the_restart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with cluster(tmp_path, servers=1, clients=1) as made:
+        client = made.clients["client-1"]
+        (await client.backend.apply(KVSet("stored", b"1"))).unwrap()
+        await made.stop_server("server-1")
+        start, loading, may_load = Replica.start, asyncio.Event(), asyncio.Event()
+
+        async def slow_start(replica: Replica, *members) -> None:
+            loading.set()
+            await may_load.wait()
+            await start(replica, *members)
+
+        monkeypatch.setattr(Replica, "start", slow_start)
+        starting = asyncio.create_task(made.start_server("server-1"))
+        try:
+            await loading.wait()
+            connection = await client.link.connection(30)
+            request = wire.encode(wire.SubscribeRequest("kv.list", {"prefix": ""}))
+            with pytest.raises(Stopped):
+                await first(connection.stream(wire.SUBSCRIBE, request))
+            event = asyncio.create_task(first(client.backend.subscribe("kv.list", {"prefix": ""})))
+        finally:
+            may_load.set()
+            await starting
+        assert len((await event).upserts) == 1
+
+
+async def test_a_stopping_server_does_not_accept_a_link_again(tmp_path: Path) -> None:
+    async with federation(tmp_path) as fed:
+        local, stopping = await fed["dc1"].leader(), await fed["dc2"].leader()
+        link = await local.federation.connection("dc2")
+        await stopping.federation.stop()  # its listener closes later
+        await eventually(lambda: link.closed)
+        with pytest.raises(NoPath):
+            await local.federation.connection("dc2")

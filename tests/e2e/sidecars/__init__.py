@@ -1,0 +1,1 @@
+"""The built-in sidecar: its process, ports and sessions."""

@@ -1,0 +1,1 @@
+"""Access logs, metrics, traces, the audit log and the history."""

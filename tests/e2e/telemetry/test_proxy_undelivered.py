@@ -1,0 +1,163 @@
+"""The caller's sidecar counts the requests that are lost on the way to the destination's sidecar, each once."""
+
+from __future__ import annotations
+
+import asyncio
+
+import h2.config
+import h2.connection
+import h2.events
+import pytest
+from msgspec.structs import replace
+
+from proxy.clusters import reconnector
+from proxy.errors import StreamClosed
+from proxy.mux import watchdog
+from tests.e2e.sidecars.test_proxy_stalled_sessions import Path
+from tests.e2e.telemetry.test_proxy_own_refusals import refused
+from tests.support.sidecars.agentless import Member, Mesh, hang_up, until
+from tests.support.timing.loops import with_mesh
+
+CHECK_INTERVAL_S = 0.03
+
+
+@pytest.fixture(autouse=True)
+def short_timers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watchdog, "CHECK_INTERVAL_S", CHECK_INTERVAL_S)
+    monkeypatch.setattr(watchdog, "PING_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(reconnector, "GRACE_S", 0.05)
+
+
+class Backend:
+    """An app that responds to every request but those for ``/hang``."""
+
+    def __init__(self) -> None:
+        self.hung = asyncio.Event()
+
+    async def http(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        while data := await reader.read(65536):
+            if b" /hang " in data:
+                self.hung.set()
+            else:
+                writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+
+    async def http2(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        connection = h2.connection.H2Connection(h2.config.H2Configuration(client_side=False))
+        connection.initiate_connection()
+        while data := await reader.read(65536):
+            for event in connection.receive_data(data):
+                if isinstance(event, h2.events.RequestReceived):
+                    if (b":path", b"/hang") in event.headers:
+                        self.hung.set()
+                    else:
+                        connection.send_headers(event.stream_id, [(":status", "200")], end_stream=True)
+            writer.write(connection.data_to_send())
+
+
+async def request(client: Member, version: str, method: str = "GET", path: str = "/") -> int:
+    """Send a request and return its status."""
+    reader, writer = await client.dial()
+    try:
+        if version == "http":
+            writer.write(f"{method} {path} HTTP/1.1\r\nHost: backend\r\n\r\n".encode())
+            return int((await reader.readline()).split()[1])
+        connection = h2.connection.H2Connection()
+        connection.initiate_connection()
+        head = [(":method", method), (":path", path), (":scheme", "http"), (":authority", "backend")]
+        connection.send_headers(1, head, end_stream=True)
+        while True:
+            writer.write(connection.data_to_send())
+            data = await reader.read(65536)
+            assert data
+            for event in connection.receive_data(data):
+                if isinstance(event, h2.events.ResponseReceived):
+                    return int(dict(event.headers)[b":status"])
+    finally:
+        await hang_up(writer)
+
+
+async def connected(mesh: Mesh, protocol: str, backend: Backend) -> tuple[Member, Path]:
+    app = await mesh.app(getattr(backend, protocol))
+    server = await mesh.member("backend", "backend-1", port=app.port)
+    await server.allow("web")
+    path = Path(server)
+    endpoint = replace(server.endpoint, port=(await mesh.app(path.relay)).port)
+    client = await mesh.member("web", "web-1", upstreams=("backend",))
+    await client.route("backend", endpoint, protocol=protocol, config={"connect_timeout_ms": 300})
+    return client, path
+
+
+def counts(client: Member) -> tuple[int, int]:
+    """Return the requests that the caller reports as sent to an instance, and as having reached none."""
+    by_destination = client.sidecar.upstreams.by_name["backend"].http_counters.by_destination
+    sent = sum(counters.counts("", "").requests for counters in by_destination.values())
+    return sent, sum(row.refusals for row in refused(client))
+
+
+@pytest.mark.parametrize("version", ["http", "http2"])
+@with_mesh
+async def test_requests_on_a_silent_path_are_counted_once(
+    mesh: Mesh, version: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watchdog, "PING_TIMEOUT_S", 60.0)  # a stalled session would take no requests
+    backend = Backend()
+    client, path = await connected(mesh, version, backend)
+    pool, upstream = client.sidecar.context.pool, client.sidecar.upstreams.by_name["backend"]
+    delivered = asyncio.ensure_future(request(client, version, "POST", "/hang"))
+    await until(backend.hung.is_set)
+    await asyncio.sleep(2 * CHECK_INTERVAL_S)  # the start of a stall is known only to this precision
+    assert await request(client, version) == 200
+
+    path.passing.clear()
+    lost = [asyncio.ensure_future(request(client, version, method)) for method in ("GET", "POST", "GET", "POST")]
+    await until(lambda: upstream.router.limits.in_flight == 5)
+    monkeypatch.setattr(watchdog, "PING_TIMEOUT_S", 0.05)
+    await until(lambda: bool(pool.reconnector.unresponsive))
+    for session in list(pool._live):
+        session.kill(StreamClosed("does not respond to pings"))
+    assert await asyncio.gather(delivered, *lost) == [502, 503, 502, 503, 502]
+    assert counts(client) == (2, 4)
+    assert refused(client)[0].refused_by.reason == "unavailable"
+
+
+@pytest.mark.parametrize("version", ["http", "http2"])
+@with_mesh
+async def test_an_aborted_request_is_counted_only_on_a_silent_path(mesh: Mesh, version: str) -> None:
+    backend = Backend()
+    client, path = await connected(mesh, version, backend)
+    upstream = client.sidecar.upstreams.by_name["backend"]
+
+    async def disconnect(call: asyncio.Future[int]) -> None:
+        for connection in list(upstream.connections):
+            connection.terminate("closed")
+        await asyncio.gather(call, return_exceptions=True)
+        await until(lambda: upstream.router.limits.in_flight == 0)
+
+    call = asyncio.ensure_future(request(client, version, path="/hang"))
+    await until(backend.hung.is_set)
+    await disconnect(call)
+    assert counts(client) == (0, 0)
+
+    path.passing.clear()
+    call = asyncio.ensure_future(request(client, version))
+    await until(lambda: bool(client.sidecar.context.pool.reconnector.unresponsive))
+    await until(lambda: upstream.router.limits.in_flight == 1)
+    await disconnect(call)
+    assert counts(client) == (0, 1)
+
+
+@with_mesh
+async def test_a_request_on_a_session_that_was_replaced_is_counted(mesh: Mesh) -> None:
+    client, path = await connected(mesh, "http", Backend())
+    pool = client.sidecar.context.pool
+    assert await request(client, "http") == 200
+    (old_session,) = pool._live
+    path.passing.clear()
+    lost = asyncio.ensure_future(request(client, "http", "POST"))
+    await until(lambda: bool(pool.reconnector.unresponsive))
+    path.first_passing = 1
+    path.passing.set()
+    await until(lambda: not pool.reconnector.unresponsive)
+    old_session.kill(StreamClosed("does not respond to pings"))
+    assert (await lost, await request(client, "http")) == (502, 200)
+    assert counts(client) == (2, 1)

@@ -1,0 +1,1 @@
+"""Routing, balancing and limits for HTTP and gRPC calls."""

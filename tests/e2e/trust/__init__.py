@@ -1,0 +1,1 @@
+"""ACLs, certificate authorities, keys and joining."""

@@ -1,0 +1,50 @@
+"""Agent tokens that come from a Consul configuration file."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import uuid
+
+import pytest
+
+from cli.api.client import Api
+from cli.errors import Rejected, UserFacingError
+from node.waiting import wait_until
+from tests.support.nodes.dev_agent import LICTOR, running
+from tests.support.ports import free_ports
+from tests.support.promises import PATIENCE_S
+
+pytestmark = pytest.mark.slow
+
+ROOT = str(uuid.UUID(int=1 << 64))
+
+
+def _writes(api):
+    try:
+        return api.put("/v1/kv/key", b"1").json()
+    except UserFacingError:
+        return False
+
+
+def test_a_token_that_is_removed_from_the_file_stops_applying(tmp_path):
+    ports = dict(zip(("http", "dns", "server", "serf_lan"), free_ports(4), strict=True))
+    anonymous, root = Api(f"127.0.0.1:{ports['http']}"), Api(f"127.0.0.1:{ports['http']}", token=ROOT)
+
+    @contextlib.contextmanager
+    def agent(**tokens):
+        acl = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": ROOT, **tokens}}
+        config = {"server": True, "bootstrap_expect": 1, "bind_addr": "127.0.0.1", "ports": ports, "acl": acl}
+        (file := tmp_path / "agent.json").write_text(json.dumps(config | {"data_dir": str(tmp_path / "data")}))
+        with running(*LICTOR, "agent", f"-config-file={file}", log=tmp_path / "log"):
+            assert wait_until(lambda: _writes(root), PATIENCE_S)
+            yield
+
+    with agent(default=ROOT):
+        assert wait_until(lambda: _writes(anonymous), PATIENCE_S)
+    with agent():
+        with pytest.raises(Rejected, match="Permission denied"):
+            anonymous.get("/v1/kv/key")
+        root.put("/v1/agent/token/default", {"Token": ROOT})
+    with agent():
+        assert _writes(anonymous), "a token that was set through the API is kept"

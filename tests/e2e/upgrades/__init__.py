@@ -1,0 +1,1 @@
+"""Upgrades, rollbacks and clusters that mix releases."""

@@ -1,0 +1,197 @@
+"""Client agents and sidecars of earlier releases, together with current sidecars and the current CLI."""
+
+from __future__ import annotations
+
+import http.client
+import itertools
+import json
+import socket
+import socketserver
+import sys
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from http.server import ThreadingHTTPServer
+from pathlib import Path
+
+import grpc
+import pytest
+
+from cli.api.member_versions import display_version
+from cli.local.cluster.ports import free_ports
+from node.waiting import wait_until
+from tests.support.apps.grpc_echo import UNARY, grpc_echo_in_thread
+from tests.support.apps.threads import QuietHandler, serving, serving_http
+from tests.support.nodes.processes import Mesh, cleaned, running
+from tests.support.nodes.released import RELEASES, V0_3, V0_4, V0_7, Release, released
+from tests.support.promises import PATIENCE_S
+from tests.support.state.large_entries import entry, hosts, route, rules
+
+pytestmark = pytest.mark.slow
+
+CURRENT_AGENT, OLD_AGENT = 0, 1
+PAYLOAD = bytes(range(256)) * 2048
+"""Larger than a stream's initial window, so that flow control is part of every call."""
+
+
+@contextmanager
+def old_agent(lictor: Mesh, tree: Path) -> Iterator[None]:
+    """Run the second client agent from a release's sources."""
+    supervisor = lictor.supervisor
+    supervisor.stop(["client-2"])
+    try:
+        supervisor.wait_ready(supervisor.start(["client-2"], ("env", f"PYTHONPATH={tree}")), print)
+        yield
+    finally:
+        supervisor.stop(["client-2"])
+
+
+class TcpEcho(socketserver.StreamRequestHandler):
+    def handle(self) -> None:
+        self.wfile.write(self.rfile.read())
+
+
+class HttpEcho(QuietHandler):
+    def do_POST(self) -> None:
+        self.answer(200, self.rfile.read(int(self.headers["Content-Length"])))
+
+
+def call_tcp(port: int) -> bytes:
+    with socket.create_connection(("127.0.0.1", port), PATIENCE_S) as connection, connection.makefile("rb") as reader:
+        connection.sendall(PAYLOAD)
+        connection.shutdown(socket.SHUT_WR)
+        return reader.read()
+
+
+def call_http(port: int) -> bytes:
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
+    try:
+        connection.request("POST", "/", PAYLOAD)
+        return connection.getresponse().read()
+    finally:
+        connection.close()
+
+
+def call_grpc(port: int) -> bytes:
+    with grpc.insecure_channel(f"127.0.0.1:{port}") as channel:
+        return bytes(channel.unary_unary(UNARY)(PAYLOAD, timeout=PATIENCE_S))
+
+
+CLIENTS: dict[str, Callable[[int], bytes]] = {"tcp": call_tcp, "http": call_http, "grpc": call_grpc}
+
+
+def echoes(protocol: str, port: int) -> bool:
+    try:
+        return CLIENTS[protocol](port) == PAYLOAD
+    except (OSError, http.client.HTTPException, grpc.RpcError):
+        return False
+
+
+@pytest.mark.parametrize("release", [V0_3, V0_4, V0_7], ids=lambda release: release.commit)
+def test_old_and_new_sidecars_call_each_other_under_either_agent(lictor: Mesh, release: Release) -> None:
+    tree = released(release)
+    code = {"new": {}, "old": {"PYTHONPATH": str(tree)}}
+    placements = {f"{age}{host}": (host, code[age]) for age in code for host in (CURRENT_AGENT, OLD_AGENT)}
+    callees = {f"{protocol}{placement}": (protocol, placement) for protocol in CLIENTS for placement in placements}
+
+    def start(service: str, placement: str, port: int, *flags: str) -> None:
+        host, variables = placements[placement]
+        lictor.home(service, [{"name": service, "port": port}])
+        arguments = ["-proxy", "./proxy.json", "-register", "-name", service, "-service-id", service, *flags]
+        lictor.sidecar(service, host, arguments, variables)
+
+    with old_agent(lictor, tree), cleaned(lictor), ExitStack() as apps:
+        ports = {
+            "tcp": apps.enter_context(serving(socketserver.ThreadingTCPServer(("127.0.0.1", 0), TcpEcho))),
+            "http": apps.enter_context(serving_http(HttpEcho)),
+            "grpc": apps.enter_context(grpc_echo_in_thread("")),
+        }
+        for service, (protocol, _) in callees.items():
+            lictor.api().put("/v1/config", {"Kind": "service-defaults", "Name": service, "Protocol": protocol})
+        everyone = {"source": "*", "destination": "*"}
+        lictor.api().put("/v1/connect/intentions/exact", {"Action": "allow"}, everyone)
+
+        upstreams = ",".join(f"{service}={service}" for service in callees)
+        sidecars = [(service, placement, ports[protocol]) for service, (protocol, placement) in callees.items()]
+        sidecars += [(f"caller{placement}", placement, 0, "-upstreams", upstreams) for placement in placements]
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(lambda arguments: start(*arguments), sidecars))
+
+        calls = {}
+        for (placement, (host, _)), service in itertools.product(placements.items(), callees):
+            proxy = lictor.api(host).get(f"/v1/agent/service/caller{placement}-sidecar-proxy").json()["Proxy"]
+            (port,) = (one["LocalBindPort"] for one in proxy["Upstreams"] if one["DestinationName"] == service)
+            calls[f"{placement} -> {service}"] = callees[service][0], port
+
+        def working() -> set[str]:
+            return {name for name, (protocol, port) in calls.items() if echoes(protocol, port)}
+
+        assert wait_until(lambda: working() == calls.keys(), PATIENCE_S), calls.keys() - working()
+        lictor.api().put("/v1/connect/intentions/exact", {"Action": "deny"}, everyone)
+        assert wait_until(lambda: not working(), PATIENCE_S), working()
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
+def test_the_cli_works_against_an_old_agent(lictor: Mesh, release: Release, tmp_path: Path) -> None:
+    mesh = {
+        "Intentions": [{"Source": "web", "Destination": "api", "Action": "allow", "Description": release.commit}],
+        "ConfigEntries": [{"Kind": "service-defaults", "Name": "api", "Protocol": "http"}],
+        "KV": {"release": release.commit},
+    }
+    file = tmp_path / "mesh.json"
+    file.write_text(json.dumps(mesh))
+    with old_agent(lictor, released(release)), cleaned(lictor):
+        assert "Applied." in lictor.lictor("apply", str(file), host=OLD_AGENT).stdout
+        assert json.loads(lictor.lictor("export", "-format=json", host=OLD_AGENT).stdout) == mesh
+        assert "Nothing to do" in lictor.lictor("apply", "-prune", str(file), host=OLD_AGENT).stdout
+
+        def shows_mixed_versions(host: int) -> bool:
+            version = display_version(release.reported_version)
+            return f"mixed versions: {version} on client-2; " in lictor.lictor("members", host=host).stderr
+
+        assert wait_until(lambda: shows_mixed_versions(CURRENT_AGENT) and shows_mixed_versions(OLD_AGENT), PATIENCE_S)
+
+
+def status_at(port: int, host: str, path: str) -> int:
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
+    try:
+        connection.request("POST", path, b"", {"Host": host})
+        return connection.getresponse().status
+    except OSError:
+        return 0
+    finally:
+        connection.close()
+
+
+@pytest.mark.parametrize("release", [V0_3, V0_4], ids=lambda release: release.commit)
+def test_old_and_new_gateways_route_by_host_under_either_agent(lictor: Mesh, release: Release) -> None:
+    tree = released(release)
+    old = {"PYTHONPATH": str(tree)}
+    gateways = {"old-at-new": (CURRENT_AGENT, old), "new-at-old": (OLD_AGENT, {}), "old-at-old": (OLD_AGENT, old)}
+    *listeners, app_port = free_ports(8080, len(gateways) + 1)
+    ports = dict(zip(gateways, listeners, strict=True))
+
+    def write_route(host_count: int) -> None:
+        parents = [{"Name": name} for name in gateways]
+        lictor.api().put("/v1/config", route(Parents=parents, Hostnames=hosts(host_count), Rules=rules(20)))
+
+    def statuses(host: str, path: str = "/p7") -> set[int]:
+        return {status_at(port, host, path) for port in ports.values()}
+
+    with old_agent(lictor, tree), cleaned(lictor), ExitStack() as stack:
+        stack.enter_context(serving(ThreadingHTTPServer(("127.0.0.1", app_port), HttpEcho)))
+        lictor.api().put("/v1/config", entry("service-defaults", "web", Protocol="http"))
+        lictor.api().put("/v1/connect/intentions/exact", {"Action": "allow"}, {"source": "*", "destination": "web"})
+        write_route(1000)
+        for name, (host, variables) in gateways.items():
+            lictor.api().put(
+                "/v1/config", entry("api-gateway", name, Listeners=[{"Name": "web", "Port": ports[name]}])
+            )
+            command = [sys.executable, "-P", "-m", "cli", "gateway", name, "-http-addr", lictor.hosts[host]]
+            stack.enter_context(running(command, env=lictor.environment(variables)))
+        assert wait_until(lambda: statuses("shop999.example") == {503}, PATIENCE_S), statuses("shop999.example")
+        lictor.stand("web", "web-1", port=app_port)
+        assert wait_until(lambda: statuses("shop999.example") == {200}, PATIENCE_S), statuses("shop999.example")
+        assert statuses("shop1000.example") == statuses("shop0.example", "/other") == {404}
+        write_route(1001)
+        assert wait_until(lambda: statuses("shop1000.example") == {200}, PATIENCE_S)

@@ -1,0 +1,1 @@
+"""Transparent mode, on hosts and in containers."""

@@ -1,0 +1,1 @@
+"""A node's API and RPCs without a cluster."""

@@ -1,0 +1,1 @@
+"""Applications that tests put behind sidecars."""

@@ -1,0 +1,1 @@
+"""Real and recorded Consul, and its clients."""

@@ -1,0 +1,1 @@
+"""Real Envoys, and their configuration."""

@@ -1,0 +1,1 @@
+"""Gateways in front of, behind and between meshes."""

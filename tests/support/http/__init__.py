@@ -1,0 +1,1 @@
+"""HTTP clients, servers and messages for tests of the proxy."""

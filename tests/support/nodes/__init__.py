@@ -1,0 +1,1 @@
+"""The ways to start nodes; TESTING.md has a table of them."""

@@ -1,0 +1,67 @@
+"""A development agent and the programs that use it, started as a user would from a shell."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from cli.commands.demo.stage import is_listening
+from node.waiting import wait_until
+from tests.support.nodes.teardown import ask_to_stop
+from tests.support.ports import free_ports
+from tests.support.promises import PATIENCE_S
+
+LICTOR = (sys.executable, "-P", "-m", "cli")
+STOP_S = 15.0
+
+
+@contextlib.contextmanager
+def running(*command: str, log: Path) -> Iterator[None]:
+    """Run a program in the background until the block exits."""
+    with log.open("w") as output, subprocess.Popen(command, stdout=output, stderr=subprocess.STDOUT) as process:
+        try:
+            yield
+        finally:
+            ask_to_stop(process)
+            try:
+                process.wait(STOP_S)
+            except subprocess.TimeoutExpired:
+                process.kill()  # Consul can miss a signal that arrives while it is still starting
+
+
+def typed(address: str, program: Sequence[str], *words: str) -> str:
+    """Run a command against an agent; return what it printed."""
+    done = subprocess.run(
+        [*program, *words],
+        env={**os.environ, "CONSUL_HTTP_ADDR": address},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, (words, done.stdout, done.stderr)
+    return done.stdout
+
+
+def answers(address: str, program: Sequence[str] = LICTOR) -> bool:
+    """Whether an agent has a leader."""
+    if not is_listening(int(address.rpartition(":")[2])):  # polling with the command would slow down its start
+        return False
+    done = subprocess.run(
+        [*program, "kv", "put", "-http-addr", address, "ready", "1"], capture_output=True, check=False
+    )  # fmt: skip
+    return done.returncode == 0
+
+
+@contextlib.contextmanager
+def dev_agent(directory: Path, *flags: str) -> Iterator[str]:
+    """Run ``lictor agent -dev``; yield its address."""
+    http, dns, server, grpc = free_ports(4)
+    ports = f"ports {{ http = {http} dns = {dns} server = {server} grpc = {grpc} }}"
+    log = directory / "lictor.log"
+    with running(*LICTOR, "agent", "-dev", "-hcl", ports, *flags, log=log):
+        assert wait_until(lambda: answers(f"127.0.0.1:{http}"), PATIENCE_S), log.read_text()
+        yield f"127.0.0.1:{http}"

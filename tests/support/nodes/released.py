@@ -1,0 +1,134 @@
+"""Earlier releases, taken from the history of this checkout, to run beside the current code."""
+
+from __future__ import annotations
+
+import io
+import signal
+import subprocess
+import sys
+import tarfile
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from cli.compiled import PACKAGES, ROOT
+from tests.support.system.archives import unpack
+
+
+class Release(NamedTuple):
+    """A released version."""
+
+    commit: str
+    level: int
+    """The highest feature level that its servers know."""
+    reported_version: str
+
+
+V0_1 = Release("7c9ef9a", 0, "0.1.0")
+V0_2 = Release("0ee5e60", 0, "0.1.0")
+V0_3 = Release("f33bbde", 1, "0.1.0")
+V0_4 = Release("2a80d7ce", 2, "0.4.0")
+V0_5 = Release("936d49d4", 3, "0.5.0")
+V0_6 = Release("5f27a907", 4, "0.6.0")
+V0_7 = Release("f3b462af", 5, "0.7.0")
+V0_8 = Release("adf8c774", 6, "0.8.0")
+RELEASES = (V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8)
+"""The releases from which a rolling upgrade is tested, oldest first."""
+
+
+def released(release: Release = RELEASES[-1]) -> Path:
+    """Return the directory of a release's packages, which all tests share. Skips the test if git lacks it."""
+    tree = ROOT / "build" / "released" / release.commit
+    if not tree.exists():
+        tree.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=tree.parent) as temporary:
+            _unpack(release, Path(temporary, "tree"))
+            with suppress(OSError):  # another worker was first
+                Path(temporary, "tree").rename(tree)
+    return tree
+
+
+def released_file(release: Release, path: str) -> str:
+    """Return the text of one of a release's files. Skips the test if git lacks the release."""
+    released(release)
+    return subprocess.check_output(["git", "-C", str(ROOT), "show", f"{release.commit}:{path}"], text=True)
+
+
+def _unpack(release: Release, directory: Path) -> None:
+    packed = subprocess.run(
+        ["git", "-C", str(ROOT), "archive", release.commit, *PACKAGES], capture_output=True, check=False
+    )
+    if packed.returncode:
+        pytest.skip(f"needs the commit {release.commit}, which this checkout lacks: git fetch --unshallow")
+    with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
+        unpack(archive, directory)
+    # Releases before 0.4.0 read their version from the package metadata, and must not find the current one.
+    metadata = directory / f"lictor-{release.reported_version}.dist-info" / "METADATA"
+    metadata.parent.mkdir()
+    metadata.write_text(f"Metadata-Version: 2.1\nName: lictor\nVersion: {release.reported_version}\n")
+    # Compiled once, and not by each of the processes that start together.
+    subprocess.run(command(directory, "-m", "compileall", "-q", str(directory)), check=True)
+
+
+def command(tree: Path, *arguments: str) -> list[str]:
+    """Return the command that runs Python with a release's packages."""
+    return ["env", f"PYTHONPATH={tree}", sys.executable, "-P", *arguments]
+
+
+class Agent:
+    """A node process that runs a given release."""
+
+    def __init__(self, tree: Path, config: Path, name: str) -> None:
+        self.log = config.with_name(f"{name}-released.log")
+        with self.log.open("ab") as output:
+            arguments = ("-m", "cli", "agent", "-config", str(config), "-node", name)
+            self.process = subprocess.Popen(command(tree, *arguments), stdout=output, stderr=output)
+
+    def end(self, number: signal.Signals = signal.SIGTERM) -> None:
+        """Stop the process and wait for it to exit."""
+        if self.process.poll() is None:
+            self.process.send_signal(number)
+        self.process.wait(30)
+
+
+@contextmanager
+def agents() -> Iterator[dict[str, Agent]]:
+    """Track processes by name, and kill any that are still running on exit."""
+    kept: dict[str, Agent] = {}
+    try:
+        yield kept
+    finally:
+        for agent in kept.values():
+            agent.end(signal.SIGKILL)
+
+
+DIGEST_FUNCTION = """
+from msgspec.structs import replace
+def digest(machine):
+    rows = machine.store.requests.rows
+    for id, row in rows.items():
+        if row.refusal is not None:
+            rows[id] = replace(row, refusal=replace(row.refusal, message=""))
+    return machine.digest()
+"""
+"""Code for an earlier release that computes today's digest, which omits the messages of rejections."""
+_DIGEST = f"""{DIGEST_FUNCTION}
+import sys
+from raftstate.replica.stored_state import read_stored_state
+from raftstate.storage.disk import RealDisk
+machine = read_stored_state(RealDisk(), sys.argv[1]).machine
+print(machine.store.index, digest(machine))
+"""
+
+
+def stored_digest(tree: Path, data_dir: Path) -> tuple[int, str]:
+    """Return index and digest of a stopped server's state, as a release reads it."""
+    done = subprocess.run(
+        command(tree, "-c", _DIGEST, str(data_dir / "raft")), capture_output=True, text=True, check=True
+    )
+    index, digest = done.stdout.split()
+    return int(index), digest

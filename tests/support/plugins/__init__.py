@@ -1,0 +1,1 @@
+"""What pytest and mypy load for every run."""

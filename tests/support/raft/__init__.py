@@ -1,0 +1,1 @@
+"""Raft and its storage, without a node."""

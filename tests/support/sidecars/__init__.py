@@ -1,0 +1,1 @@
+"""Built-in sidecars, with and without agents."""

@@ -1,0 +1,1 @@
+"""Collectors of what nodes and proxies report."""

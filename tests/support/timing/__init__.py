@@ -1,0 +1,1 @@
+"""Event loops, clocks and measures of work."""

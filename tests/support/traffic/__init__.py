@@ -1,0 +1,1 @@
+"""Routed, split and balanced traffic."""

@@ -1,0 +1,1 @@
+"""Certificates, keys, CAs and identity providers."""
