@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from cli.compiled import PACKAGES, ROOT
-from tests.gate.test_docs import MOVED
+from tests.support.manual import MOVED
 
 
 def test_the_packages_have_every_page_that_the_code_cites(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,25 +14,10 @@ from cli.errors import UsageError
 from cli.main import ALIASES, find
 from cli.terminal.flags import HelpRequested
 from proxy.clusters import settings as upstream_settings
+from tests.support.manual import DOCS, MOVED, ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
-DOCS = ROOT / "docs"
 GENERATED = (DOCS / "reference/commands.md", DOCS / "reference/metrics.md", DOCS / "reference/findings.md")
-MOVED = {
-    DOCS / f"{name}.md"
-    for name in (
-        "reference/caller-address",
-        "reference/kubernetes",
-        "reference/kubernetes-routing",
-        "tasks/acl-replication",
-        "tasks/ca-rotation",
-        "tasks/direct-addresses",
-        "tasks/joining",
-        "tasks/mesh-gateways",
-    )
-}
-"""Former pages whose paths a release prints. Each has only a link to the new place."""
 FENCE = re.compile(r"^(```|~~~).*?^\1$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"!?\[[^\]]*\]\(([^)\s]+)\)")
 CODE_SPAN = re.compile(r"`([^`\n]+)`")

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from docs.site.build import GITHUB, ROOT, build
-from tests.gate.test_docs import MOVED
+from tests.support.manual import MOVED
 
 pytestmark = pytest.mark.external
 

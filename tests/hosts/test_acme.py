@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.hosts.cluster import LICTOR, ROOT, HostCluster, environment, host_cluster, wait_until
-from tests.hosts.test_gateways import SITE, write
+from tests.hosts.gateway_site import SITE, write
 from tests.support.trust.pebble import Pebble
 
 HOSTS = ("shop.example", "www.shop.example")

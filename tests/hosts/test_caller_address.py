@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from tests.hosts.cluster import LICTOR, environment, wait_until
-from tests.hosts.test_named_ports import ADDRESSES, RUN_COMMANDS, Shell, lictor, members, program
-from tests.hosts.transparent.test_addressing import Cluster
+from tests.hosts.shells import ADDRESSES, RUN_COMMANDS, Shell, lictor, members, program
+from tests.hosts.transparent.generated_mesh import Cluster
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes import released
 from tests.support.promises import PATIENCE_S

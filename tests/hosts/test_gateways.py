@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import shutil
 import subprocess
@@ -13,27 +12,10 @@ from typing import Any, NamedTuple
 import pytest
 
 from tests.hosts.cluster import LICTOR, ROOT, HostCluster, environment, host_cluster, wait_until
+from tests.hosts.gateway_site import SITE, write
 from tests.support.gateways.ingress import certificate_for
 from tests.support.system.hosts import Host
 
-SITE = """
-import time
-from tests.support.apps.threads import QuietHandler, serving_http
-from http.server import ThreadingHTTPServer
-
-class Site(QuietHandler):
-    def do_GET(self):
-        if self.path != "/live":
-            return self.answer(200, b"<p>the shop is open</p>", "text/html")
-        self.send_response(200)
-        self.end_headers()
-        while True:
-            self.wfile.write(b"tick\\n")
-            self.wfile.flush()
-            time.sleep(0.05)
-
-ThreadingHTTPServer(("127.0.0.1", 8080), Site).serve_forever()
-"""
 CALLS = """
 import asyncio
 from tests.support.apps.grpc_echo import GrpcEcho
@@ -106,11 +88,6 @@ class Edge(NamedTuple):
     def printed(self, name: str) -> list[str]:
         """Return the lines that it has printed."""
         return (self.outside.directory / name).read_text().split()
-
-
-def write(cluster: HostCluster, entry: dict[str, Any]) -> None:
-    (cluster.hosts["server-1"].directory / "entry.json").write_text(json.dumps(entry))
-    cluster.lictor("server-1", "config", "write", "entry.json")
 
 
 @pytest.fixture

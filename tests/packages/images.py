@@ -10,9 +10,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from subprocess import PIPE
 
-from tests.hosts.transparent.test_containers import PODMAN_SETTINGS
 from tests.support.nodes.processes import need
 from tests.support.system.hosts import Host
+from tests.support.system.podman import PODMAN_SETTINGS
 
 ROOT = Path(__file__).resolve().parents[2]
 Podman = Callable[..., str]

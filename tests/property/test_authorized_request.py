@@ -1,7 +1,7 @@
 """The request that was authorized is the request that the app receives.
 
 Generated requests without a JWT pass through real proxies. Under every interpretation in
-`tests.support.http.app_readings`, no request that reaches the app may require a JWT, be denied, exceed a rate limit, or
+`app_readings`, no request that reaches the app may require a JWT, be denied, exceed a rate limit, or
 escape the prefix that its route rewrites it to.
 """
 
@@ -29,7 +29,7 @@ from tests.support.http import app_readings as readings
 from tests.support.http.filter import App, Seen
 from tests.support.promises import PATIENCE_S
 from tests.support.sidecars.agentless import Member, Mesh, hang_up
-from tests.unit.proxy.authz.test_jwt import provider
+from tests.support.trust.jwt import provider
 
 REQUESTS = 300
 HOST, PRIVATE_HOST = "shop.example", "private.example"

@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from itertools import pairwise
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -19,37 +18,11 @@ from proxy.router.h1_app import AppHttp1Connection
 from raftstate.model.values.identity import Identity
 from tests.support.http.filter import undated
 from tests.support.http.inbound import Caller, InboundHttp
+from tests.support.http.parser_events import Recorder, split
 
 ALLOWED = Decision(True, None, "test")
 DENIED = Decision(False, None, "test")
 OPTIONS = HttpOptions(service="db", head_bytes_max=2000, header_count_max=20)
-
-
-class Recorder:
-    """The outside of a channel, in memory."""
-
-    def __init__(self) -> None:
-        self.peer: Channel = self
-        self.sent = bytearray()
-        self.ended = self.aborted = False
-        self.paused = False
-
-    def write(self, data: Data) -> None:
-        assert not self.ended, "written after the end"
-        if not self.aborted:
-            self.sent += data
-
-    def write_eof(self) -> None:
-        self.ended = True
-
-    def abort(self, error: Exception | None = None) -> None:
-        self.aborted = True
-
-    def pause_reading(self) -> None:
-        self.paused = True
-
-    def resume_reading(self) -> None:
-        self.paused = False
 
 
 class AppConnection(Recorder):
@@ -163,11 +136,6 @@ def check_bounds(connection: AppHttp1Connection, app: FakeApp) -> None:
     queued = sum(len(piece) for message in parser.messages for piece in message.body)
     assert queued <= 16 * 1024
     assert sum(len(name) + len(value) for name, value in parser._fields) <= OPTIONS.head_bytes_max + 2 * 16 * 1024
-
-
-def split(data: bytes, cuts: list[int]) -> list[bytes]:
-    places = sorted({cut % (len(data) + 1) for cut in cuts} | {0, len(data)})
-    return [data[a:b] for a, b in pairwise(places) if a < b]
 
 
 tokens = st.sampled_from(

@@ -15,8 +15,8 @@ from proxy.http.counters import HttpCounters
 from proxy.http.options import HttpOptions
 from proxy.net.channel import Channel
 from raftstate.model.values.identity import Identity
-from tests.property.test_http_fuzz import Recorder, split
 from tests.support.http.inbound import Caller, InboundHttp
+from tests.support.http.parser_events import Recorder, split
 
 OPTIONS = HttpOptions(service="db", head_bytes_max=2000, response_header_count_max=20)
 ALLOWED = Decision(True, None, "test")

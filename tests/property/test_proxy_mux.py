@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from proxy.errors import MuxError, StreamClosed
 from proxy.mux import frames
-from proxy.mux.core import OUT_HIGH_BYTES, OUT_MAX_BYTES, TURN_BYTES, MuxCore, MuxStream
+from proxy.mux.core import OUT_MAX_BYTES, TURN_BYTES, MuxCore, MuxStream
 from proxy.mux.flow import (
     BASE_WINDOW_BYTES,
     MAX_WINDOW_BYTES,
@@ -20,8 +20,8 @@ from proxy.mux.flow import (
     ReceiveWindow,
     window_for,
 )
-from proxy.net.channel import Channel, Data
 from proxy.net.memory_budget import MemoryBudget, ProcessMemory
+from tests.support.sidecars.mux_wire import Side, Wire
 
 control_kinds = st.sampled_from([frames.FIN, frames.WINDOW, frames.OPEN, frames.ACCEPT, frames.REFUSE, frames.RESET])
 
@@ -93,89 +93,6 @@ def test_a_stream_that_races_a_goaway_is_accepted_if_there_may_be_no_other_insta
     core.receive(frames.frame(frames.PONG, 0))  # now the peer knows
     core.receive(frames.frame(frames.OPEN, 3, b"api"))
     assert len(taken) == take_crossing
-
-
-class Side:
-    """An app's end of a stream in the model: what it got, whether it takes, whether it was told to pause."""
-
-    def __init__(self) -> None:
-        self.peer: Channel = self
-        self.stream: MuxStream | None = None
-        self.got = bytearray()
-        self.ended = False
-        self.error: Exception | None = None
-        self.paused = False
-
-    def write(self, data: Data) -> None:
-        assert not self.ended
-        self.got += data
-
-    def write_eof(self) -> None:
-        assert not self.ended
-        self.ended = True
-
-    def abort(self, error: Exception | None = None) -> None:
-        self.error = error
-
-    def pause_reading(self) -> None:
-        assert not self.paused
-        self.paused = True
-
-    def resume_reading(self) -> None:
-        self.paused = False
-
-    def stream_accepted(self, stream: MuxStream) -> None:
-        pass
-
-    def stream_refused(self, stream: MuxStream, code: int, text: str) -> None:
-        self.error = StreamClosed(text)
-
-    def stream_closed(self, stream: MuxStream) -> None:
-        pass
-
-
-class Wire:
-    """Two cores, and the bytes on their way."""
-
-    def __init__(self) -> None:
-        self.servers: list[Side] = []
-        self.client = MuxCore(acceptor=None)
-        self.server = MuxCore(acceptor=self._accept)
-        self.flying: dict[MuxCore, bytearray] = {self.client: bytearray(), self.server: bytearray()}
-
-    def _accept(self, stream: MuxStream) -> None:
-        side = Side()
-        side.stream = stream
-        stream.peer = side
-        self.servers.append(side)
-        stream.accept()
-
-    def open(self) -> Side:
-        side = Side()
-        side.stream = self.client.open("backend", side, side)
-        return side
-
-    def flush(self, core: MuxCore) -> None:
-        core.pump()
-        assert core.out_bytes <= OUT_HIGH_BYTES + 2 * 200_000
-        self.flying[core] += b"".join(core.take_output())
-
-    def deliver(self, core: MuxCore, count: int) -> None:
-        other = self.server if core is self.client else self.client
-        data, self.flying[core] = bytes(self.flying[core][:count]), self.flying[core][count:]
-        if data:
-            other.receive(data)
-
-    def settle(self) -> None:
-        for _ in range(10_000):
-            for core in (self.client, self.server):
-                core.blocked = False
-                self.flush(core)
-                self.deliver(core, len(self.flying[core]))
-            busy = any(self.flying.values()) or any(core.out or core.waiting for core in (self.client, self.server))
-            if not busy:
-                return
-        raise AssertionError("the two sides never come to rest")
 
 
 actions = st.one_of(

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
@@ -18,26 +17,18 @@ from node.backend.acl.stored_rows import StoredRows
 from node.backend.acl.tokens import Principal, principal_of
 from node.backend.interface import QueryResult
 from node.backend.protocol.declarations import spec_of
-from node.backend.protocol.reports import TapRequest
 from node.backend.protocol.wire import QUERY, OperatorRequest, QueryRequest, SubscribeRequest, encode
 from node.backend.rpc.methods import Call
 from node.errors import BadRequest, Refused
 from node.multicluster.federation.access import RemoteAccess
 from node.security.tls.contexts import Peer
 from raftstate.acl import ALLOW_ALL, DENY
-from raftstate.model.proxy.traffic import Tap
 from raftstate.model.rows.acl import Grants
-from raftstate.model.wire import to_msgpack
 from raftstate.state.families import find_query, queries
+from tests.support.api.access_decisions import AGENT, PARAMS, RECORD, REMOTE, SERVER
 from tests.support.api.server_parts import server_rpc
 from tests.support.wire.formats import formats
 
-RECORD = Path(__file__).parents[1] / "data" / "access-decisions.txt"
-SERVER, AGENT, REMOTE = (
-    Peer("server-2", "server", "dc1"),
-    Peer("client-1", "client", "dc1"),
-    Peer("", "remote", "dc2"),
-)
 RULES = {
     "anonymous": "",
     **{
@@ -55,7 +46,6 @@ RULES = {
 PRINCIPALS = {name: principal_of(Grants(name, rules=(rules,)), DENY) for name, rules in RULES.items()}
 PRINCIPALS["management"] = Principal("management", ALLOW_ALL)
 NO_ACLS, OLDER_AGENT = "no-acls", "older-agent"
-PARAMS = {"node": "other", "by": "other", "gateway": "web", "request": to_msgpack(TapRequest(Tap("1", "web")))}
 
 Attempt = Callable[[str], Awaitable[str]]
 """Makes a request with a token, or as `NO_ACLS` or `OLDER_AGENT`. Returns how it was served."""

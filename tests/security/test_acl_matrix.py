@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -19,221 +18,26 @@ from node.config.resolve import Rank, Source, resolve
 from raftstate.model.rows.cluster_settings import ClusterSettings
 from raftstate.state.families import handlers, write_permission
 from tests.support.api.acl import ROOT, ask, guarded, token_with
+from tests.support.api.acl_matrix import (
+    AGENT_R,
+    INTENT_R,
+    INTENTION,
+    KEY,
+    QUERY,
+    REFUSED,
+    REVOKED,
+    SERVICES_R,
+    WEB_R,
+    WEB_W,
+)
 from tests.support.api.http_api import Node
 from tests.support.api.permissions import Grant, all_but, grants_in
 
-KEY = base64.b64encode(b"v").decode()
-AGENT_R, AGENT_W = 'agent "n1" { policy = "read" }', 'agent "n1" { policy = "write" }'
-NODE_W, WEB_R = 'node "n1" { policy = "write" }', 'service "web" { policy = "read" }'
-WEB_W = 'service "web" { policy = "write" }'
 ALL_R = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }'
-SERVICES_R = 'service_prefix "" { policy = "read" }'
-CALL = {"Target": "web", "ClientCertURI": "spiffe://x/ns/default/dc/dc1/svc/a"}
-OP_R, OP_W, ACL_R, ACL_W = 'operator = "read"', 'operator = "write"', 'acl = "read"', 'acl = "write"'
-INTENT_R, INTENT_W = 'service "web" { intentions = "read" }', 'service "web" { intentions = "write" }'
 PROXY_R = 'service "web-sidecar-proxy" { policy = "read" }'
-UUID = "00000000-0000-4000-8000-000000000001"
-INTENTION = {"SourceName": "app", "DestinationName": "web", "Action": "allow"}
-SOURCES = [{"Name": "a", "Action": "allow"}]
-REVOKED = {"Kind": "service", "Value": "gone"}
-BATCH = [{"KV": {"Key": "k/1", "Value": KEY}}]
-ROLES = [{"Role": {"Name": "r"}}, {"Policy": {"Name": "p"}}]
 TXN = [{"KV": {"Verb": "set", "Key": "k/1", "Value": KEY}}]
-QUERY = {"Name": "q", "Service": {"Service": "web"}}
 SIDECAR = {"Name": "proxy", "Port": 83, "Proxy": {"DestinationServiceName": "web", "DestinationServiceID": "web-1"}}
-NEW_NODE = {"Node": "ext", "Address": "10.0.0.9", "Service": {"Service": "db"}}
-SYNC_W = 'node "k8s-sync-prod" { policy = "write" } service "k8s-sync-prod" { policy = "write" }'
-EXT_W = 'node "ext" { policy = "write" } service "db" { policy = "write" }'
 
-REFUSED: list[tuple[str, str, Any, str]] = [
-    # (method and pattern, path and query, body, rules that are enough)
-    ("GET /v1/agent/self", "", None, AGENT_R),
-    ("GET /v1/mesh/ports", "", None, AGENT_R),
-    ("POST /v1/peering/token", "", {"PeerName": "eu"}, 'peering = "write"'),
-    ("POST /v1/peering/establish", "", {"PeerName": "eu", "PeeringToken": "x"}, 'peering = "write"'),
-    ("DELETE /v1/peering/{name}", "/v1/peering/eu", None, 'peering = "write"'),
-    ("GET /v1/peering/{name}", "/v1/peering/eu", None, 'peering = "read"'),
-    ("GET /v1/peerings", "", None, 'peering = "read"'),
-    ("GET /v1/exported-services", "", None, 'mesh = "read"'),
-    ("GET /v1/imported-services", "", None, 'mesh = "read"'),
-    ("GET /v1/agent/host", "", None, OP_R),
-    ("GET /v1/agent/version", "", None, AGENT_R),
-    ("PUT /v1/agent/reload", "", None, AGENT_W),
-    ("PUT /v1/agent/leave", "", None, AGENT_W),
-    ("PUT /v1/agent/join/{address}", "/v1/agent/join/10.0.0.1", None, AGENT_W),
-    ("PUT /v1/agent/force-leave/{node}", "/v1/agent/force-leave/n9", None, OP_W),
-    ("GET /v1/agent/jobs", "", None, AGENT_R),
-    ("GET /v1/agent/metrics", "", None, AGENT_R),
-    ("PUT /v1/agent/token/{kind}", "/v1/agent/token/dns", {"Token": UUID}, AGENT_W),
-    ("GET /v1/agent/service/{id}", "/v1/agent/service/web-1", None, WEB_R),
-    ("PUT /v1/agent/service/register", "", {"Name": "web", "ID": "web-2"}, WEB_W),
-    ("PUT /v1/agent/service/deregister/{id}", "/v1/agent/service/deregister/web-1", None, WEB_W),
-    ("PUT /v1/agent/service/maintenance/{id}", "/v1/agent/service/maintenance/web-1?enable=true", None, WEB_W),
-    ("PUT /v1/agent/maintenance", "/v1/agent/maintenance?enable=true", None, NODE_W),
-    ("GET /v1/agent/health/service/id/{id}", "/v1/agent/health/service/id/web-1", None, WEB_R),
-    ("GET /v1/agent/health/service/name/{name}", "/v1/agent/health/service/name/web", None, WEB_R),
-    ("PUT /v1/agent/check/register", "", {"Name": "c", "TTL": "30s", "ServiceID": "web-1"}, WEB_W),
-    ("PUT /v1/agent/check/deregister/{id}", "/v1/agent/check/deregister/service:web-1", None, WEB_W),
-    ("PUT /v1/agent/check/pass/{id}", "/v1/agent/check/pass/service:web-1", None, WEB_W),
-    ("PUT /v1/agent/check/warn/{id}", "/v1/agent/check/warn/node-check", None, NODE_W),
-    ("PUT /v1/agent/check/fail/{id}", "/v1/agent/check/fail/service:web-1", None, WEB_W),
-    ("PUT /v1/agent/check/update/{id}", "/v1/agent/check/update/service:web-1", {"Status": "passing"}, WEB_W),
-    ("GET /v1/agent/connect/ca/leaf/{service}", "/v1/agent/connect/ca/leaf/web", None, WEB_W),
-    ("GET /v1/agent/connect/startup/{service}", "/v1/agent/connect/startup/web", None, WEB_W),
-    ("POST /v1/agent/connect/authorize", "", CALL, WEB_W),
-    ("PUT /v1/agent/connect/authorize", "", CALL, WEB_W),
-    ("PUT /v1/agent/connect/answer/{id}", "/v1/agent/connect/answer/web-1", None, WEB_W),
-    ("PUT /v1/agent/connect/dns/{id}", "/v1/agent/connect/dns/web-1", {}, WEB_W),
-    ("GET /v1/agent/connect/applied/{id}", "/v1/agent/connect/applied/web-1", None, WEB_W),
-    ("PUT /v1/agent/connect/upstreams/{id}", "/v1/agent/connect/upstreams/web-1", [], WEB_W),
-    ("GET /v1/internal/kubernetes/clusters", "", None, WEB_R),
-    ("GET /v1/internal/kubernetes/pods/{cluster}", "/v1/internal/kubernetes/pods/prod", None, SERVICES_R),
-    ("GET /v1/internal/kubernetes/services", "", None, SERVICES_R),
-    ("PUT /v1/internal/kubernetes/services", "", {"Cluster": "prod"}, SYNC_W),
-    ("PUT /v1/internal/service-cluster-ips", "", {"Service": "web", "Cluster": "prod"}, 'mesh = "write"'),
-    ("PUT /v1/internal/service-virtual-ip", "", {"Service": "web"}, 'mesh = "write"'),
-    ("PUT /v1/catalog/register", "", NEW_NODE, EXT_W),
-    ("PUT /v1/catalog/deregister", "", {"Node": "n1", "ServiceID": "web-1"}, WEB_W),
-    ("POST /v1/connect/intentions", "", INTENTION, INTENT_W),
-    ("GET /v1/connect/intentions/exact", "?source=a&destination=web", None, INTENT_R),
-    ("PUT /v1/connect/intentions/exact", "?source=b&destination=web", {"Action": "deny"}, INTENT_W),
-    ("DELETE /v1/connect/intentions/exact", "?source=a&destination=web", None, INTENT_W),
-    ("GET /v1/connect/intentions/match", "?by=destination&name=web", None, INTENT_R),
-    ("GET /v1/connect/intentions/check", "?source=a&destination=web", None, WEB_R),
-    ("GET /v1/connect/intentions/{id}", "/v1/connect/intentions/{intention}", None, INTENT_R),
-    ("PUT /v1/connect/intentions/{id}", "/v1/connect/intentions/{intention}", {"Action": "deny"}, INTENT_W),
-    ("DELETE /v1/connect/intentions/{id}", "/v1/connect/intentions/{intention}", None, INTENT_W),
-    ("GET /v1/connect/ca/configuration", "", None, OP_R),
-    ("PUT /v1/connect/ca/configuration", "", {"Config": {"LeafCertTTL": "72h"}}, OP_W),
-    ("GET /v1/connect/ca/external", "", None, OP_R),
-    ("PUT /v1/connect/ca/external", "", {"Chain": "pem"}, OP_W),
-    ("DELETE /v1/connect/ca/external", "", None, OP_W),
-    ("PUT /v1/connect/ca/external/csr", "", {}, OP_W),
-    ("PUT /v1/connect/ca/rotate", "", None, OP_W),
-    ("GET /v1/connect/revocations", "", None, OP_R),
-    ("PUT /v1/connect/revocations", "", REVOKED, OP_W),
-    ("DELETE /v1/connect/revocations", "?kind=service&value=gone", None, OP_W),
-    ("GET /v1/operator/raft/configuration", "", None, OP_R),
-    ("DELETE /v1/operator/raft/peer", "?id=x", None, OP_W),
-    ("PUT /v1/operator/raft/peer", "?id=x&address=10.0.0.1:8300", None, OP_W),
-    ("POST /v1/operator/raft/transfer-leader", "", None, OP_W),
-    ("PUT /v1/operator/raft/transfer-leader", "", None, OP_W),
-    ("PUT /v1/operator/join-token", "", {"Role": "client"}, OP_W),
-    ("GET /v1/operator/federation", "/v1/operator/federation", None, 'operator = "read"'),
-    ("PUT /v1/operator/federation/promote", "/v1/operator/federation/promote", None, OP_W),
-    ("PUT /v1/operator/federation/replicate", "/v1/operator/federation/replicate", None, OP_W),
-    ("GET /v1/operator/federation/discarded", "/v1/operator/federation/discarded", None, 'acl = "read"'),
-    ("DELETE /v1/operator/federation/discarded", "/v1/operator/federation/discarded", None, 'acl = "write"'),
-    ("PUT /v1/operator/acme/renew/{name}", "/v1/operator/acme/renew/shop", None, OP_W),
-    ("GET /v1/operator/migration", "", None, OP_R),
-    *((f"GET /v1/internal/migration/{x}", "", None, f"{OP_W} {ACL_W}") for x in ("nodes", "tokens", "sidecars")),
-    *((f"PUT /v1/internal/migration/{name}", "", None, f"{OP_W} {ACL_W}") for name in ("report", "write")),
-    ("GET /v1/operator/keys", "", None, OP_R),
-    *((f"PUT /v1/operator/keys/{verb}", "", None, OP_W) for verb in ("rotate", "retire", "secure")),
-    ("PUT /v1/operator/keys/import", "", {"Keys": KEY}, OP_W),
-    ("PUT /v1/operator/keys/recovery", "", {"PublicKey": KEY}, ACL_W),
-    ("GET /v1/operator/keys/exposed", "", None, ACL_R),
-    *((f"GET /v1/operator/audit-log{verb}", "", None, f"{OP_R} {ACL_R}") for verb in ("", "/verify")),
-    ("GET /v1/snapshot/status", "", None, ACL_W),
-    ("PUT /v1/snapshot/failure", "", None, ACL_W),
-    ("PUT /v1/snapshot/status", "", None, ACL_W),
-    ("GET /v1/operator/host-tokens", "", None, ACL_R),
-    ("GET /v1/operator/join-tokens", "", None, OP_R),
-    ("DELETE /v1/operator/join-token/{name}", "/v1/operator/join-token/pool", None, OP_W),
-    ("PUT /v1/operator/expel/{node}", "/v1/operator/expel/gone", None, OP_W),
-    ("GET /v1/operator/node-ca", "", None, OP_R),
-    ("PUT /v1/agent/service-token", "", {"Service": "web", "HostToken": ""}, AGENT_W),
-    ("PUT /v1/operator/node-ca/https-certificate", "", {"CSR": ""}, OP_W),
-    ("PUT /v1/operator/node-ca/rotate", "", None, OP_W),
-    ("PUT /v1/operator/node-ca/replace-leaked", "", None, OP_W),
-    ("GET /v1/operator/autopilot/health", "", None, OP_R),
-    ("GET /v1/operator/autopilot/state", "", None, OP_R),
-    ("GET /v1/operator/autopilot/configuration", "", None, OP_R),
-    ("PUT /v1/operator/autopilot/configuration", "", {}, OP_W),
-    ("GET /v1/operator/callers", "", None, OP_R),
-    ("GET /v1/agent/settings", "", None, AGENT_R),
-    ("PUT /v1/operator/settings", "", {"Name": "dns_domain", "Value": "mesh"}, ACL_W),
-    ("PUT /v1/operator/upgrade/finalize", "", None, OP_W),
-    ("GET /v1/operator/new-defaults", "", None, OP_R),
-    ("GET /v1/operator/usage", "", None, OP_R),
-    ("PUT /v1/operator/debug/partition", "", {"Peers": []}, OP_W),
-    ("PUT /v1/operator/debug/slow", "", {}, OP_W),
-    ("PUT /v1/operator/debug/stall", "", {"Seconds": 0.01}, OP_W),
-    ("GET /v1/kv/{key}", "/v1/kv/k/1", None, 'key "k/1" { policy = "read" }'),
-    ("PUT /v1/kv/{key}", "/v1/kv/k/1", "v", 'key_prefix "k/" { policy = "write" }'),
-    ("DELETE /v1/kv/{key}", "/v1/kv/k/1", None, 'key "k/1" { policy = "write" }'),
-    ("PUT /v1/session/create", "", {}, 'session "n1" { policy = "write" }'),
-    ("PUT /v1/session/destroy/{id}", "/v1/session/destroy/{session}", None, 'session "n1" { policy = "write" }'),
-    ("PUT /v1/session/renew/{id}", "/v1/session/renew/{session}", None, 'session "n1" { policy = "write" }'),
-    ("PUT /v1/batch/check", "", BATCH, 'key "k/1" { policy = "write" }'),
-    ("PUT /v1/batch/secrets", "", BATCH, 'key "k/1" { policy = "write" }'),
-    ("PUT /v1/batch", "", BATCH, 'key "k/1" { policy = "write" }'),
-    ("PUT /v1/batch", "", [{"Intention": INTENTION}], INTENT_W),
-    ("PUT /v1/batch", "", ROLES, ACL_W),
-    ("PUT /v1/event/fire/{name}", "/v1/event/fire/deploy", None, 'event "deploy" { policy = "write" }'),
-    ("PUT /v1/config", "", {"Kind": "service-defaults", "Name": "web", "Protocol": "http"}, WEB_W),
-    ("PUT /v1/config", "", {"Kind": "proxy-defaults", "Name": "global"}, 'mesh = "write"'),
-    ("PUT /v1/config", "", {"Kind": "service-intentions", "Name": "web", "Sources": SOURCES}, INTENT_W),
-    ("GET /v1/config/{kind}/{name}", "/v1/config/service-defaults/web", None, WEB_R),
-    ("DELETE /v1/config/{kind}/{name}", "/v1/config/service-defaults/web", None, WEB_W),
-    ("GET /v1/canary/{service}", "/v1/canary/web", None, WEB_R),
-    ("PUT /v1/canary/{service}", "/v1/canary/web", {"To": "version=v2"}, WEB_W),
-    ("POST /v1/canary/{service}", "/v1/canary/web", {"Action": "abort"}, WEB_W),
-    ("DELETE /v1/canary/{service}", "/v1/canary/web", None, WEB_W),
-    ("GET /v1/discovery-chain/{service}", "/v1/discovery-chain/web", None, WEB_R),
-    ("POST /v1/discovery-chain/{service}", "/v1/discovery-chain/web", None, WEB_R),
-    ("GET /v1/catalog/gateway-services/{gateway}", "/v1/catalog/gateway-services/web", None, WEB_R),
-    ("GET /v1/coordinate/node/{node}", "/v1/coordinate/node/n1", None, 'node "n1" { policy = "read" }'),
-    ("PUT /v1/coordinate/update", "", {"Node": "n1"}, NODE_W),
-    ("GET /v1/snapshot", "", None, ACL_W),
-    ("PUT /v1/snapshot", "", None, ACL_W),
-    ("GET /v1/acl/tokens", "", None, ACL_R),
-    ("PUT /v1/acl/token", "", {"Description": "x"}, ACL_W),
-    ("PUT /v1/acl/token/{id}/clone", "/v1/acl/token/{token}/clone", {}, ACL_W),
-    ("GET /v1/acl/token/{id}", "/v1/acl/token/{token}", None, ACL_R),
-    ("PUT /v1/acl/token/{id}", "/v1/acl/token/{token}", {}, ACL_W),
-    ("DELETE /v1/acl/token/{id}", "/v1/acl/token/{token}", None, ACL_W),
-    ("GET /v1/acl/policies", "", None, ACL_R),
-    ("PUT /v1/acl/policy", "", {"Name": "p"}, ACL_W),
-    ("GET /v1/acl/policy/name/{name}", "/v1/acl/policy/name/global-management", None, ACL_R),
-    ("GET /v1/acl/policy/{id}", f"/v1/acl/policy/{UUID}", None, ACL_R),
-    ("PUT /v1/acl/policy/{id}", f"/v1/acl/policy/{UUID}", {"Name": "p"}, ACL_W),
-    ("DELETE /v1/acl/policy/{id}", f"/v1/acl/policy/{UUID}", None, ACL_W),
-    ("GET /v1/acl/roles", "", None, ACL_R),
-    ("PUT /v1/acl/role", "", {"Name": "r"}, ACL_W),
-    ("GET /v1/acl/role/name/{name}", "/v1/acl/role/name/r", None, ACL_R),
-    ("GET /v1/acl/role/{id}", f"/v1/acl/role/{UUID}", None, ACL_R),
-    ("PUT /v1/acl/role/{id}", f"/v1/acl/role/{UUID}", {"Name": "r"}, ACL_W),
-    ("DELETE /v1/acl/role/{id}", f"/v1/acl/role/{UUID}", None, ACL_W),
-    ("GET /v1/acl/auth-methods", "", None, ACL_R),
-    ("PUT /v1/acl/auth-method", "", {"Name": "m", "Type": "jwt"}, ACL_W),
-    ("GET /v1/acl/auth-method/{name}", "/v1/acl/auth-method/m", None, ACL_R),
-    ("PUT /v1/acl/auth-method/{name}", "/v1/acl/auth-method/m", {"Type": "jwt"}, ACL_W),
-    ("DELETE /v1/acl/auth-method/{name}", "/v1/acl/auth-method/m", None, ACL_W),
-    ("GET /v1/acl/binding-rules", "", None, ACL_R),
-    ("PUT /v1/acl/binding-rule", "", {"AuthMethod": "m"}, ACL_W),
-    ("GET /v1/acl/binding-rule/{id}", f"/v1/acl/binding-rule/{UUID}", None, ACL_R),
-    ("PUT /v1/acl/binding-rule/{id}", f"/v1/acl/binding-rule/{UUID}", {"AuthMethod": "m"}, ACL_W),
-    ("DELETE /v1/acl/binding-rule/{id}", f"/v1/acl/binding-rule/{UUID}", None, ACL_W),
-    ("GET /v1/acl/templated-policies", "", None, ACL_R),
-    ("GET /v1/acl/templated-policy/name/{name}", "/v1/acl/templated-policy/name/builtin/dns", None, ACL_R),
-    ("POST /v1/acl/templated-policy/preview/{name}", "/v1/acl/templated-policy/preview/builtin/dns", {}, ACL_R),
-    ("GET /v1/mesh/why", "?source=web&destination=web", None, WEB_R),
-    ("GET /v1/mesh/outside/{service}", "/v1/mesh/outside/web", None, WEB_R),
-    ("GET /v1/internal/ui/service-topology/{service}", "/v1/internal/ui/service-topology/web", None, WEB_R),
-    ("POST /v1/query", "", QUERY | {"Name": "q2"}, 'query "q2" { policy = "write" }'),
-    ("GET /v1/query/{id}", "/v1/query/{query}", None, 'query "q" { policy = "read" }'),
-    ("GET /v1/query/{id}/explain", "/v1/query/{query}/explain", None, 'query "q" { policy = "read" }'),
-    ("PUT /v1/query/{id}", "/v1/query/{query}", QUERY, 'query "q" { policy = "write" }'),
-    ("DELETE /v1/query/{id}", "/v1/query/{query}", None, 'query "q" { policy = "write" }'),
-    ("GET /v1/mesh/history/{service}", "/v1/mesh/history/web", None, WEB_R),
-    ("GET /v1/mesh/breakdown/{service}", "/v1/mesh/breakdown/web", None, WEB_R),
-    ("GET /v1/mesh/gateways/{gateway}", "/v1/mesh/gateways/web", None, WEB_R),
-    ("GET /v1/mesh/seen", "", None, OP_R),
-    ("GET /v1/mesh/tokens", "", None, ACL_R),
-    ("GET /v1/mesh/tap/{service}", "/v1/mesh/tap/web?status=none", None, WEB_W),
-]  # fmt: skip
-"""Endpoints that refuse (403) who lacks something."""
 
 NODE_R = 'node "n1" { policy = "read" }'
 RENTED_R = 'node "rented" { policy = "read" }'
@@ -283,7 +87,7 @@ ELSEWHERE = {
     "GET /v1/health/ingress/{service}", "PUT /v1/txn", "GET /v1/query/{id}/execute", "GET /v1/mesh/traffic",
     "GET /v1/mesh/status", "PUT /v1/mesh/simulate", "GET /v1/mesh/gateways", "GET /v1/internal/ui/service-kinds",
     "GET /v1/history", "GET /v1/history/undo/{index}", "PUT /v1/history/undo/{index}",
-    "GET /v1/history/restore", "PUT /v1/history/restore", "PUT /v1/history/purge",  # in tests/e2e/telemetry/test_history.py
+    "GET /v1/history/restore", "PUT /v1/history/restore", "PUT /v1/history/purge",  # in e2e/telemetry/test_history.py
     "PUT /v1/batch/warnings",  # in test_entry_warnings
     "PUT /v1/agent/connect/start-error/{id}",  # in test_shared_proxy
 }  # fmt: skip

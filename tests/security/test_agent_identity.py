@@ -14,8 +14,8 @@ from cryptography import x509
 
 from raftstate.model.values.identity import SpiffeId
 from tests.support.api.http_api import TRUST_DOMAIN, SigningBackend, TestCa, serving
+from tests.support.api.sidecar_stream import SERVER_SIDECAR, register
 from tests.support.promises import PATIENCE_S
-from tests.unit.node.api.http.test_walkthrough import SERVER_SIDECAR, register
 
 
 class NotingCa(TestCa):

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.security.test_http_schema import Node
+from tests.support.api.schema_node import Node
 from tests.support.consul.replay import unexplained
 
 

@@ -12,7 +12,6 @@ import pytest
 from h2.errors import ErrorCodes
 
 from proxy.http.h2.frames import PREFACE
-from tests.security.test_http_smuggling import REFUSED
 from tests.support.apps.threads import QuietHandler, serving_http
 from tests.support.gateways.ingress import Gateway, gateway, to_all
 from tests.support.http.http2_cases import (
@@ -26,6 +25,7 @@ from tests.support.http.http2_cases import (
     rst,
     string,
 )
+from tests.support.http.smuggled_requests import REFUSED
 from tests.support.promises import PATIENCE_S
 from tests.support.sidecars.agentless import Mesh
 

@@ -21,26 +21,17 @@ from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.host_rpcs import Expel, ListHostTokens, ListJoinTokens, RevokeJoinToken, StoreJoinToken
 from node.backend.protocol.wire import (
     APPLY,
-    CERTIFICATE,
-    HEARTBEAT,
     SIGN,
     ApplyRequest,
-    CertificateRequest,
-    Heartbeat,
     SignRequest,
-    decode,
     encode,
 )
-from node.backend.rpc.client import ClientConnection, dial
-from node.backend.rpc.join import Joined, join_any, server_addresses
-from node.errors import BadRequest, NodeError, PkiError, Refused
-from node.processes.startup.enrollment import install_joined
+from node.backend.rpc.join import Joined
+from node.errors import BadRequest, PkiError, Refused
 from node.security.join_port.admission import JoinPolicy
 from node.security.join_port.secret import PUBLIC_JOIN_KEY
-from node.security.tls.certificates import create_csr, install
-from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context
-from node.security.tls.join_tokens import JoinToken, parse_token
-from node.security.tls.renewal import CertificateReply
+from node.security.tls.certificates import create_csr
+from node.security.tls.contexts import TlsFiles
 from node.server.hosts.expulsion import tokenless_way_back
 from node.server.node import ServerNode
 from raftstate.model.rows.acl import Token
@@ -51,9 +42,10 @@ from raftstate.state.commands import CatalogRegister, UpsertToken
 from raftstate.state.levels import level_of
 from raftstate.state.machine import StateMachine
 from raftstate.storage.snapshot_format import SnapshotDecoder
-from tests.e2e.servers.test_node_backups import pieces_of
 from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import Cluster, cluster
+from tests.support.nodes.cluster_steps import pieces_of
+from tests.support.trust.joining import connect, create, is_accepted, join, joined_files, renew
 
 
 @contextlib.asynccontextmanager
@@ -62,46 +54,6 @@ async def secured(directory: Path, servers: int = 1, clients: int = 0) -> AsyncI
         leader = await made.leader()
         await eventually(lambda: level_of(leader.nodes.store) >= 3)
         yield made, leader
-
-
-async def create(server: ServerNode, name: str = "pool", **limits: Any) -> JoinToken:
-    return parse_token((await call_operator(server.backend, StoreJoinToken(name, **limits)))["Token"])
-
-
-async def join(token: JoinToken, node: str) -> Joined:
-    return await join_any(server_addresses(token.servers), token, node)
-
-
-async def joined_files(token: JoinToken, node: str, directory: Path) -> TlsFiles:
-    install_joined(await join(token, node), directory, node)
-    return TlsFiles(directory / "tls")
-
-
-async def connect(server: ServerNode, files: TlsFiles, node: str) -> ClientConnection:
-    """Return a connection on which a call has succeeded. Raises NodeError."""
-    address, context = ("127.0.0.1", server.node.rpc_port), client_context(files, node, ALPN_RPC)
-    connection = await dial(address, context, "dc1", timeout_s=5)
-    try:
-        await connection.call(HEARTBEAT, encode(Heartbeat()), 5)
-    except NodeError:
-        connection.close()
-        raise
-    return connection
-
-
-async def is_accepted(server: ServerNode, files: TlsFiles, node: str) -> bool:
-    try:
-        (await connect(server, files, node)).close()
-    except NodeError:
-        return False
-    return True
-
-
-async def renew(connection: ClientConnection, node: str, directory: Path) -> TlsFiles:
-    key, csr = create_csr(node)
-    reply = decode(await connection.call(CERTIFICATE, encode(CertificateRequest(csr, node)), 5), CertificateReply)
-    install(TlsFiles(directory), node, key, reply.certificate, reply.trusted)
-    return TlsFiles(directory)
 
 
 def test_a_serial_number_keeps_the_host_id_of_any_certificate() -> None:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import requests
 
-from tests.security.test_http_schema import LEFT_OUT, TIMEOUT_S, Node
+from tests.support.api.schema_node import LEFT_OUT, TIMEOUT_S, Node
 from tests.support.trust.provider import Signer
 
 with warnings.catch_warnings():

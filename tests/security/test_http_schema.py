@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
-import threading
 import warnings
 from collections.abc import Iterator
-from pathlib import Path
 from traceback import format_exception
 from typing import Any
 
@@ -14,10 +11,7 @@ import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis.errors import FlakyFailure
 
-from node.config.file import load_config
-from node.processes.startup.process import NodeProcess
-from node.security.tls import certificates as pki
-from tests.support.ports import free_ports
+from tests.support.api.schema_node import LEFT_OUT, TIMEOUT_S, Node
 
 with warnings.catch_warnings():
     # What schemathesis' own dependencies deprecate is no matter of ours.
@@ -34,64 +28,12 @@ with warnings.catch_warnings():
 
 EXAMPLES = 4
 """Of each endpoint, well formed, and as many malformed ones."""
-TIMEOUT_S = 60.0
-"""An answer that takes so long hangs; one that takes ten seconds may only tell of a busy machine."""
-LEFT_OUT = {
-    "/v1/agent/leave",  # ends the node
-    "/v1/agent/monitor",  # streams without end
-    "/v1/mesh/tap/{service}",  # streams without end
-    "/v1/agent/connect/proxy/{id}/stream",  # streams without end
-    "/v1/operator/raft/peer",  # takes the only server out
-    "/v1/operator/debug/partition",
-    "/v1/operator/debug/slow",
-    "/v1/operator/debug/stall",
-    "/v1/agent/force-leave/{node}",
-}
 DOCUMENTED_500 = (
     "No cluster leader", "No path to datacenter", "Invalid Session TTL", "Session TTL", "required query parameter",
     "ID must be empty", "Cannot modify non-existent", "Invalid intention ID", "invalid session",
     "no other voter is reachable", "Missing check", "Cannot delete non-existent intention",
 )  # fmt: skip
 """Where Consul answers a client's mistake with 500, and so do we, word for word."""
-
-
-class Node:
-    """A server in a thread with a loop of its own."""
-
-    def __init__(self, directory: Path, cluster: str = "", own: str = "") -> None:
-        """``cluster`` and ``own``: lines of the configuration, for the whole cluster and for the node."""
-        rpc, self.port = free_ports(2)
-        path = directory / "cluster.toml"
-        ports = f"rpc_port = {rpc}\nhttp_port = {self.port}\ndns_port = 0\n"
-        path.write_text(f'{cluster}[nodes.server-1]\nrole = "server"\n{ports}{own}')
-        config = load_config(path)
-        pki.ensure_local_pki(config)
-        self._ready = threading.Event()
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._over = asyncio.Event()
-        self._process = NodeProcess(config, config.node("server-1"), on_stop=lambda why: None)
-        # `asyncio.run` ends what is left: a loop that is merely closed leaves generators and threads to be found.
-        self._thread = threading.Thread(target=lambda: asyncio.run(self._run()))
-
-    async def _run(self) -> None:
-        self._loop = asyncio.get_running_loop()
-        await self._process.start()
-        self._ready.set()
-        await self._over.wait()
-        await self._process.stop()
-
-    def __enter__(self) -> Node:
-        self._thread.start()
-        if not self._ready.wait(60):
-            self.__exit__()
-            raise AssertionError("the server has not started within 60 s")
-        return self
-
-    def __exit__(self, *error: object) -> None:
-        if self._loop is not None and self._thread.is_alive():
-            self._loop.call_soon_threadsafe(self._over.set)
-        self._thread.join(60)
-        assert not self._thread.is_alive()
 
 
 @pytest.fixture(scope="module")

@@ -25,8 +25,7 @@ from raftstate.state.commands import KVSet
 from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import Cluster, cluster
 from tests.support.ports import free_ports
-
-QUICK = "[liveness]\nnode_ttl = '300ms'\nheartbeat = '50ms'\n"
+from tests.support.trust.joining import QUICK
 
 
 async def token_of(server: ServerNode, **params: Any) -> str:

@@ -14,12 +14,12 @@ from node.security.tls.node_ca import NodeCa
 from raftstate.clock import utc_now
 from raftstate.state.certificate_authority import active_root
 from raftstate.state.commands import KVSet
-from tests.e2e.servers.test_node_backups import pieces_of
-from tests.security.test_joining import QUICK
 from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import Cluster, cluster, make_config
+from tests.support.nodes.cluster_steps import pieces_of
 from tests.support.promises import PATIENCE_S
 from tests.support.timing.clocks import set_day
+from tests.support.trust.joining import QUICK
 
 YEAR = datetime.timedelta(days=365)
 

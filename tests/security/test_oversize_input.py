@@ -16,8 +16,8 @@ from node.api.http.endpoints.table import all_routes
 from node.config.file import parse_config
 from node.config.sources import parse_value
 from node.errors import ConfigErrors
-from tests.security.test_strict_bodies import BODIES, CONFIG_ENTRIES, SERVICE
 from tests.support.api.acl import ROOT, ask, guarded
+from tests.support.api.bodies import BODIES, CONFIG_ENTRIES, SERVICE
 
 HOLE = "@hole@"
 UNDECODABLE = ("9" * 400, "-" + "9" * 5000, "[" * 200 + "]" * 200, "[" * 2000 + "]" * 2000)

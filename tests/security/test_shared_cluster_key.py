@@ -16,11 +16,11 @@ from node.security.tls.certificates import create_cluster_key, create_node_ca
 from node.security.tls.join_tokens import create_token, parse_token
 from node.waiting import wait_until
 from raftstate.state.levels import level_of
-from tests.e2e.trust.test_agent_encrypt import KEYS, accepts_writes, agent
 from tests.support.api.rpc import eventually
 from tests.support.nodes.federation import federation
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
+from tests.support.trust.shared_secret import KEYS, accepts_writes, agent
 
 
 async def test_a_join_token_is_valid_only_in_the_cluster_that_created_it(tmp_path: Path) -> None:

@@ -45,7 +45,7 @@ from raftstate.model.rows.kv import Session
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from raftstate.state.families import handlers
-from tests.security.test_access_decisions import AGENT, PARAMS, RECORD
+from tests.support.api.access_decisions import AGENT, PARAMS, RECORD
 from tests.support.api.permissions import Grant, all_but, only
 from tests.support.api.server_parts import server_rpc, server_writes
 from tests.support.state.log import Log

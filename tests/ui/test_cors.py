@@ -5,9 +5,8 @@ from __future__ import annotations
 import pytest
 from playwright.async_api import Page
 
-from tests.unit.proxy.authz.test_jwt import ISSUER, SIGNER, provider
-from tests.unit.proxy.filters.stage import INGRESS, stage
-from tests.unit.proxy.filters.test_route_filters import JWT, rule
+from tests.support.trust.jwt import ISSUER, SIGNER, provider
+from tests.unit.proxy.filters.stage import INGRESS, JWT, rule, stage
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -10,7 +10,7 @@ import pytest
 import pytest_asyncio
 from playwright.async_api import Page, expect
 
-from tests.e2e.datacenters.test_shared_objects import record_calls
+from tests.support.datacenters.status import record_calls
 from tests.support.nodes.federation import Federation, federation
 from tests.support.nodes.peering import clusters, export, generate_token, peer
 

@@ -9,7 +9,7 @@ import pytest
 import pytest_asyncio
 from playwright.async_api import Locator, Page, expect
 
-from tests.e2e.datacenters.test_shared_objects import DENY, PRIMARY_IS_DC1, problems, record_calls
+from tests.support.datacenters.status import DENY, PRIMARY_IS_DC1, problems, record_calls
 from tests.support.nodes.federation import Federation, federation
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

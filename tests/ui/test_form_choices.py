@@ -9,7 +9,7 @@ import pytest
 from playwright.async_api import Page, expect
 
 from tests.support.api.http_api import Node
-from tests.ui.test_forms import GATEWAY, PER_KEY, ROUTE, TLS, click, control, stored, submit
+from tests.ui.forms import GATEWAY, PER_KEY, ROUTE, TLS, click, control, stored, submit
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

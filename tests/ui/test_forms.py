@@ -4,63 +4,21 @@ from __future__ import annotations
 
 import json
 import re
-from typing import Any
 
 import pytest
-from playwright.async_api import Locator, Page, expect
+from playwright.async_api import Page, expect
 
 from tests.support.api.http_api import Node
 from tests.support.gateways.ingress import certificate_for
+from tests.ui.forms import GATEWAY, MARKUP, ROUTE, click, control, stored, submit
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
-
-GATEWAY = {"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "web", "Port": 8080, "Protocol": "http"}]}
-MARKUP = "<img src=x>"
-ROUTE: dict[str, Any] = {
-    "Kind": "http-route",
-    "Name": "shop",
-    "Meta": {"team": "web"},
-    "Parents": [{"Name": "edge", "Port": 8080}],
-    "Rules": [
-        {"Name": "old", "Services": [{"Name": "legacy"}]},
-        {
-            "Matches": [{"Path": {"Match": "prefix", "Value": "/api"}, "Method": "get"}],
-            "Filters": {
-                "CORS": {"AllowOrigins": ["https://shop.example"]},
-                "URLRewrite": {"Path": {"Type": "ReplaceFullPath", "ReplaceFullPath": "/"}},
-                "TimeoutFilter": {"RequestTimeout": "5s", "IdleTimeout": "9s"},
-            },
-            "Services": [{"Name": "api", "Weight": 3}, {"Name": MARKUP, "Weight": 0}],
-        },
-    ],
-}
-
-
-def control(scope: Page | Locator, label: str) -> Locator:
-    """Return a form's input by its label."""
-    return scope.get_by_label(re.compile(f"^{label}( optional)?$"))
-
-
-async def click(scope: Page | Locator, name: str) -> None:
-    await scope.get_by_role("button", name=name, exact=True).click()
-
-
-async def submit(page: Page, action: str) -> None:
-    """Create or save the entry, and wait for the confirmation."""
-    await click(page, action)
-    await expect(page.locator("#toasts")).to_contain_text(f" {action.lower()}d")
 
 
 async def submit_with_removals(page: Page) -> None:
     """Agree to the removal of stored settings, and wait for the confirmation."""
     await click(page, "Remove and save")
     await expect(page.locator("#toasts")).to_contain_text(" saved")
-
-
-async def stored(node: Node, path: str) -> dict[str, Any]:
-    """Return an entry's own fields."""
-    entry = await node.get(f"/v1/config/{path}")
-    return {key: value for key, value in entry.items() if not key.endswith(("Index", "Status", "Kind", "Name"))}
 
 
 async def test_create_a_gateway_and_a_route(empty: Node, page: Page) -> None:
@@ -185,10 +143,6 @@ async def test_acme_form_keeps_an_empty_dns_block(empty: Node, page: Page) -> No
     await control(page, "Contact email").fill("ops@example.com")
     await submit(page, "Save")
     assert await stored(empty, "acme-certificate/all") == entry | {"Email": "ops@example.com"}
-
-
-TLS = {"Certificates": [{"Kind": "inline-certificate", "Name": "site"}], "ClientValidation": {"CAFile": "/ca.pem"}}
-PER_KEY = {"RequestsPerSecond": 1, "Per": "header", "Header": "x-api-key"}
 
 
 async def test_clearing_the_scheme_keeps_the_redirect(empty: Node, page: Page) -> None:

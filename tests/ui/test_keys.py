@@ -11,31 +11,17 @@ import pytest
 from playwright.async_api import Page, expect
 
 from tests.support.api.http_api import Node
+from tests.ui.keys import lock_holder, put
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 MARKUP = "<img src=x onerror=alert(1)>"
 
 
-async def put(node: Node, key: str, value: bytes = b"x", query: str = "") -> Any:
-    """Write a key."""
-    async with node.http.put(f"{node.url}/v1/kv/{quote(key, safe='')}{query}", data=value) as answer:
-        assert answer.status == 200, await answer.text()
-        return await answer.json()
-
-
 async def value(node: Node, key: str) -> bytes:
     """Return a key's value."""
     row = (await node.get(f"/v1/kv/{quote(key, safe='')}"))[0]
     return base64.b64decode(row["Value"] or "")
-
-
-async def lock_holder(node: Node, name: str) -> str:
-    """Create a session; return its id."""
-    await node.put("/v1/catalog/register", {"Node": "n1", "Address": "10.0.0.1"})
-    body = {"Node": "n1", "Name": name, "Checks": []}
-    async with node.http.put(f"{node.url}/v1/session/create", json=body) as answer:
-        return str((await answer.json())["ID"])
 
 
 def row(page: Page, name: str) -> Any:

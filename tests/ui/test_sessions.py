@@ -8,7 +8,7 @@ import pytest
 from playwright.async_api import Page, expect
 
 from tests.support.api.http_api import Node
-from tests.ui.test_keys import lock_holder, put
+from tests.ui.keys import lock_holder, put
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

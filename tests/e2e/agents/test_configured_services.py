@@ -11,9 +11,9 @@ import pytest
 import pytest_asyncio
 
 from node.processes.startup.configured import ConfiguredAgent, read_registered
-from tests.e2e.datacenters.test_replication import until
+from tests.support.consul.agent_files import agent_of
+from tests.support.datacenters.replication import until
 from tests.support.nodes.federation import Datacenter, federation
-from tests.unit.node.config.consul.test_translate import agent_of
 
 pytestmark = pytest.mark.slow
 

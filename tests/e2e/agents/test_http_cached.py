@@ -11,9 +11,9 @@ import aiohttp
 from node.backend.interface import Contact, QueryResult
 from node.errors import NoLeader
 from node.processes.startup.process import NodeProcess
-from tests.e2e.agents.test_node_process import config_of
 from tests.support.api.http_api import SigningBackend, TestCa, serving
 from tests.support.api.rpc import eventually
+from tests.support.nodes.cluster_steps import config_of
 from tests.support.promises import PATIENCE_S
 
 

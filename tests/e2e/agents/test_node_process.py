@@ -11,32 +11,17 @@ from unittest.mock import AsyncMock
 import aiohttp
 import pytest
 
-from node.config.file import parse_config
 from node.config.settings import ClusterConfig
 from node.processes.startup.process import NodeProcess
-from node.security.tls import certificates as pki
 from node.security.tls.contexts import TlsFiles
 from raftstate.errors import RaftError
 from raftstate.replica.replica import Replica
-from tests.support.ports import free_ports
+from tests.support.nodes.cluster_steps import config_of
 from tests.support.promises import PATIENCE_S
 
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).resolve().parents[3]
-
-
-def config_of(directory: Path) -> ClusterConfig:
-    rpc, http, dns, client_http = free_ports(4)
-    text = (
-        f'[nodes.server-1]\nrole = "server"\nrpc_port = {rpc}\nhttp_port = {http}\ndns_port = {dns}\n'
-        f'[nodes.client-1]\nrole = "client"\nhttp_port = {client_http}\ndns_port = 0\n'
-    )
-    path = directory / "cluster.toml"
-    path.write_text(text)
-    config = parse_config(text, path)
-    pki.ensure_local_pki(config)
-    return config
 
 
 async def leader_of(port: int) -> str:

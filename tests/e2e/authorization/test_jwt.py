@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.diagnosis.test_why import Stand, stand
 from tests.support.apps.threads import serving_http
+from tests.support.diagnosis.stand import Stand, stand
 from tests.support.gateways.ingress import Mirror
 from tests.support.promises import PATIENCE_S
 from tests.support.trust.provider import Signer, provider

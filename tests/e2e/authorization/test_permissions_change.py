@@ -10,8 +10,8 @@ import grpc.aio
 import pytest
 
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
-from tests.e2e.traffic.test_http2_grpc import setting
 from tests.support.http.filter import App, Seen
+from tests.support.http.raw_grpc import setting
 from tests.support.promises import promptly
 from tests.support.sidecars.agentless import Member, Mesh, hang_up, until
 from tests.support.timing.loops import with_mesh

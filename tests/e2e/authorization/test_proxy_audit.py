@@ -9,10 +9,11 @@ import msgspec
 
 from raftstate.model.proxy.traffic import CallerCounts
 from raftstate.model.rows.intention import AUDIT, ENFORCE, RECORD, HTTPMatch, Intention, Permission
-from tests.e2e.telemetry.test_proxy_seen import value
 from tests.support.http.filter import App
+from tests.support.http.sidecar_requests import get
 from tests.support.promises import PATIENCE_S
 from tests.support.sidecars.agentless import Member, Mesh, deny, hang_up, until
+from tests.support.telemetry.metrics import value
 from tests.support.timing.loops import with_mesh
 
 
@@ -40,16 +41,6 @@ async def ends(reader: asyncio.StreamReader) -> None:
     async with asyncio.timeout(PATIENCE_S):
         with contextlib.suppress(ConnectionError):
             assert await reader.read() == b""
-
-
-async def get(client: Member, target: str, method: str = "GET") -> int:
-    """Return the status of a request on a connection of its own."""
-    reader, writer = await client.dial()
-    writer.write(f"{method} {target} HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n".encode())
-    async with asyncio.timeout(PATIENCE_S):
-        line = await reader.readline()
-    await hang_up(writer)
-    return int(line.split()[1])
 
 
 def only(path: str) -> Intention:

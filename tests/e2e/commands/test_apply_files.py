@@ -17,10 +17,10 @@ from node.errors import Refused
 from node.server.acl_management.batch_writes import write_batch
 from raftstate.model.rows.acl import Policy
 from raftstate.state import commands as c
-from tests.integration.cli.commands.test_apply_files import HCL
 from tests.support.api.acl import ROOT, ask, guarded, token_with
 from tests.support.api.http_api import Node, serving
 from tests.support.nodes.cluster import cluster
+from tests.support.state.entry_files import HCL
 
 ALL = (
     'acl = "write" mesh = "write" operator = "write" key_prefix "" { policy = "write" } '

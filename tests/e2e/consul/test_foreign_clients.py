@@ -18,9 +18,9 @@ import pytest
 
 from cli.local.cluster.ports import free_ports
 from node.waiting import wait_until
-from tests.e2e.consul.test_dns_haproxy import CONFIG, until_served_by
 from tests.support.apps.threads import QuietHandler, serving_http
 from tests.support.consul.foreign_clients import Lines, is_root, leader_killed, npm_home
+from tests.support.consul.haproxy import CONFIG, until_served_by
 from tests.support.nodes.processes import Mesh, need, running
 from tests.support.promises import PATIENCE_S
 

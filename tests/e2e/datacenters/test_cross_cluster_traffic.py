@@ -14,8 +14,8 @@ from raftstate.clock import utc_now
 from raftstate.model.proxy.sidecar_headers import (
     CAPABILITY_HEADERS,
 )
-from tests.e2e.datacenters.test_federation_status import advised, lictor
 from tests.support.api.rpc import eventually
+from tests.support.datacenters.status import advised, lictor
 from tests.support.diagnosis.advice import Advice
 from tests.support.nodes.federation import federation
 from tests.support.nodes.small_mesh import poll

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from tests.e2e.datacenters.test_federation_status import problems
+from tests.support.datacenters.status import problems
 from tests.support.nodes.federation import federation
 
 

@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from node.multicluster.federation import links, wan_join
-from tests.e2e.datacenters.test_replication import (
+from tests.support.api.rpc import eventually
+from tests.support.datacenters.replication import (
     FEDERATION,
     PRIMARY_IS_DC1,
     SETTINGS,
@@ -19,7 +20,6 @@ from tests.e2e.datacenters.test_replication import (
     reaches,
     responds,
 )
-from tests.support.api.rpc import eventually
 from tests.support.nodes.federation import Datacenter, Federation, federation
 from tests.support.promises import PATIENCE_S
 

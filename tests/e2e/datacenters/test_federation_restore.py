@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.datacenters.test_replication import (
+from tests.support.datacenters.replication import (
     FEDERATION,
     PRIMARY_IS_DC1,
     SETTINGS,

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import io
 import json
-from contextlib import redirect_stderr, redirect_stdout
 from pathlib import Path
 from typing import Any
 
@@ -16,9 +14,9 @@ from cli.main import main
 from node.multicluster.links.backend import RemoteBackend
 from node.observability.diagnosis.findings import CAUSES
 from node.observability.traffic import view
-from tests.support.diagnosis.advice import Advice, command_name, commands_in
+from tests.support.datacenters.status import PRIMARY_IS_DC1, advised, lictor, problems
+from tests.support.diagnosis.advice import Advice, commands_in
 from tests.support.nodes.federation import Datacenter, federation
-from tests.support.promises import PATIENCE_S
 
 pytestmark = pytest.mark.slow
 
@@ -34,31 +32,6 @@ REPAIRS = {
 }
 INSPECTIONS = {"operator federation status", "status"}
 """What this file covers, for ``tests/gate/test_advice.py``."""
-PRIMARY_IS_DC1 = 'primary_datacenter = "dc1"'
-
-
-async def lictor(datacenter: Datacenter, *words: str, code: int = 0) -> str:
-    address = datacenter.config.node("server-1").http_endpoint
-    with redirect_stdout(io.StringIO()) as output, redirect_stderr(output):
-        actual = await asyncio.to_thread(main, [*words, "-http-addr", address])
-    assert actual == code, output.getvalue()
-    return output.getvalue()
-
-
-async def problems(datacenter: Datacenter, *causes: str, remedy: str = "") -> list[dict[str, Any]]:
-    """Wait until exactly these problems are reported, with this text in their remedies, and return them."""
-    deadline = asyncio.get_running_loop().time() + PATIENCE_S
-    while True:
-        found: list[dict[str, Any]] = (await datacenter.get("/v1/mesh/status"))["Troubles"]
-        if tuple(problem["Cause"] for problem in found if remedy in problem["Remedy"]) == causes:
-            return found
-        assert asyncio.get_running_loop().time() < deadline, found
-        await asyncio.sleep(0.05)
-
-
-def advised(problem: dict[str, Any], command: str) -> list[str]:
-    (words,) = (words for words in commands_in(problem["Remedy"]) if command_name(words) == command)
-    return words
 
 
 async def gauges(datacenter: Datacenter) -> dict[str, float]:

@@ -12,9 +12,8 @@ from typing import Any
 import pytest
 
 from node.server.membership.forced_recovery import force_members, parse_peers
-from tests.e2e.datacenters.test_peer_traffic import resolve
-from tests.e2e.datacenters.test_peering import addresses, register
-from tests.e2e.datacenters.test_replication import SETTINGS, defaults, lictor, responds
+from tests.support.datacenters.peers import addresses, register, resolve
+from tests.support.datacenters.replication import SETTINGS, defaults, lictor, responds
 from tests.support.gateways.mesh_gateways import Gateway
 from tests.support.nodes.federation import Datacenter, Federation, federation
 from tests.support.nodes.peering import clusters, export, peer, wait_for_state, wait_until

@@ -10,18 +10,17 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
-import grpc.aio
 import pytest
 from aiohttp import web
 
 from cli.api.client import Api
 from node.processes.sidecar.plan import SidecarPlan
 from node.processes.sidecar.run import Runner
-from tests.e2e.datacenters.test_peer_traffic import why
-from tests.e2e.datacenters.test_replication import lictor
-from tests.e2e.envoy.test_envoy_across_clusters import EnvoyWorkload
-from tests.support.apps.grpc_echo import UNARY, GrpcEcho
+from tests.support.apps.grpc_echo import GrpcEcho
+from tests.support.datacenters.peers import grpc_versions, set_entry, why
+from tests.support.datacenters.replication import lictor
 from tests.support.diagnosis.advice import commands_in
+from tests.support.envoy.across_clusters import EnvoyWorkload
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.gateways.mesh_gateways import Gateway
 from tests.support.nodes.federation import Datacenter
@@ -74,22 +73,11 @@ async def start_exports(stack: AsyncExitStack, us: Datacenter, eu: Datacenter, c
         await allow(eu, caller, service, Peer="us")
 
 
-async def set_entry(cluster: Datacenter, kind: str, name: str, **fields: Any) -> None:
-    await cluster.put("/v1/config", {"Kind": f"service-{kind}", "Name": name, **fields})
-
-
 async def versions(port: int) -> set[str]:
     """Return who responds to the requests of one connection."""
     async with aiohttp.ClientSession(f"http://127.0.0.1:{port}") as session:
         with suppress(aiohttp.ClientError):
             return {await (await session.get("/")).text() for _ in range(40)}
-    return set()
-
-
-async def grpc_versions(port: int) -> set[bytes]:
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
-        with suppress(grpc.aio.AioRpcError):
-            return {await channel.unary_unary(UNARY)(b"") for _ in range(40)}
     return set()
 
 

@@ -9,8 +9,8 @@ from typing import Any
 
 import aiohttp
 import pytest
-from dnslib import DNSRecord
 
+from tests.support.datacenters.peers import resolve, why
 from tests.support.nodes.federation import Datacenter
 from tests.support.nodes.peering import clusters, export, peer
 from tests.support.nodes.small_mesh import poll
@@ -23,13 +23,6 @@ pytestmark = pytest.mark.slow
 ALLOW_BY_DEFAULT = 'default_intention_policy = "allow"'
 
 
-async def why(cluster: Datacenter, source: str, destination: str, cause: str) -> str:
-    """Wait until ``why`` reports a cause, and return its text and remedy."""
-    path = f"/v1/mesh/why?source={source}&destination={destination}"
-    result = await poll(lambda: cluster.get(path), lambda result: result["Cause"] == cause)
-    return f"{result['Text']}. {result['Remedy']}"
-
-
 async def pairs(cluster: Datacenter) -> set[tuple[str, str]]:
     await cluster.get("/v1/mesh/status?fresh")
     rows = (await cluster.get("/v1/mesh/traffic"))["Pairs"]
@@ -38,12 +31,6 @@ async def pairs(cluster: Datacenter) -> set[tuple[str, str]]:
 
 async def problems(cluster: Datacenter) -> list[Any]:
     return [row["Text"] for row in (await cluster.get("/v1/mesh/status?fresh"))["Troubles"] if row["Level"] < 3]
-
-
-async def resolve(cluster: Datacenter, name: str) -> list[str]:
-    port = cluster.config.node("server-1").dns_port
-    reply = await asyncio.to_thread(DNSRecord.question(name).send, "127.0.0.1", port, timeout=5)
-    return [str(record.rdata) for record in DNSRecord.parse(reply).rr]
 
 
 async def test_a_call_needs_an_export_and_an_intention_for_the_peer(tmp_path: Path) -> None:

@@ -9,13 +9,13 @@ import re
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from cli.main import main
 from node.multicluster.links import local_cluster
 from tests.support.consul.discovery_across_datacenters import Agent
+from tests.support.datacenters.peers import addresses, register
 from tests.support.diagnosis.advice import Advice
 from tests.support.gateways.mesh_gateways import Gateway
 from tests.support.nodes.federation import Datacenter
@@ -30,17 +30,6 @@ REPAIRS = {
     Advice("cluster._DELETE_PEERING", "peering delete"),
 }
 """The advised commands that these tests run."""
-
-
-async def register(cluster: Datacenter, service: str, address: str, **fields: Any) -> None:
-    check = {"CheckID": service, "ServiceID": service, "Name": "up", "Status": "passing", "Output": "private"}
-    body = {"Node": f"{service}-host", "Address": address, "Service": {"Service": service, "Port": 80, **fields}}
-    await cluster.put("/v1/catalog/register", {**body, "Check": check})
-
-
-async def addresses(cluster: Datacenter, service: str, peer_name: str, **options: Any) -> list[str] | str:
-    response = await cluster.request("GET", f"/v1/health/service/{service}?peer={peer_name}", **options)
-    return [row["Node"]["Address"] for row in response.json()] if response.status == 200 else response.text
 
 
 async def test_the_life_of_a_peering(tmp_path: Path) -> None:

@@ -17,8 +17,8 @@ from node.multicluster.replication.promotion import Promotions
 from node.multicluster.replication.source import Source
 from raftstate.model.rows.replication import Primary
 from raftstate.state.replication_tables import is_secondary
-from tests.e2e.datacenters.test_replication import FEDERATION, SETTINGS, defaults, lictor, reaches, responds, until
 from tests.support.api.rpc import eventually
+from tests.support.datacenters.replication import FEDERATION, SETTINGS, defaults, lictor, reaches, responds, until
 from tests.support.nodes.federation import federation
 from tests.support.promises import PATIENCE_S
 from tests.support.trust.provider import Signer

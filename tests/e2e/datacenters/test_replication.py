@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import io
 import json
-import time
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import redirect_stderr, redirect_stdout
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -15,70 +12,28 @@ import pytest
 import pytest_asyncio
 from msgspec.structs import replace
 
-from cli.main import main
 from node.backend.acl.tokens import hash_secret
 from node.backend.protocol.operator_rpcs import JoinWan, RemoveDatacenter
 from node.errors import TimedOut
 from node.multicluster.replication import source
 from raftstate.model.rows.acl import Token
 from raftstate.state import commands as c
+from tests.support.datacenters.replication import (
+    FEDERATION,
+    PRIMARY_IS_DC1,
+    SETTINGS,
+    defaults,
+    lictor,
+    reaches,
+    responds,
+    until,
+)
 from tests.support.nodes.federation import Datacenter, Federation, federation
 from tests.support.promises import PATIENCE_S
 from tests.support.trust.key_pairs import Pair
 from tests.support.trust.provider import Signer
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
-PRIMARY_IS_DC1 = 'primary_datacenter = "dc1"'
-SETTINGS = dict.fromkeys(("dc1", "dc2", "dc3"), PRIMARY_IS_DC1)
-FEDERATION = "/v1/operator/federation"
-
-
-async def until(condition: Callable[[], Awaitable[Any]]) -> float:
-    """Wait for a condition; return how many seconds that took."""
-    started_at = time.monotonic()
-    async with asyncio.timeout(PATIENCE_S):
-        while True:
-            polled_at = time.monotonic()
-            if await condition():
-                return time.monotonic() - started_at
-            # The nodes share this process, so leave them most of it.
-            await asyncio.sleep(min(max(0.01, 4 * (time.monotonic() - polled_at)), 0.1))
-
-
-async def reaches(datacenter: Datacenter, state: str, primary: str = "dc1") -> Any:
-    """Wait for a state of replication; return the status."""
-    status: dict[str, Any] = {}
-
-    async def has_state() -> bool:
-        response = await datacenter.request("GET", FEDERATION)
-        status.update(response.json()["Replication"] if response.status == 200 else {})
-        return (status.get("State"), status.get("PrimaryDatacenter")) == (state, primary)
-
-    try:
-        await until(has_state)
-    except TimeoutError:
-        pytest.fail(f"{datacenter.name} is not {state} with {primary}: {status}")
-    return status
-
-
-async def responds(datacenter: Datacenter, path: str, status: int, **options: Any) -> float:
-    async def has_status() -> bool:
-        return (await datacenter.request("GET", path, **options)).status == status
-
-    return await until(has_status)
-
-
-async def lictor(datacenter: Datacenter, command: str, *, fails: bool = False) -> str:
-    address = datacenter.config.node("server-1").http_endpoint
-    words = [*command.split(), "-http-addr", address, *(["-token", datacenter.token] if datacenter.token else [])]
-    with redirect_stdout(io.StringIO()) as output, redirect_stderr(output):
-        code = await asyncio.to_thread(main, words)
-    assert bool(code) == fails, output.getvalue()
-    return output.getvalue()
-
-
-def defaults(name: str, protocol: str = "http") -> dict[str, str]:
-    return {"Kind": "service-defaults", "Name": name, "Protocol": protocol}
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

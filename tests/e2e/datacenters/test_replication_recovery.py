@@ -6,7 +6,7 @@ import shutil
 
 from node.multicluster.replication import source
 from node.server.membership.forced_recovery import force_members, parse_peers
-from tests.e2e.datacenters.test_replication import FEDERATION, SETTINGS, defaults, lictor, reaches, responds
+from tests.support.datacenters.replication import FEDERATION, SETTINGS, defaults, lictor, reaches, responds
 from tests.support.nodes.federation import federation
 
 ENTRIES = "/v1/config/service-defaults"

@@ -3,21 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 import pytest_asyncio
 
-from raftstate.model.proxy.traffic import CallerCounts, SidecarTraffic
-from tests.e2e.datacenters.test_federation_status import PRIMARY_IS_DC1, lictor, problems
+from tests.support.datacenters.status import DENY, PRIMARY_IS_DC1, lictor, problems, record_calls
 from tests.support.nodes.federation import Federation, federation
 from tests.support.promises import PATIENCE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
-DENY = {"Intentions": [{"SourceName": "web", "DestinationName": "shop", "Action": "deny"}]}
 GATEWAY = {"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "web", "Port": 80, "Protocol": "http"}]}
 ROUTE = {
     "Kind": "http-route",
@@ -25,16 +21,6 @@ ROUTE = {
     "Parents": [{"Name": "edge"}],
     "Rules": [{"Services": [{"Name": "shop"}]}],
 }
-
-
-async def record_calls(fed: Federation, name: str) -> None:
-    """Record calls from web to shop, and wait until the datacenter's servers have them."""
-    services: Any = fed[name].nodes["server-1"]._services
-    traffic = SidecarTraffic(1.0, (CallerCounts("web", calls=2, last_call=time.time()),))
-    services.agent.streams.traffic.ledger.record("shop-1", "shop", traffic, 0.0)
-    async with asyncio.timeout(PATIENCE_S):
-        while not (await fed[name].get("/v1/mesh/seen"))["Pairs"]:  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

@@ -17,7 +17,7 @@ import pytest
 from node.host.installation import LICTOR
 from node.host.units import AGENT_UNIT, Background, Unit
 from node.waiting import wait_until
-from tests.e2e.servers.test_raft_recover import damage
+from tests.support.nodes.cluster_steps import damage
 from tests.support.nodes.set_up_hosts import SetUpHost, set_up_hosts
 from tests.support.promises import PATIENCE_S
 from tests.support.system.firewall import private_network

@@ -15,9 +15,9 @@ from itertools import count
 import pytest
 
 from node.waiting import wait_until
-from tests.e2e.diagnosis.test_status_verified import SEED
-from tests.e2e.gateways.test_gateway import get
 from tests.support.apps import picky_app
+from tests.support.diagnosis.shop import SEED
+from tests.support.gateways.requests import get
 from tests.support.nodes.processes import Mesh, running
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S

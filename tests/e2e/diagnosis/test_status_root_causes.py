@@ -15,9 +15,9 @@ import pytest
 from cli.api.client import Api
 from cli.local.chaos.system_faults import clock_skew_prefix
 from node.waiting import wait_until
-from tests.e2e.diagnosis.test_status_verified import Shop, traffic
-from tests.e2e.gateways.test_gateway import get
+from tests.support.diagnosis.shop import Shop, traffic
 from tests.support.envoy.sidecars import need_envoy
+from tests.support.gateways.requests import get
 from tests.support.nodes.processes import Mesh, mesh, need
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S

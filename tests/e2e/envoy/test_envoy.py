@@ -30,6 +30,7 @@ from tests.support.envoy.sidecars import (
     tls_of,
     upstream,
 )
+from tests.support.envoy.workloads import streaming
 from tests.support.nodes.processes import Mesh
 
 pytestmark = pytest.mark.slow
@@ -168,13 +169,6 @@ def test_a_revoked_certificate_is_rejected_and_its_connection_closed(stage: Mesh
         home = stage.directory / "store-1"
         assert "PRIVATE KEY" not in "".join(path.read_text(errors="replace") for path in home.iterdir())
         assert "PRIVATE KEY" not in envoy_admin(stage, "store-1", "config_dump")
-
-
-def streaming(mesh: Mesh) -> set[str]:
-    """Return the instances whose sidecars hold a stream to host A's agent."""
-    checks = mesh.api().get("/v1/agent/checks").json().values()
-    held = [one["ServiceID"] for one in checks if "is connected" in one["Output"] and one["Status"] == "passing"]
-    return {one.removesuffix("-sidecar-proxy") for one in held}
 
 
 def test_an_agent_restart_does_not_disrupt_envoy(stage: Mesh) -> None:

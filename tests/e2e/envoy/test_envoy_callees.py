@@ -9,8 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from node.waiting import wait_until
-from tests.e2e.envoy.test_envoy import streaming
-from tests.e2e.envoy.test_envoy_withdrawal import Busy, busy, untouched
+from tests.support.envoy.calls import Busy, untouched
 from tests.support.envoy.sidecars import (
     ENVOY,
     LICTOR,
@@ -24,6 +23,7 @@ from tests.support.envoy.sidecars import (
     stand,
     upstream,
 )
+from tests.support.envoy.workloads import busy, streaming
 from tests.support.nodes.processes import Mesh
 from tests.support.promises import Since
 

@@ -18,9 +18,9 @@ import pytest
 
 from cli.api.client import Api
 from node.waiting import wait_until
-from tests.e2e.envoy.test_envoy_permissions import ALL, ISSUED, SIGNER, Caller, Headers, Sidecars, rules
-from tests.e2e.envoy.test_envoy_permissions import App as Http1App
 from tests.support.apps.threads import serving
+from tests.support.envoy.permissions import ALL, ISSUED, SIGNER, Caller, Headers, Sidecars, rules
+from tests.support.envoy.permissions import App as Http1App
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes.dev_agent import LICTOR, dev_agent, running
 from tests.support.ports import free_ports

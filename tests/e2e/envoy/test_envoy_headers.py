@@ -10,9 +10,9 @@ from collections import Counter
 import pytest
 
 from node.waiting import wait_until
-from tests.e2e.envoy.test_envoy_withdrawal import Stranger
 from tests.support.apps.threads import serving_http
 from tests.support.envoy.sidecars import ENVOY, LICTOR, TIMEOUT_S, Web, allow, http_call, stand, upstream
+from tests.support.envoy.workloads import Stranger
 from tests.support.nodes.processes import Mesh
 
 pytestmark = pytest.mark.slow

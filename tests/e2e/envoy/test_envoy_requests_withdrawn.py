@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import time
 from http.server import ThreadingHTTPServer
 
 import pytest
@@ -15,7 +13,6 @@ from tests.support.envoy.sidecars import (
     ENVOY,
     LICTOR,
     TIMEOUT_S,
-    Web,
     allow,
     http_call,
     restore,
@@ -23,28 +20,11 @@ from tests.support.envoy.sidecars import (
     stand,
     upstream,
 )
+from tests.support.envoy.workloads import StreamingApp
 from tests.support.nodes.processes import Mesh
 from tests.support.promises import Since
 
 pytestmark = pytest.mark.slow
-
-
-class StreamingApp(Web):
-    """Answers at once, and below ``/stream`` for as long as the caller listens."""
-
-    wbufsize = 0  # what is written is sent
-
-    def do_GET(self) -> None:
-        if "/stream" not in self.path:
-            super().do_GET()
-            return
-        self.send_response(200)
-        self.send_header("transfer-encoding", "chunked")
-        self.end_headers()
-        with contextlib.suppress(OSError):
-            while True:
-                self.wfile.write(b"1\r\n.\r\n")
-                time.sleep(0.02)
 
 
 def told_apart(mesh: Mesh, envoy: str, *addresses: str) -> None:

@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import socket
-import ssl
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 import pytest
 
 from node.waiting import wait_until
 from raftstate.model.values.caller_name import caller_name
-from tests.support.envoy.calls import ENDED_S, Busy, answer, chains, ends, untouched
+from tests.support.envoy.calls import ENDED_S, answer, chains, ends, untouched
 from tests.support.envoy.sidecars import (
     ENVOY,
     GREETING,
@@ -25,26 +21,13 @@ from tests.support.envoy.sidecars import (
     restore,
     revoke,
     stand,
-    tls_of,
     upstream,
 )
+from tests.support.envoy.workloads import Stranger, busy
 from tests.support.nodes.processes import Mesh
 from tests.support.promises import Since
 
 pytestmark = pytest.mark.slow
-
-
-@contextmanager
-def busy(*addresses: str) -> Iterator[list[Busy]]:
-    """Hold a busy connection to each of these."""
-    for address in addresses:
-        assert wait_until(lambda at=address: call(at) != b"", TIMEOUT_S), address
-    found = [Busy(address) for address in addresses]
-    try:
-        yield found
-    finally:
-        for one in found:
-            one.close()
 
 
 @pytest.mark.parametrize("kind", [ENVOY, LICTOR])
@@ -116,26 +99,6 @@ def test_revoking_an_instance_leaves_other_instances_of_its_service_connected(
             restore(stage, "shop-1")
             assert wait_until(lambda: call(first) == b"one hello\n", TIMEOUT_S)
             untouched(stage, "vault-2", twos)
-
-
-class Stranger:
-    """A caller that is no sidecar: it has a certificate of a service and says what it likes of its name."""
-
-    def __init__(self, mesh: Mesh, service: str) -> None:
-        self._tls = tls_of(mesh, service)
-
-    def connect(self, port: int, name: str | None) -> ssl.SSLSocket:
-        raw = socket.create_connection(("127.0.0.1", port), TIMEOUT_S)
-        try:
-            return self._tls.wrap_socket(raw, server_hostname=name)
-        except OSError:
-            raw.close()
-            raise
-
-    def call(self, port: int, name: str | None) -> bytes:
-        """Return what a call is answered, without the app's greeting."""
-        with self.connect(port, name) as stream:
-            return answer(stream)
 
 
 def test_a_caller_that_lies_about_its_name_gains_nothing(stage: Mesh) -> None:

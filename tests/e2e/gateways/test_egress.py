@@ -18,7 +18,7 @@ import pytest
 from cli.commands.demo.stage import is_listening
 from cli.local.cluster.ports import free_ports
 from node.waiting import wait_until
-from tests.e2e.sidecars.test_programs import postgres_as
+from tests.support.apps.postgres import postgres_as
 from tests.support.apps.threads import serving
 from tests.support.gateways.ingress import certificate_for, stored
 from tests.support.nodes.processes import Mesh, need, running

@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 import re
-import ssl
 import subprocess
 import sys
-import urllib.error
-import urllib.request
 from collections.abc import Iterator
-from contextlib import closing
 
 import pytest
 
@@ -17,23 +13,11 @@ from cli.commands.demo.stage import app
 from cli.local.cluster.ports import free_ports
 from node.waiting import wait_until
 from tests.support.gateways.ingress import certificate_for
+from tests.support.gateways.requests import get
 from tests.support.nodes.processes import ROOT, Mesh, need, running
 from tests.support.promises import PATIENCE_S
 
 pytestmark = pytest.mark.slow
-
-
-def get(url: str, trusted: str | None = None) -> tuple[int, str]:
-    """Return status and body; 0 where nobody listens. ``trusted``: a certificate that HTTPS may show."""
-    tls = ssl.create_default_context(cadata=trusted) if trusted else None
-    try:
-        with closing(urllib.request.urlopen(url, timeout=10, context=tls)) as answer:
-            return answer.status, answer.read().decode()
-    except urllib.error.HTTPError as error:
-        with error:
-            return error.code, error.read().decode()
-    except OSError:
-        return 0, ""
 
 
 @pytest.fixture

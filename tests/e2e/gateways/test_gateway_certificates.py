@@ -9,8 +9,8 @@ import pytest
 
 from cli.local.cluster.ports import free_ports
 from node.waiting import wait_until
-from tests.e2e.gateways.test_gateway import get
 from tests.support.gateways.ingress import certificate_for, stored
+from tests.support.gateways.requests import get
 from tests.support.nodes.processes import Mesh, running
 from tests.support.promises import PATIENCE_S
 

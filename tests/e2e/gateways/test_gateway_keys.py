@@ -14,8 +14,8 @@ import pytest
 from cli.commands.demo.stage import app
 from cli.local.cluster.ports import free_ports
 from node.waiting import wait_until
-from tests.e2e.gateways.test_gateway import get
 from tests.support.gateways.ingress import certificate_for
+from tests.support.gateways.requests import get
 from tests.support.nodes.processes import Mesh, running
 from tests.support.promises import PATIENCE_S
 

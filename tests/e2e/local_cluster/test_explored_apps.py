@@ -19,7 +19,7 @@ import pytest
 
 from node.waiting import wait_until
 from pytest_lictor import MeshError
-from tests.e2e.sidecars.test_programs import postgres_as
+from tests.support.apps.postgres import postgres_as
 from tests.support.nodes.processes import need
 from tests.support.promises import PATIENCE_S
 

@@ -9,12 +9,12 @@ import pytest
 from cli.local.cluster.layout import Layout
 from cli.local.cluster.supervisor import Supervisor
 from node.host.installation import LICTOR
-from tests.e2e.sidecars.test_upstream_port_sharing import Host, responds
-from tests.e2e.upgrades.test_mixed_agents import HttpEcho
 from tests.hosts.cluster import wait_until
+from tests.support.apps.echoes import HttpEcho
 from tests.support.apps.threads import serving_http
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
+from tests.support.sidecars.port_sharing import Host, responds
 
 pytestmark = pytest.mark.slow
 

@@ -19,11 +19,11 @@ from node.config.trusted_network import VARIABLE
 from node.host.installation import LICTOR
 from node.security.tls import certificates
 from node.waiting import wait_until
-from tests.e2e.trust.test_agent_encrypt import KEYS
 from tests.support.nodes.released import V0_5, released
 from tests.support.nodes.set_up_hosts import SetUpHost, set_up_hosts
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
+from tests.support.trust.shared_secret import KEYS
 
 pytestmark = pytest.mark.slow
 

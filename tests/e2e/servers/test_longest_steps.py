@@ -34,7 +34,7 @@ from raftstate.model.rows.dns_name import LOOKUPS
 from raftstate.model.wire import to_msgpack
 from raftstate.state.commands import UpsertRole
 from raftstate.state.families import find_query, queries
-from tests.security.test_acl_matrix import REFUSED
+from tests.support.api.acl_matrix import REFUSED
 from tests.support.nodes.large_site import LARGE_TOKEN, ROOT, Site, large_site
 
 pytestmark = pytest.mark.slow

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
@@ -20,16 +19,11 @@ from raftstate.state.commands import (
 from raftstate.state.snapshot import trust_domain_of
 from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import cluster
-from tests.support.nodes.cluster_steps import backends
+from tests.support.nodes.cluster_steps import backends, pieces_of
 from tests.support.nodes.federation import federation
 from tests.support.promises import PATIENCE_S
 
 pytestmark = pytest.mark.slow
-
-
-async def pieces_of(data: bytes, size: int = 100_000) -> AsyncIterator[bytes]:
-    for start in range(0, len(data), size):
-        yield data[start : start + size]
 
 
 async def saved_of(directory: Path, key: str) -> bytes:

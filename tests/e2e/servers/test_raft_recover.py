@@ -19,20 +19,13 @@ from raftstate.errors import DataDamaged, Stopped
 from raftstate.state.commands import KVSet
 from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import Cluster, cluster, make_config
+from tests.support.nodes.cluster_steps import damage
 from tests.support.nodes.processes import Mesh, mesh, wait_until
 from tests.support.promises import PATIENCE_S
 
 pytestmark = pytest.mark.slow
 
 STALE_KEYS = {"keys": "", "stale": ""}
-
-
-def damage(raft: Path) -> None:
-    """Turn a bit in the middle of what the journal certainly held durably."""
-    segment = max((raft / "journal").glob("*"), key=lambda path: len(path.read_bytes().rstrip(b"\0")))
-    data = bytearray(segment.read_bytes())
-    data[len(data.rstrip(b"\0")) // 2] ^= 0x10
-    segment.write_bytes(data)
 
 
 async def recovered(config: ClusterConfig, name: str) -> Path | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.e2e.datacenters.test_federation_status import lictor, problems
+from tests.support.datacenters.status import lictor, problems
 from tests.support.nodes.federation import federation
 
 

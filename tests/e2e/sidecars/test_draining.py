@@ -13,7 +13,6 @@ import pytest
 
 from node.waiting import wait_until
 from proxy.config.configuration import GRACE_PERIOD_S
-from tests.e2e.envoy.test_envoy_requests_withdrawn import StreamingApp
 from tests.support.apps.threads import serving
 from tests.support.envoy.calls import Stream
 from tests.support.envoy.sidecars import (
@@ -31,6 +30,7 @@ from tests.support.envoy.sidecars import (
     stand,
     upstream,
 )
+from tests.support.envoy.workloads import StreamingApp
 from tests.support.nodes.processes import Mesh
 
 pytestmark = pytest.mark.slow

@@ -17,10 +17,10 @@ from aiohttp import web
 from cli.api.client import Api
 from node.processes.sidecar.plan import SidecarPlan
 from node.processes.sidecar.run import Runner
-from tests.e2e.datacenters.test_peer_routing import grpc_versions, set_entry
-from tests.e2e.datacenters.test_replication import lictor
-from tests.e2e.envoy.test_envoy_across_clusters import EnvoyWorkload
 from tests.support.apps.grpc_echo import GrpcEcho
+from tests.support.datacenters.peers import grpc_versions, set_entry
+from tests.support.datacenters.replication import lictor
+from tests.support.envoy.across_clusters import EnvoyWorkload
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes import released
 from tests.support.nodes.federation import Datacenter

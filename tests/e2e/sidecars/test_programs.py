@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import os
 import resource
-import shutil
 import socket
 import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from cli.commands.demo.stage import is_listening
 from node.waiting import wait_until
+from tests.support.apps.postgres import postgres_as
 from tests.support.nodes.processes import Mesh, a_free_port, need, running
 from tests.support.promises import PATIENCE_S
 
@@ -124,48 +122,6 @@ def test_redis_cli(allowed: Mesh, tmp_path: Path) -> None:
         done = subprocess.run([*redis, "--pipe"], input=b"INCR n\r\n" * 5000, capture_output=True, check=False)
         assert b"errors: 0, replies: 5000" in done.stdout, done
         assert _output(*redis, "get", "n") == "5000\n"
-
-
-def _postgres_directory() -> Path | None:
-    found = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
-    return found[-1].parent if found else None
-
-
-@contextmanager
-def postgres_as(folder: Path, *, tls: bool = False) -> Iterator[int]:
-    """Run PostgreSQL for the user ``app``, and yield its port. ``tls``: it takes TLS alone, with the certificate in
-    ``folder``."""
-    programs = _postgres_directory()
-    if programs is None:
-        need("initdb")
-        raise AssertionError
-    # PostgreSQL refuses to run as root; its directory must be reachable for the user it runs as.
-    as_user: list[str] = []
-    home = Path(tempfile.mkdtemp(prefix="lictor-postgres-", dir="/tmp"))
-    try:
-        for name in ("cert.pem", "key.pem") if tls else ():
-            shutil.copy(folder / name, home / name)
-            (home / name).chmod(0o600)
-        if os.geteuid() == 0:
-            need("setpriv")
-            for path in (home, *home.iterdir()):
-                shutil.chown(path, "nobody", "nogroup")
-            as_user = ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups"]
-        subprocess.run(
-            [*as_user, str(programs / "initdb"), "-D", str(home / "data"), "-U", "app", "-A", "trust", "-N"],
-            check=True, capture_output=True, cwd=home,
-        )  # fmt: skip
-        port = a_free_port()
-        server = [str(programs / "postgres"), "-D", str(home / "data"), "-p", str(port), "-k", str(home)]
-        server += ["-h", "127.0.0.1"]
-        if tls:
-            (home / "data" / "pg_hba.conf").write_text("hostssl all all 127.0.0.1/32 trust\n")
-            server += ["-c", "ssl=on", "-c", f"ssl_cert_file={home}/cert.pem", "-c", f"ssl_key_file={home}/key.pem"]
-        with running([*as_user, *server], cwd=home):
-            assert wait_until(lambda: is_listening(port), PATIENCE_S)
-            yield port
-    finally:
-        shutil.rmtree(home, ignore_errors=True)
 
 
 def test_psql(allowed: Mesh, tmp_path: Path) -> None:

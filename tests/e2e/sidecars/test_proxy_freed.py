@@ -5,12 +5,8 @@ a sidecar, so cycles would accumulate megabytes.
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import gc
 import re
 import socket
-from collections import Counter
-from collections.abc import Iterator
 
 import grpc
 import grpc.aio
@@ -18,44 +14,15 @@ import msgspec
 import pytest
 
 from proxy.net.tcp import LINGER_RESET
-from tests.e2e.traffic.test_http2_grpc import METHODS
-from tests.e2e.traffic.test_http_outbound import ask, fleet, get
 from tests.support.apps.grpc_echo import GrpcEcho
 from tests.support.http.filter import App, Seen, simple
+from tests.support.http.outbound import ask, fleet, get
+from tests.support.http.raw_grpc import METHODS
 from tests.support.sidecars.agentless import Member, Mesh, hang_up, until
+from tests.support.sidecars.garbage import at_rest, left_to_the_collector, nothing_left_to_the_collector
 from tests.support.timing.loops import with_mesh
 
 TIMES = 3
-OURS = ("proxy.", "h2.", "hpack.", "httptools.")
-
-
-def left_to_the_collector() -> Counter[str]:
-    """Return what only the collector would have freed, by class; it is freed now."""
-    gc.set_debug(gc.DEBUG_SAVEALL)
-    try:
-        gc.collect()
-    finally:
-        gc.set_debug(0)
-    names = [f"{type(each).__module__}.{type(each).__qualname__}" for each in gc.garbage]
-    gc.garbage.clear()
-    return Counter(name for name in names if name.startswith(OURS))
-
-
-@contextlib.contextmanager
-def nothing_left_to_the_collector() -> Iterator[None]:
-    """Fail when anything of a sidecar that the body lets go of is part of a cycle."""
-    gc.collect()
-    gc.disable()
-    try:
-        yield
-        assert left_to_the_collector() == Counter()
-    finally:
-        gc.enable()
-
-
-def at_rest(*members: Member) -> bool:
-    """Whether nothing is under way in these sidecars."""
-    return not any(member.sidecar.live_calls() for member in members)
 
 
 async def renew(*members: Member) -> None:

@@ -17,7 +17,7 @@ from proxy.mux.flow import BASE_WINDOW_BYTES
 from proxy.mux.session import MuxSession
 from proxy.net.memory_budget import MIN_WINDOW_BYTES, MemoryBudget, ProcessMemory
 from proxy.router import tcp as tcp_call
-from tests.e2e.telemetry.test_proxy_undelivered import Backend, request
+from tests.support.http.sidecar_requests import Backend, request
 from tests.support.sidecars.agentless import WAIT_S, Mesh, hang_up, until
 from tests.support.timing.loops import with_mesh
 

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from proxy.clusters import session_group, session_policy, session_pool
-from tests.e2e.telemetry.test_proxy_undelivered import Backend, request
+from tests.support.http.sidecar_requests import Backend, request
 from tests.support.sidecars.agentless import Mesh, hang_up, until
 from tests.support.timing.loops import with_mesh
 

@@ -14,9 +14,10 @@ from proxy.errors import ConnectFailed
 from proxy.mux import watchdog
 from proxy.mux.session import KEEPALIVE_S
 from proxy.net.small_segments import has_small_segments
-from raftstate.model.proxy.sidecar import Endpoint, key_of
+from raftstate.model.proxy.sidecar import key_of
 from raftstate.model.rows.mesh_gateway import REMOTE, GatewayPath, RoutedName
 from tests.support.sidecars.agentless import Member, Mesh, hang_up, naming, until
+from tests.support.sidecars.stalls import Path
 from tests.support.timing.loops import with_mesh
 
 LEAVE_S = 5.0
@@ -28,35 +29,6 @@ def short_timers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watchdog, "CHECK_INTERVAL_S", 0.1)
     monkeypatch.setattr(watchdog, "PING_TIMEOUT_S", 0.2)
     monkeypatch.setattr(reconnector, "GRACE_S", 0.2)
-
-
-class Path:
-    """A TCP relay to a sidecar that can hold back all data, like a firewall or a frozen gateway."""
-
-    def __init__(self, server: Member) -> None:
-        self._server = server
-        self.passing = asyncio.Event()
-        self.passing.set()
-        self.connections = 0
-        self.first_passing = 0
-        """Connections with a lower number are held back forever, as by a NAT that has lost their state."""
-        self.endpoint: Endpoint
-
-    async def relay(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        number, self.connections = self.connections, self.connections + 1
-
-        async def copy(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> None:
-            while data := await source.read(65536):
-                await self.passing.wait()
-                if number >= self.first_passing:
-                    sink.write(data)
-            sink.close()
-
-        far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self._server.ports.public_port)
-        try:
-            await asyncio.gather(copy(reader, far_writer), copy(far_reader, writer), return_exceptions=True)
-        finally:
-            await hang_up(far_writer)
 
 
 async def backend(mesh: Mesh, name: str) -> Path:

@@ -8,9 +8,8 @@ import itertools
 import json
 import signal
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import redirect_stderr, redirect_stdout, suppress
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -22,24 +21,12 @@ import pytest_asyncio
 from cli.main import main
 from node.processes.startup.process import NodeProcess
 from tests.support.nodes.federation import Datacenter, Federation
-from tests.support.nodes.released import ROOT, V0_4, Agent, agents, released
-from tests.support.promises import PATIENCE_S
+from tests.support.nodes.released import V0_4, Agent, agents, released
+from tests.support.telemetry.audited_cluster import LOG, SECRET, SERVERS, World, until
 from tests.support.trust.provider import Signer
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 SETTINGS = 'primary_datacenter = "dc1"\n[limits]\nsession_ttl_min = "1s"\n[audit_log]\nenabled = true'
-SERVERS = ("server-1", "server-2", "server-3")
-LOG, SECRET = "/v1/operator/audit-log", "hunter2"
-
-
-async def until(condition: Callable[[], Awaitable[Any]]) -> Any:
-    """Return a condition's first true result. Nodes may be down meanwhile."""
-    async with asyncio.timeout(4 * PATIENCE_S):
-        while True:
-            with suppress(aiohttp.ClientError, AssertionError):
-                if result := await condition():
-                    return result
-            await asyncio.sleep(0.1)
 
 
 def file_of(datacenter: Datacenter, server: str) -> Path:
@@ -55,30 +42,6 @@ async def lictor(datacenter: Datacenter, *words: str, node: str = "client-1") ->
     with redirect_stdout(io.StringIO()) as output, redirect_stderr(output):
         code = await asyncio.to_thread(main, [*words, *flags])
     return code, output.getvalue()
-
-
-@dataclass
-class World:
-    primary: Datacenter
-    secondary: Datacenter
-    processes: dict[str, Agent]
-    alice: Any = None
-
-    async def records(self, query: str) -> list[Any]:
-        records: list[Any] = (await self.primary.get(f"{LOG}?{query}", node="client-1"))["Records"]
-        return records
-
-    def start(self, name: str) -> None:
-        self.processes[name] = Agent(ROOT, self.primary.config.path, name)
-
-    async def leader(self) -> str:
-        async def healthy() -> Any:
-            health = await self.primary.get("/v1/operator/autopilot/health", node="client-1")
-            for name in SERVERS:
-                await self.primary.get("/v1/catalog/nodes", node=name)
-            return health["FailureTolerance"] and next(row["Name"] for row in health["Servers"] if row["Leader"])
-
-        return str(await until(healthy))
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

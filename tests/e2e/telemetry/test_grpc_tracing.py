@@ -11,9 +11,9 @@ import grpc.aio
 import h2.events
 import pytest
 
-from tests.e2e.traffic.test_http2_grpc import Raw
 from tests.support.apps.grpc_echo import UNARY
 from tests.support.http.grpc_calls import GrpcStage
+from tests.support.http.raw_grpc import Raw
 from tests.support.sidecars.agentless import Mesh, hang_up, until
 from tests.support.telemetry.otlp import Collector
 from tests.support.telemetry.tracing import CALLERS, TRACE, check_chain, collecting, traced_by

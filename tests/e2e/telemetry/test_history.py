@@ -22,12 +22,12 @@ import pytest
 from cli.main import main
 from node.observability.history.archive import Archive
 from node.processes.startup.process import NodeProcess
-from tests.e2e.diagnosis.test_why import PATIENT
-from tests.e2e.telemetry.test_audit_log import SERVERS, World, until
+from tests.support.diagnosis.stand import PATIENT
 from tests.support.nodes.cluster import cluster
 from tests.support.nodes.federation import Federation, federation
 from tests.support.nodes.released import agents
 from tests.support.nodes.small_mesh import poll, small_mesh
+from tests.support.telemetry.audited_cluster import SERVERS, World, until
 
 
 async def lictor(datacenter, line, node="client-1"):

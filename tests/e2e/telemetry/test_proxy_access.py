@@ -17,10 +17,10 @@ from proxy.runtime.proxy import Proxy
 from proxy.telemetry import access_log as access
 from proxy.telemetry import span_export
 from proxy.telemetry.access_log import AccessLog, Entry
-from tests.e2e.telemetry.test_proxy_seen import value
-from tests.e2e.traffic.test_http_outbound import ask
 from tests.support.http.filter import App, Seen, simple
+from tests.support.http.outbound import ask
 from tests.support.sidecars.agentless import Mesh, until
+from tests.support.telemetry.metrics import value
 from tests.support.telemetry.otlp import Collector
 from tests.support.timing.loops import with_mesh
 

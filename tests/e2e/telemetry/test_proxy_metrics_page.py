@@ -15,12 +15,12 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from proxy.telemetry.metric_names import HELP
 from raftstate.model.rows.certificates import Revocation
-from tests.e2e.telemetry.test_proxy_seen import value
-from tests.e2e.traffic.test_http_outbound import ask
 from tests.support.http.filter import App, simple
+from tests.support.http.outbound import ask
 from tests.support.nodes.processes import need
 from tests.support.ports import free_ports
 from tests.support.sidecars.agentless import Member, Mesh, naming, until
+from tests.support.telemetry.metrics import value
 from tests.support.timing.loops import with_mesh
 
 pytestmark = pytest.mark.slow

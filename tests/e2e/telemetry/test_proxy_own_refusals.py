@@ -10,15 +10,12 @@ import pytest
 from raftstate.model.proxy.sidecar import Endpoint
 from raftstate.model.proxy.traffic import CallerCounts, RefusalCause
 from raftstate.model.rows.certificates import Revocation
-from tests.e2e.authorization.test_proxy_audit import get
+from tests.support.http.sidecar_requests import get
 from tests.support.sidecars.agentless import Member, Mesh, until
+from tests.support.telemetry.metrics import refused
 from tests.support.timing.loops import with_mesh
 
 pytestmark = pytest.mark.slow
-
-
-def refused(member: Member) -> list[CallerCounts]:
-    return [counts for counts in member.sidecar.report().traffic if counts.destination]
 
 
 async def caller(mesh: Mesh) -> Member:

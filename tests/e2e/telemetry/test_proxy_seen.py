@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import time
 from unittest import mock
 
@@ -17,28 +16,9 @@ from proxy.clusters import session_pool as pool
 from proxy.http.h2.frames import PREFACE
 from proxy.telemetry.metrics import Snapshot, merged
 from tests.support.http.filter import App
-from tests.support.sidecars.agentless import Member, Mesh, hang_up, naming, until
+from tests.support.sidecars.agentless import Mesh, hang_up, naming, until
+from tests.support.telemetry.metrics import value
 from tests.support.timing.loops import with_mesh
-
-_SAMPLE = re.compile(r"([a-z_]+)(?:\{(.*)\})? ([0-9.e+-]+)")
-_LABEL = re.compile(r'([a-z_]+)="([^"]*)"')
-
-
-def samples(member: Member) -> dict[tuple[str, frozenset[tuple[str, str]]], float]:
-    """What Prometheus reads: by name and labels."""
-    found = {}
-    for line in member.sidecar.metrics.render().splitlines():
-        if not line.startswith("#"):
-            match = _SAMPLE.fullmatch(line)
-            assert match is not None, line
-            found[match[1], frozenset(_LABEL.findall(match[2] or ""))] = float(match[3])
-    return found
-
-
-def value(member: Member, name: str, **labels: str) -> float:
-    """The sum of a metric's samples that have these labels; -1 when there is none."""
-    found = [each for (key, has), each in samples(member).items() if key == name and has >= set(labels.items())]
-    return sum(found) if found else -1.0
 
 
 @with_mesh

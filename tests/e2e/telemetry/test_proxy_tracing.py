@@ -12,10 +12,10 @@ import pytest
 
 from proxy.telemetry.tracing import read_traceparent
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
-from tests.e2e.sidecars.test_proxy_freed import at_rest, nothing_left_to_the_collector
-from tests.e2e.traffic.test_http_outbound import ask, get
 from tests.support.http.filter import App, Seen, simple
+from tests.support.http.outbound import ask, get
 from tests.support.sidecars.agentless import Member, Mesh, hang_up, until
+from tests.support.sidecars.garbage import at_rest, nothing_left_to_the_collector
 from tests.support.telemetry.tracing import CALLERS, PARENT, TRACE, check_chain, collecting, traced_by
 from tests.support.timing.loops import with_mesh
 from tests.support.traffic.instances import Stage

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import asyncio
 
-import h2.config
-import h2.connection
-import h2.events
 import pytest
 from msgspec.structs import replace
 
 from proxy.clusters import reconnector
 from proxy.errors import StreamClosed
 from proxy.mux import watchdog
-from tests.e2e.sidecars.test_proxy_stalled_sessions import Path
-from tests.e2e.telemetry.test_proxy_own_refusals import refused
-from tests.support.sidecars.agentless import Member, Mesh, hang_up, until
+from tests.support.http.sidecar_requests import Backend, request
+from tests.support.sidecars.agentless import Member, Mesh, until
+from tests.support.sidecars.stalls import Path
+from tests.support.telemetry.metrics import refused
 from tests.support.timing.loops import with_mesh
 
 CHECK_INTERVAL_S = 0.03
@@ -26,54 +24,6 @@ def short_timers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watchdog, "CHECK_INTERVAL_S", CHECK_INTERVAL_S)
     monkeypatch.setattr(watchdog, "PING_TIMEOUT_S", 0.05)
     monkeypatch.setattr(reconnector, "GRACE_S", 0.05)
-
-
-class Backend:
-    """An app that responds to every request but those for ``/hang``."""
-
-    def __init__(self) -> None:
-        self.hung = asyncio.Event()
-
-    async def http(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        while data := await reader.read(65536):
-            if b" /hang " in data:
-                self.hung.set()
-            else:
-                writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
-
-    async def http2(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        connection = h2.connection.H2Connection(h2.config.H2Configuration(client_side=False))
-        connection.initiate_connection()
-        while data := await reader.read(65536):
-            for event in connection.receive_data(data):
-                if isinstance(event, h2.events.RequestReceived):
-                    if (b":path", b"/hang") in event.headers:
-                        self.hung.set()
-                    else:
-                        connection.send_headers(event.stream_id, [(":status", "200")], end_stream=True)
-            writer.write(connection.data_to_send())
-
-
-async def request(client: Member, version: str, method: str = "GET", path: str = "/") -> int:
-    """Send a request and return its status."""
-    reader, writer = await client.dial()
-    try:
-        if version == "http":
-            writer.write(f"{method} {path} HTTP/1.1\r\nHost: backend\r\n\r\n".encode())
-            return int((await reader.readline()).split()[1])
-        connection = h2.connection.H2Connection()
-        connection.initiate_connection()
-        head = [(":method", method), (":path", path), (":scheme", "http"), (":authority", "backend")]
-        connection.send_headers(1, head, end_stream=True)
-        while True:
-            writer.write(connection.data_to_send())
-            data = await reader.read(65536)
-            assert data
-            for event in connection.receive_data(data):
-                if isinstance(event, h2.events.ResponseReceived):
-                    return int(dict(event.headers)[b":status"])
-    finally:
-        await hang_up(writer)
 
 
 async def connected(mesh: Mesh, protocol: str, backend: Backend) -> tuple[Member, Path]:

@@ -18,8 +18,8 @@ import pytest
 
 from cli.local.cluster.ports import free_ports
 from node.waiting import wait_until
-from tests.e2e.gateways.test_gateway import get
 from tests.support.apps.threads import QuietHandler, serving_http
+from tests.support.gateways.requests import get
 from tests.support.nodes.federation import federation
 from tests.support.nodes.processes import Mesh, running
 from tests.support.nodes.small_mesh import poll

@@ -13,9 +13,9 @@ import h2.events
 import pytest
 
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
-from tests.e2e.traffic.test_http2_grpc import Raw
 from tests.support.apps.grpc_echo import BOTH, DOWN, HANG, UNARY, UP, GrpcEcho
 from tests.support.http.grpc_calls import GrpcStage, counted, stage
+from tests.support.http.raw_grpc import Raw
 from tests.support.sidecars.agentless import Member, Mesh, hang_up, until
 from tests.support.traffic.instances import SUBSETS
 

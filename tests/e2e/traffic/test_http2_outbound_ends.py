@@ -15,9 +15,9 @@ import h2.events
 import msgspec
 import pytest
 
-from tests.e2e.traffic.test_http2_grpc import Raw
 from tests.support.apps.grpc_echo import BOTH, UNARY
 from tests.support.http.grpc_calls import counted, stage
+from tests.support.http.raw_grpc import Raw
 from tests.support.nodes.processes import a_free_port, need
 from tests.support.promises import promptly
 from tests.support.sidecars.agentless import Mesh, hang_up, until

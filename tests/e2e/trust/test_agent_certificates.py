@@ -30,10 +30,10 @@ from node.security.tls.node_ca import NeedsJoinKey, NodeCa
 from node.security.tls.shared_ca import derive_shared_ca
 from node.waiting import wait_until
 from raftstate.model.rows.cluster_keys import NODE_CA_KEY
-from tests.e2e.trust.test_agent_encrypt import KEYS, accepts_writes, agent, has_members
 from tests.support.nodes.released import V0_4, released
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
+from tests.support.trust.shared_secret import KEYS, accepts_writes, agent, has_members
 
 CONSUL = os.environ.get("CONSUL_PROGRAM", "")
 needs_consul = pytest.mark.skipif(not CONSUL, reason="CONSUL_PROGRAM names no program")

@@ -5,12 +5,7 @@ Without a secret, an agent can join only a development server on loopback.
 
 from __future__ import annotations
 
-import os
-import signal
-import subprocess
-import sys
-from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
@@ -23,43 +18,9 @@ from cli.main import main
 from node.waiting import wait_until
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
+from tests.support.trust.shared_secret import KEYS, accepts_writes, agent, has_members
 
 pytestmark = pytest.mark.slow
-
-KEYS = ("pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=", "aPuGh+5UDskRAbkLaXRzFoSOcSM+5vAK+NEYOWHJH7w=")
-
-
-@contextmanager
-def agent(directory: Path, *flags: str, **variables: str) -> Iterator[subprocess.Popen[bytes]]:
-    """Run an agent on loopback until the end of the block."""
-    command = [sys.executable, "-P", "-m", "cli", "agent", "-bind=127.0.0.1", "-dns-port=-1", *flags]
-    log = directory.with_suffix(".log")
-    with (
-        log.open("a") as file,
-        subprocess.Popen(
-            [*command, f"-data-dir={directory}"], stdout=file, stderr=file, env=os.environ | variables
-        ) as one,
-    ):
-        try:
-            yield one
-        finally:
-            one.send_signal(signal.SIGTERM)
-            one.wait(PATIENCE_S)
-    assert one.returncode == 0, log.read_text()
-
-
-def has_members(api: Api, *names: str) -> bool:
-    try:
-        return {one["Name"] for one in api.get("/v1/agent/members").json()} == set(names)
-    except UserFacingError:
-        return False
-
-
-def accepts_writes(api: Api) -> bool:
-    try:
-        return bool(api.put("/v1/kv/key", b"value").json())
-    except UserFacingError:
-        return False
 
 
 def join_by_command(http: str, name: str, server: str) -> None:

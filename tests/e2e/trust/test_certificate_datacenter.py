@@ -11,7 +11,7 @@ from cli.commands.check.host import certificates
 from cli.main import main
 from node.security.tls.certificates import issue_node_cert, matches_node
 from raftstate.clock import utc_now
-from tests.e2e.datacenters.test_replication import FEDERATION, lictor, until
+from tests.support.datacenters.replication import FEDERATION, lictor, until
 from tests.support.nodes.federation import Datacenter, federation
 
 pytestmark = pytest.mark.slow

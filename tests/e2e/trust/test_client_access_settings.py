@@ -11,9 +11,9 @@ import pytest
 from cli.api.client import Api
 from cli.errors import UserFacingError
 from node.waiting import wait_until
-from tests.e2e.trust.test_agent_encrypt import agent, has_members
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
+from tests.support.trust.shared_secret import agent, has_members
 
 pytestmark = pytest.mark.slow
 

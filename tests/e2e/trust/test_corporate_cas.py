@@ -22,8 +22,16 @@ from cryptography import x509
 from node.agent.proxy_config.leaf_keys import signed_by
 from node.config import vault_settings
 from node.waiting import wait_until
-from tests.e2e.envoy.test_envoy_across_clusters import EnvoyWorkload
-from tests.e2e.trust.test_external_ca import (
+from tests.support.envoy.across_clusters import EnvoyWorkload
+from tests.support.envoy.sidecars import need_envoy
+from tests.support.nodes.federation import Datacenter
+from tests.support.nodes.peering import clusters
+from tests.support.nodes.small_mesh import poll
+from tests.support.ports import free_ports
+from tests.support.promises import PATIENCE_S
+from tests.support.sidecars.linked_mesh import Workload
+from tests.support.trust.corporate_cas import CONSTRAINED, HABITS, OpensslCa
+from tests.support.trust.external_ca import (
     CONFIGURATION,
     EXTERNAL,
     active_root,
@@ -34,14 +42,6 @@ from tests.e2e.trust.test_external_ca import (
     until_verified,
     verifies,
 )
-from tests.support.envoy.sidecars import need_envoy
-from tests.support.nodes.federation import Datacenter
-from tests.support.nodes.peering import clusters
-from tests.support.nodes.small_mesh import poll
-from tests.support.ports import free_ports
-from tests.support.promises import PATIENCE_S
-from tests.support.sidecars.linked_mesh import Workload
-from tests.support.trust.corporate_cas import CONSTRAINED, HABITS, OpensslCa
 from tests.support.trust.vault import SIGN_POLICY, Vault, vault_server
 
 pytestmark = [pytest.mark.slow, pytest.mark.external]

@@ -6,10 +6,9 @@ import asyncio
 import json
 import socket
 import ssl
-import subprocess
 import time
-from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -26,31 +25,36 @@ from node.host.x509 import key_pem
 from node.security.ca import issuers
 from node.server.mesh_ca import external_ca
 from raftstate.clock import utc_now
-from tests.e2e.envoy.test_envoy_across_clusters import EnvoyWorkload
-from tests.e2e.trust.test_agent_encrypt import KEYS
-from tests.e2e.trust.test_secure import CURRENT, holds
+from tests.support.envoy.across_clusters import EnvoyWorkload
 from tests.support.envoy.sidecars import need_envoy
 from tests.support.nodes.dev_agent import running
-from tests.support.nodes.federation import Datacenter
 from tests.support.nodes.peering import clusters, export, peer
 from tests.support.nodes.released import V0_4, command, released
 from tests.support.nodes.small_mesh import poll
 from tests.support.ports import free_ports
 from tests.support.sidecars.agentless import App, naming
 from tests.support.sidecars.linked_mesh import Connection, Workload
+from tests.support.trust.expiring import certificate
+from tests.support.trust.external_ca import (
+    CONFIGURATION,
+    EXTERNAL,
+    active_root,
+    findings,
+    leaf_of,
+    lictor,
+    load,
+    openssl,
+    until_verified,
+    verifies,
+)
+from tests.support.trust.shared_secret import CURRENT, KEYS, holds
 from tests.support.trust.vault import SIGN_POLICY, Vault, vault_server
-from tests.unit.node.security.ca.test_external_expiry import certificate
 
 pytestmark = [pytest.mark.slow, pytest.mark.external]
 
-CONFIGURATION, EXTERNAL = "/v1/connect/ca/configuration", "/v1/connect/ca/external"
 CA = "basicConstraints=critical,CA:true\nkeyUsage=critical,keyCertSign,cRLSign\n"
 NEW_KEY = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes")
 DAY_S = 86_400
-
-
-def openssl(*words: str | Path, text: str = "") -> str:
-    return subprocess.run(["openssl", *words], input=text, capture_output=True, text=True, check=True).stdout
 
 
 def signed(csr: str, issuer: Path, extensions: str, *flags: str) -> str:
@@ -58,45 +62,6 @@ def signed(csr: str, issuer: Path, extensions: str, *flags: str) -> str:
     (file := issuer.with_name("extensions")).write_text(extensions)
     keys = ("-CA", issuer.with_suffix(".pem"), "-CAkey", issuer.with_suffix(".key"))
     return openssl("x509", "-req", *keys, "-days", "365", "-extfile", file, *flags, text=csr)
-
-
-def verifies(chain: str, root: Path) -> bool:
-    (file := root.with_name("leaf.pem")).write_text(chain)
-    with suppress(subprocess.CalledProcessError):
-        return bool(openssl("verify", "-x509_strict", "-CAfile", root, "-untrusted", file, file))
-    return False
-
-
-async def leaf_of(cluster: Datacenter, service: str = "native") -> Any:
-    return await cluster.get(f"/v1/agent/connect/ca/leaf/{service}")
-
-
-async def until_verified(cluster: Datacenter, root: Path) -> Any:
-    """Return a leaf of the active root, once it chains to a corporate root."""
-
-    async def read() -> Any:
-        leaf, active = await leaf_of(cluster), await active_root(cluster)
-        is_current = active["ExternalChain"] and active["ExternalChain"] in leaf["CertPEM"]
-        return leaf if is_current and await asyncio.to_thread(verifies, leaf["CertPEM"], root) else None
-
-    leaf = await poll(read)
-    own, issuer, *_ = x509.load_pem_x509_certificates(leaf["CertPEM"].encode())
-    assert own.issuer.public_bytes() == issuer.subject.public_bytes(), "Go compares the bytes"
-    return leaf
-
-
-async def active_root(cluster: Datacenter) -> Any:
-    return (await cluster.get("/v1/connect/ca/roots"))["Roots"][0]
-
-
-async def findings(cluster: Datacenter) -> dict[str, str]:
-    rows = (await cluster.get("/v1/mesh/status?fresh"))["Troubles"]
-    return {row["Code"]: row["Text"] for row in rows if row["Code"].startswith("external-ca")}
-
-
-async def lictor(cluster: Datacenter, *words: str) -> int:
-    flags = ["-http-addr", cluster.config.node("server-1").http_endpoint]
-    return await asyncio.to_thread(main, [*words[:2], *flags, *words[2:]])
 
 
 @pytest.fixture
@@ -229,27 +194,6 @@ class ReleasedWorkload(Workload):
         with suppress(ConnectionError):
             return await super().call(upstream)
         return ""
-
-
-@asynccontextmanager
-async def load(*calls: tuple[Workload, str]) -> AsyncIterator[list[bool]]:
-    """Make each call again and again on new connections, and collect the outcomes."""
-    outcomes: list[bool] = []
-    ended = asyncio.Event()
-
-    async def run(caller: Workload, upstream: str) -> None:
-        while not ended.is_set():
-            outcomes.append(await caller.call(upstream) == f"{upstream}@dc1")
-            await asyncio.sleep(0.05)
-
-    for caller, upstream in calls:
-        await caller.until_reply(upstream, f"{upstream}@dc1")
-    tasks = asyncio.gather(*(run(*call) for call in calls))
-    try:
-        yield outcomes
-    finally:
-        ended.set()
-        await tasks
 
 
 def is_served(port: int, identity: Path) -> bool:

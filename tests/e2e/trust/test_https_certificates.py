@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import datetime
 import json
 import socket
@@ -17,7 +16,6 @@ from cli.api.client import Api
 from node.api.client.tls_settings import TlsSettings
 from node.backend.protocol.declarations import call_operator
 from node.backend.protocol.operator_rpcs import SignAgentHttps, SignHttps
-from node.config.settings import NodeConfig
 from node.errors import BadRequest, Refused
 from node.processes.startup import https_renewal
 from node.security.tls.certificates import (
@@ -36,20 +34,9 @@ from tests.support.nodes.federation import federation
 from tests.support.nodes.set_up_hosts import set_up_hosts
 from tests.support.nodes.small_mesh import poll
 from tests.support.ports import free_ports
+from tests.support.trust.served import served_certificate
 
 pytestmark = pytest.mark.slow
-
-
-async def served_certificate(node: NodeConfig, ca: Path, name: str) -> bytes:
-    """Return the certificate that a node serves; empty unless it is valid for the name."""
-    context = ssl.create_default_context(cafile=ca)
-    try:
-        _, writer = await asyncio.open_connection("127.0.0.1", node.https_port, ssl=context, server_hostname=name)
-    except OSError:
-        return b""
-    certificate: bytes = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
-    writer.transport.abort()
-    return certificate
 
 
 async def test_nodes_get_and_renew_their_certificates(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,7 +12,7 @@ import sys
 import threading
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -20,7 +20,6 @@ from typing import Any
 import pytest
 
 from cli.api.client import Api
-from cli.errors import UserFacingError
 from cli.main import main
 from cli.terminal.input.snapshot_files import read_snapshot
 from node.backend.protocol.wire import LINK_HELLO, OPERATOR, OperatorRequest, encode
@@ -34,35 +33,20 @@ from node.security.tls.contexts import ALPN_RPC, TlsFiles, client_context
 from node.security.tls.join_tokens import create_token
 from node.security.tls.shared_ca import install_shared_ca
 from node.server.keys.resealing import count_by_key
-from node.waiting import wait_until
 from raftstate.model.rows.cluster_keys import DONE, SECURE_STEPS
 from raftstate.state.machine import StateMachine
-from tests.e2e.trust.test_agent_encrypt import KEYS
 from tests.support.api.rpc import eventually
 from tests.support.apps.threads import QuietHandler, serving_http
 from tests.support.nodes.processes import Writer, running
 from tests.support.nodes.released import V0_4, command, released
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
+from tests.support.trust.shared_secret import CURRENT, KEYS, holds
 
 pytestmark = pytest.mark.slow
 
 SERVERS, CLIENT = ("s1", "s2", "s3"), "c1"
 SECRET, TOKEN = SharedSecret(KEYS[0]), str(uuid.uuid4())
-CURRENT = [
-    sys.executable, "-P", "-c",  # each step of a node CA rotation would wait 15 s for reports of lagging nodes
-    "import sys, node.server.node as n, cli.main; n.QUIET_TTLS = 0.6; sys.exit(cli.main.main(sys.argv[1:]))",
-]  # fmt: skip
-
-
-def holds(condition: Callable[[], object]) -> None:
-    def attempt() -> bool:
-        try:
-            return bool(condition())
-        except (UserFacingError, OSError, http.client.HTTPException):
-            return False
-
-    assert wait_until(attempt, 2 * PATIENCE_S), "see the logs"
 
 
 class Hosts:

@@ -5,23 +5,22 @@ from __future__ import annotations
 import http.client
 import itertools
 import json
-import socket
 import socketserver
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from http.server import ThreadingHTTPServer
 from pathlib import Path
 
-import grpc
 import pytest
 
 from cli.api.member_versions import display_version
 from cli.local.cluster.ports import free_ports
 from node.waiting import wait_until
-from tests.support.apps.grpc_echo import UNARY, grpc_echo_in_thread
-from tests.support.apps.threads import QuietHandler, serving, serving_http
+from tests.support.apps.echoes import CLIENTS, HttpEcho, TcpEcho, echoes
+from tests.support.apps.grpc_echo import grpc_echo_in_thread
+from tests.support.apps.threads import serving, serving_http
 from tests.support.nodes.processes import Mesh, cleaned, running
 from tests.support.nodes.released import RELEASES, V0_3, V0_4, V0_7, Release, released
 from tests.support.promises import PATIENCE_S
@@ -30,8 +29,6 @@ from tests.support.state.large_entries import entry, hosts, route, rules
 pytestmark = pytest.mark.slow
 
 CURRENT_AGENT, OLD_AGENT = 0, 1
-PAYLOAD = bytes(range(256)) * 2048
-"""Larger than a stream's initial window, so that flow control is part of every call."""
 
 
 @contextmanager
@@ -44,47 +41,6 @@ def old_agent(lictor: Mesh, tree: Path) -> Iterator[None]:
         yield
     finally:
         supervisor.stop(["client-2"])
-
-
-class TcpEcho(socketserver.StreamRequestHandler):
-    def handle(self) -> None:
-        self.wfile.write(self.rfile.read())
-
-
-class HttpEcho(QuietHandler):
-    def do_POST(self) -> None:
-        self.answer(200, self.rfile.read(int(self.headers["Content-Length"])))
-
-
-def call_tcp(port: int) -> bytes:
-    with socket.create_connection(("127.0.0.1", port), PATIENCE_S) as connection, connection.makefile("rb") as reader:
-        connection.sendall(PAYLOAD)
-        connection.shutdown(socket.SHUT_WR)
-        return reader.read()
-
-
-def call_http(port: int) -> bytes:
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
-    try:
-        connection.request("POST", "/", PAYLOAD)
-        return connection.getresponse().read()
-    finally:
-        connection.close()
-
-
-def call_grpc(port: int) -> bytes:
-    with grpc.insecure_channel(f"127.0.0.1:{port}") as channel:
-        return bytes(channel.unary_unary(UNARY)(PAYLOAD, timeout=PATIENCE_S))
-
-
-CLIENTS: dict[str, Callable[[int], bytes]] = {"tcp": call_tcp, "http": call_http, "grpc": call_grpc}
-
-
-def echoes(protocol: str, port: int) -> bool:
-    try:
-        return CLIENTS[protocol](port) == PAYLOAD
-    except (OSError, http.client.HTTPException, grpc.RpcError):
-        return False
 
 
 @pytest.mark.parametrize("release", [V0_3, V0_4, V0_7], ids=lambda release: release.commit)

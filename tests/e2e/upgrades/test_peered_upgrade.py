@@ -17,7 +17,7 @@ import pytest
 from cli.compiled import ROOT
 from node.version import LICTOR_VERSION
 from node.waiting import wait_until
-from tests.e2e.upgrades.test_mixed_agents import HttpEcho, TcpEcho, echoes
+from tests.support.apps.echoes import HttpEcho, TcpEcho, echoes
 from tests.support.apps.threads import serving, serving_http
 from tests.support.nodes.processes import CLIENTS, Mesh
 from tests.support.nodes.released import V0_4, V0_5, Release, released

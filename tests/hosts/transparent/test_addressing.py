@@ -7,9 +7,7 @@ transparent proxy calls every target in every way. ``LICTOR_SEEDS=1,2,3`` select
 from __future__ import annotations
 
 import json
-import os
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -20,12 +18,11 @@ from typing import Any, NamedTuple
 import pytest
 
 from tests.hosts import naming_apps
-from tests.hosts.cluster import LICTOR, environment, wait_until
+from tests.hosts.cluster import LICTOR
+from tests.hosts.transparent.generated_mesh import APPS, SEEDS, Cluster
 from tests.support.promises import PATIENCE_S
-from tests.support.system.hosts import Host, Network
+from tests.support.system.hosts import Network
 
-SEEDS = [int(seed) for seed in os.environ.get("LICTOR_SEEDS", "1,2").split(",")]
-APPS = (sys.executable, "-P", naming_apps.__file__)
 LOOPBACK = "127.0.0.1"
 OUTSIDE_PORTS = (7001, 7002)
 OUTSIDE_NUMBERS = range(100, 140)
@@ -51,35 +48,6 @@ class Target(NamedTuple):
     def is_violated_by(self, replies: list[Any]) -> bool:
         may_fail = not (self.must_arrive and self.replies)
         return any(tuple(reply) not in self.replies if reply else not may_fail for reply in replies)
-
-
-class Cluster:
-    """A development agent, and the programs on its host."""
-
-    def __init__(self, host: Host, nameserver: str) -> None:
-        self.host, self._resolv = host, host.directory / "resolv.conf"
-        self._resolv.write_text(f"nameserver {nameserver}\n")
-        self.start("agent", *LICTOR, "agent", "-dev", "-bind", host.address, "-hcl", 'alt_domain = "alt.example"')
-
-    def start(self, name: str, *command: str, **options: Any) -> subprocess.Popen[Any]:
-        mount = "sh", "-c", 'mount --bind "$0" /etc/resolv.conf && exec "$@"', str(self._resolv)
-        with (self.host.directory / f"{name}.log").open("w") as log:
-            return self.host.start(*mount, *command, env=environment(), **{"stdout": log, "stderr": log, **options})
-
-    def wait_ready(self, name: str) -> None:
-        wait_until(lambda: "is ready" in (self.host.directory / f"{name}.log").read_text())
-
-    def api(self, path: str, body: object = None, method: str = "PUT") -> Any:
-        command = "curl", "-s", "--fail-with-body", "--retry", "60", "--retry-delay", "1", "--retry-connrefused"
-        done = self.host.run(*command, "-X", method, "-d", json.dumps(body or {}), f"127.0.0.1:8500/v1/{path}")
-        return json.loads(done.stdout or "null")
-
-    def entry(self, kind: str, name: str, **fields: Any) -> None:
-        self.api("config", {"Kind": kind, "Name": name, **fields})
-
-    def intention(self, service: str, is_allowed: bool, **source: str) -> None:
-        action = "allow" if is_allowed else "deny"
-        self.entry("service-intentions", service, Sources=[{"Name": "web", "Action": action, **source}])
 
 
 @dataclass

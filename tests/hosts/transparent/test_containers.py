@@ -12,12 +12,7 @@ import pytest
 from tests.hosts.cluster import LICTOR, host_cluster, wait_until
 from tests.hosts.users import NOBODY, Sidecar, User
 from tests.support.nodes.processes import need
-
-PODMAN_SETTINGS = {
-    "containers.conf": '[engine]\nruntime = "crun"\ncgroup_manager = "cgroupfs"\nevents_logger = "none"\n'
-    'lock_type = "file"\n[containers]\ncgroups = "disabled"\ndefault_ulimits = []\n',
-    "storage.conf": '[storage]\ndriver = "vfs"\n',
-}
+from tests.support.system.podman import PODMAN_SETTINGS
 
 
 @pytest.fixture(scope="module")

@@ -18,8 +18,8 @@ import pytest
 
 from tests.hosts import naming_apps
 from tests.hosts.cluster import LICTOR
-from tests.hosts.test_named_ports import Shell
-from tests.hosts.transparent.test_addressing import APPS, SEEDS, Cluster
+from tests.hosts.shells import Shell
+from tests.hosts.transparent.generated_mesh import APPS, SEEDS, Cluster
 from tests.support.promises import PATIENCE_S
 from tests.support.system.hosts import Network
 

@@ -23,7 +23,7 @@ from pytest_lictor.explore.connection import Connection
 from pytest_lictor.explore.protocols.http1 import operation_of
 from pytest_lictor.explore.protocols.http2 import Http2
 from pytest_lictor.explore.relay import Relay
-from tests.e2e.sidecars.test_programs import postgres_as
+from tests.support.apps.postgres import postgres_as
 from tests.support.promises import PATIENCE_S
 
 

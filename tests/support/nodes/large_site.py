@@ -21,7 +21,7 @@ from raftstate.model.rows.catalog import CRITICAL, PASSING, Check, Node, Service
 from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.prepared_query import PreparedQuery, ServiceQuery
 from raftstate.state import commands as c
-from tests.e2e.agents.test_node_process import config_of
+from tests.support.nodes.cluster_steps import config_of
 from tests.support.trust.provider import Signer
 
 NODES = 1000

@@ -1,6 +1,6 @@
 """Runs config entries through every processing stage (server, agent, proxy, xDS) under a memory limit.
 
-python -m tests.support.state.entry_costs [KIND…]     # prints what each shape of `tests.support.state.large_entries` costs
+python -m tests.support.state.entry_costs [KIND…]     # prints what each shape of `large_entries` costs
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from proxy.errors import StreamClosed, Truncated
 from proxy.mux.core import CLOSE_STALL_S, MuxStream
 from proxy.mux.flow import BASE_WINDOW_BYTES
 from proxy.net.closing import CHECK_S, LINGER_S, Closings
-from tests.property.test_proxy_mux import Wire
+from tests.support.sidecars.mux_wire import Wire
 from tests.support.timing.virtual_time import in_virtual_time
 
 LARGE = b"x" * (3 * BASE_WINDOW_BYTES)

@@ -13,8 +13,8 @@ from proxy.mux.congestion import QUEUE_BYTES_MAX, QUEUE_BYTES_MIN, parse_tcp_inf
 from proxy.mux.flow import BASE_WINDOW_BYTES, MAX_WINDOW_BYTES, GrowthBudget, ReceiveWindow
 from proxy.mux.path import PathMonitor
 from proxy.net.memory_budget import MemoryBudget
-from tests.property.test_proxy_mux import Wire
-from tests.unit.proxy.test_stall_watchdog import Watched
+from tests.support.sidecars.mux_wire import Wire
+from tests.support.sidecars.watchdog import Clock, Watched
 
 OFFSETS = {
     "retransmits": 2,
@@ -33,14 +33,6 @@ def tcp_info(**fields: int) -> bytearray:
     for name, value in fields.items():
         struct.pack_into("I", info, OFFSETS[name], value)
     return info
-
-
-class Clock:
-    def __init__(self) -> None:
-        self.now = 0.0
-
-    def __call__(self) -> float:
-        return self.now
 
 
 def group_of(count: int, clock: Clock | None = None, **fields: int) -> tuple[SessionGroup, list[Watched]]:

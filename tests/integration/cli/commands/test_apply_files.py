@@ -16,25 +16,8 @@ from node.api.desired_state.batches import BATCH_ROWS_MAX, separates_related, sp
 from node.api.desired_state.plan import Change, batch_body, diff_lines, merge_states, plan
 from node.api.desired_state.rows import DesiredState, Row, entry_from_api, parse_rows, to_document
 from tests.support.api.fake_agent import agent
+from tests.support.state.entry_files import HCL
 
-HCL = """
-# Consul's spelling of keys, or this
-Intentions { source = "web" destination = "api" action = "allow" }
-Intentions {
-  Source = "web"
-  Destination = "db:db-1"
-  Permissions { Action = "allow" HTTP { PathPrefix = "/a" Methods = ["GET"] } }
-}
-ConfigEntries { Kind = "service-defaults" Name = "api" Protocol = "http" }
-Policies {
-  Name = "readers"
-  Rules = <<EOT
-key_prefix "" { policy = "read" }
-EOT
-}
-Roles { Name = "dev" Policies = ["readers"] }
-KV { "app/timeout" = "12:30" "app/bytes" = { Base64 = "/w==" Flags = 18446744073709551615 } }
-"""
 YAML = """
 intentions:
   - {source: web, destination: api, action: allow}

@@ -15,9 +15,9 @@ from node.agent.agent import token_users
 from node.api.http.requests.context import CONTEXT
 from raftstate.storage.snapshot_format import SnapshotEncoder, SnapshotHeader
 from tests.support.api.acl import ROOT, guarded, token_with
-from tests.unit.node.agent.test_sidecar_silence import SIDECAR
+from tests.support.api.sidecar_check import SIDECAR
+from tests.support.api.sidecar_stream import SERVER_SIDECAR
 from tests.unit.node.api.http.acl.support_acl_api import get, put
-from tests.unit.node.api.http.test_walkthrough import SERVER_SIDECAR
 
 RULES = 'service_prefix "" { policy = "write" } node_prefix "" { policy = "read" }'
 

@@ -19,8 +19,8 @@ from proxy.redirect.registration import SidecarPorts
 from proxy.redirect.rules import Redirection
 from tests.support.api import fake_agent
 from tests.support.api.http_api import eventually
-from tests.unit.cli.sidecar.test_startup import UNVERIFIED
-from tests.unit.node.agent.proxy_config.test_sidecar_cache import STARTING, Servers, agent, opened, section, sections
+from tests.support.api.sidecar_cache import STARTING, Servers, agent, opened, section, sections
+from tests.support.sidecars.scripted_agent import UNVERIFIED
 
 SERVICES = json.dumps({"web-sidecar-proxy": {"Port": 20000, "Proxy": {"DestinationServiceName": "web"}}}).encode()
 

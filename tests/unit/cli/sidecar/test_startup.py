@@ -27,15 +27,11 @@ from raftstate.model.proxy.sidecar import (
     SidecarUpdate,
     SidecarUpstream,
 )
-from tests.integration.cli.sidecar.test_run import scripted
 from tests.support.api import fake_agent
 from tests.support.api.http_api import Node, serving
 from tests.support.ports import free_ports
+from tests.support.sidecars.scripted_agent import UNVERIFIED, scripted
 
-UNVERIFIED = [
-    (403, b"reworded", {"X-Lictor-Reason": "token-unverified"}),
-    (403, b"Permission denied: the token cannot be checked now, as no server answers; try again", {}),
-]
 DECLARED = {
     "Name": "web", "Port": 8080,
     "Connect": {"SidecarService": {

@@ -19,8 +19,8 @@ from raftstate.model.reason_codes import TOKEN_UNVERIFIED
 from raftstate.model.rows.catalog import VERSION_META, Check, Node, ServiceInstance
 from raftstate.state import commands
 from tests.support.api.http_api import SigningBackend, TestCa, eventually, serving
+from tests.support.api.sidecar_stream import CLIENT_SIDECAR, SERVER_SIDECAR, open_stream, register
 from tests.support.promises import PATIENCE_S, promptly
-from tests.unit.node.api.http.test_walkthrough import CLIENT_SIDECAR, SERVER_SIDECAR, open_stream, register
 
 
 async def backend() -> SigningBackend:

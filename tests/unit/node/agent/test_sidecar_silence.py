@@ -19,21 +19,9 @@ from node.config.definitions.services_and_checks import CheckDefinition
 from raftstate.model.proxy.route_traffic import RouteCounts
 from raftstate.model.proxy.sidecar import SidecarAck
 from raftstate.model.proxy.traffic import CallerCounts, SidecarTraffic
-from tests.support.api.http_api import Node, eventually, serving
-from tests.unit.node.api.http.test_walkthrough import SERVER_SIDECAR, register
-
-SIDECAR = "echo-server-1-sidecar-proxy"
-CHECK = f"service:{SIDECAR}"
-
-
-async def opened(node: Node, sidecar_id: str = SIDECAR, *, answers: bool = True, pid: str = "7") -> Any:
-    headers = {"X-Lictor-Pid": pid} | ({"X-Lictor-Answers": "1"} if answers else {})
-    return await node.stream(f"/v1/agent/connect/proxy/{sidecar_id}/stream", SERVER_SIDECAR, **headers)
-
-
-def status(node: Node) -> tuple[str, str]:
-    row = node.agent.local.checks[CHECK].row
-    return row.status, row.output
+from tests.support.api.http_api import eventually, serving
+from tests.support.api.sidecar_check import CHECK, SIDECAR, opened, status
+from tests.support.api.sidecar_stream import SERVER_SIDECAR, register
 
 
 @pytest.mark.slow

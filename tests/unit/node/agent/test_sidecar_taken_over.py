@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.api.http_api import Node, eventually, serving
-from tests.unit.node.agent.test_sidecar_silence import SIDECAR, status
-from tests.unit.node.api.http.test_walkthrough import SERVER_SIDECAR, register
+from tests.support.api.sidecar_check import SIDECAR, status
+from tests.support.api.sidecar_stream import SERVER_SIDECAR, register
 
 ANSWER = f"/v1/agent/connect/answer/{SIDECAR}"
 

@@ -18,7 +18,7 @@ from node.config.sources import assignments, parse_value, read_cluster_file
 from node.errors import BadRequest, ConfigErrors, NodeError
 from node.host.directory import Author, HostDirectory
 from raftstate.model.rows.cluster_settings import ClusterSetting, ClusterSettings
-from tests.unit.node.config.consul.test_translate import HOST
+from tests.support.consul.agent_files import HOST
 
 POLICY = "cluster.default_intention_policy"
 ALLOW = '[cluster]\ndefault_intention_policy = "allow"\n'

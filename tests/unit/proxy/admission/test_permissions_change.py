@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 
 import h2.events
 import pytest
@@ -11,23 +10,16 @@ import pytest
 from proxy.authz import Decision, Request
 from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES, STREAMS_MAX
 from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission
-from tests.support.http.filter import WEB, App, Seen, policy_of, rig
+from tests.support.http.filter import App, policy_of, rig
 from tests.support.promises import PATIENCE_S
 from tests.support.sidecars.agentless import until
+from tests.support.sidecars.open_requests import SOURCES, silent
 from tests.unit.proxy.http.h2.support_inbound import setting
-
-SOURCES = {(WEB.service, WEB.instance)}
 
 
 def only(*matches: HTTPMatch) -> Intention:
     permissions = tuple(Permission("allow", match) for match in matches)
     return Intention(source_name="web", destination_name="db", permissions=permissions)
-
-
-async def silent(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    with contextlib.suppress(ConnectionError):
-        await reader.read(1)
-    raise ConnectionError
 
 
 async def test_http1_is_reauthorized_by_headers_only_for_callers_whose_permissions_changed() -> None:

@@ -20,8 +20,8 @@ from proxy.message.headers import headers_of
 from raftstate.model.rows.intention import ALLOW, DENY, HeaderMatch, HTTPMatch, Intention, Permission
 from raftstate.model.rows.jwt import JwtLocation, JwtRequirement, NamedLocation, ProviderRef
 from raftstate.model.values.identity import Identity
+from tests.support.trust.jwt import ISSUER, SIGNER, provider, refusal, request, tokens
 from tests.support.trust.provider import Signer
-from tests.unit.proxy.authz.test_jwt import ISSUER, SIGNER, provider, refusal, request, tokens
 
 WEB = Identity("web")
 

@@ -12,7 +12,6 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from proxy.authz import JwtVerifier, Request
-from proxy.authz.jwt import JwtRejected
 from raftstate.model.rows.jwt import (
     ClaimHeader,
     HeaderLocation,
@@ -21,37 +20,10 @@ from raftstate.model.rows.jwt import (
     JwtRequirement,
     NamedLocation,
     ProviderRef,
-    SidecarJwtProvider,
     VerifyClaim,
 )
+from tests.support.trust.jwt import ASKED, ISSUER, SIGNER, provider, refusal, request, tokens
 from tests.support.trust.provider import Signer
-
-SIGNER = Signer()
-ISSUER = "https://login.example.com"
-ASKED = (JwtRequirement((ProviderRef("okta"),)),)
-
-
-def provider(*signers: Signer, **fields: Any) -> SidecarJwtProvider:
-    keys = json.dumps({"keys": [one.jwk() for one in signers or (SIGNER,)]})
-    return SidecarJwtProvider(**{"name": "okta", "issuer": ISSUER, "key_set": keys} | fields)
-
-
-def tokens(*providers: SidecarJwtProvider, now: float = 0.0) -> JwtVerifier:
-    made = JwtVerifier((lambda: now) if now else time.time)
-    made.set_providers(providers or (provider(),))
-    return made
-
-
-def request(token: str = "", target: str = "/", **headers: str) -> Request:
-    given = {name.replace("_", "-"): value for name, value in headers.items()}
-    return Request.of("GET", target, ({"Authorization": f"Bearer {token}"} if token else {}) | given)
-
-
-def refusal(made: JwtVerifier, asked: Request, needs: tuple[JwtRequirement, ...] = ASKED) -> tuple[int, str]:
-    with pytest.raises(JwtRejected) as caught:
-        made.verify(asked, needs)
-    assert not asked.claims
-    return caught.value.status, str(caught.value)
 
 
 def test_each_rejection_gives_its_reason() -> None:

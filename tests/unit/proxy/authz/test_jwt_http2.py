@@ -8,8 +8,7 @@ import h2.events
 
 from proxy.authz import JwtVerifier, compile_policy
 from raftstate.model.rows.jwt import ClaimHeader, JwtForwarding
-from tests.unit.proxy.authz.test_jwt import ISSUER, SIGNER, provider
-from tests.unit.proxy.authz.test_jwt_intentions import WHOLE
+from tests.support.trust.jwt import ISSUER, SIGNER, WHOLE, provider
 from tests.unit.proxy.http.h2.support_inbound import WEB, setting
 
 

@@ -18,12 +18,10 @@ from raftstate.model.values.identity import Identity
 from tests.support.http.filter import App, rig
 from tests.support.promises import PATIENCE_S
 from tests.support.sidecars.agentless import Mesh, until
-from tests.unit.proxy.admission.test_permissions_change import SOURCES, silent
-from tests.unit.proxy.authz.test_jwt import ISSUER, SIGNER, provider
+from tests.support.sidecars.open_requests import SOURCES, silent
+from tests.support.trust.jwt import ISSUER, JWT, SIGNER, WHOLE, provider
 
-JWT = JwtRequirement((ProviderRef("okta"),))
 ADMIN = JwtRequirement((ProviderRef("okta", (VerifyClaim(("role",), "admin"),)),))
-WHOLE = with_jwt(Intention("web", "api", action="allow"), JWT)
 BY_PATH = with_jwt(
     Intention(
         "web",

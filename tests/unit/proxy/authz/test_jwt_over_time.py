@@ -11,8 +11,8 @@ from proxy.authz import jwt as verification
 from proxy.authz.jwt import JwtRejected
 from proxy.authz.key_refresh import NEGATIVE_TTL_S, KeyRefreshes
 from tests.support.timing.virtual_time import STARTED_AT, VirtualClock
+from tests.support.trust.jwt import ASKED, ISSUER, SIGNER, provider, request
 from tests.support.trust.provider import Signer
-from tests.unit.proxy.authz.test_jwt import ASKED, ISSUER, SIGNER, provider, request
 
 NEW_SIGNER = Signer()
 FOREVER = {"iss": ISSUER, "nbf": 0, "exp": 4e9}

@@ -17,7 +17,7 @@ from proxy.clusters.session_policy import (
     HandshakeBudget,
     SessionPolicy,
 )
-from tests.unit.proxy.test_session_spreading import Clock
+from tests.support.sidecars.watchdog import Clock
 
 
 def lossy(host: HandshakeBudget, clock: Clock) -> SessionPolicy:

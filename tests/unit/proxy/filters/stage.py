@@ -14,8 +14,10 @@ import h2.errors
 import h2.events
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from raftstate.entries import check_entry, compile_plan
+from raftstate.entries.kinds.mesh import normalization_of
 from raftstate.model.proxy.external import ExternalService
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream
 from raftstate.model.rows.intention import Intention
@@ -24,6 +26,7 @@ from tests.support.gateways.ingress import PARENTS, listener_upstream
 from tests.support.http.filter import parse_head
 from tests.support.ports import free_ports
 from tests.support.sidecars.agentless import Member, Mesh, allow, hang_up
+from tests.support.trust.jwt import provider
 
 SIDECAR, INGRESS, EGRESS = "sidecar", "ingress gateway", "terminating gateway"
 CASES = [(role, version, version) for role in (SIDECAR, INGRESS, EGRESS) for version in ("http", "http2")]
@@ -283,3 +286,21 @@ async def stage(case: tuple[str, str, str], **options: Any) -> AsyncIterator[Sta
         await made.intentions(allow(caller.service, "api"))
         await made.route()
         yield made
+
+
+async def configure(s: Stage, *, everywhere: bool = False, **fields: object) -> None:
+    """Give the mesh entry to the proxy that has the role, so that no other proxy can act in its place."""
+    entry = check_entry("mesh", "mesh", {"HTTP": {"Incoming": {"RequestNormalization": fields}}})
+    for member in (s.caller, s.callee) if everywhere else (s.subject,):
+        await member.push(self=replace(member.sidecar.config.self, normalization=normalization_of(entry)))
+
+
+JWT = {"JWT": {"Providers": [{"Name": provider().name}]}}
+
+
+def rule(prefix: str = "/a", method: str = "", own: dict[str, Any] | None = None, **filters: Any) -> dict[str, Any]:
+    return {
+        "Matches": [{"Path": {"Match": "prefix", "Value": prefix}, "Method": method}],
+        "Filters": filters,
+        "Services": [] if "RequestRedirect" in filters else [{"Name": "api", "Filters": own}],
+    }

@@ -7,7 +7,7 @@ import pytest
 from raftstate.model.proxy.sidecar import CallerTrust, TrustedGateway
 from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission
 from raftstate.model.rows.jwt import ClaimHeader, JwtForwarding
-from tests.unit.proxy.authz.test_jwt import provider
+from tests.support.trust.jwt import provider
 from tests.unit.proxy.filters.stage import INGRESS, every_role_and_version, stage
 
 at_a_gateway = pytest.mark.parametrize("case", [(INGRESS, "http", "http"), (INGRESS, "http2", "http2")])

@@ -18,7 +18,7 @@ from raftstate.model.rows.intention import ALLOW, HTTPMatch, Intention, Permissi
 from raftstate.model.rows.jwt import ClaimHeader, JwtForwarding
 from tests.support.sidecars.agentless import until
 from tests.support.telemetry.otlp import Collector
-from tests.unit.proxy.authz.test_jwt import ASKED, ISSUER, SIGNER, provider
+from tests.support.trust.jwt import ASKED, ISSUER, SIGNER, provider
 from tests.unit.proxy.filters.stage import EGRESS, INGRESS, Stage, every_role_and_version, stage
 
 pytestmark = every_role_and_version

@@ -12,8 +12,8 @@ from proxy.authz.jwt import JwtRejected
 from proxy.filters import key_wait
 from proxy.http.pipeline import Pause
 from proxy.message.local_reply import LocalReply
+from tests.support.trust.jwt import ASKED, ISSUER, SIGNER, provider, request, tokens
 from tests.support.trust.provider import Signer
-from tests.unit.proxy.authz.test_jwt import ASKED, ISSUER, SIGNER, provider, request, tokens
 
 NEW = Signer()
 

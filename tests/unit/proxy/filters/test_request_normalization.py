@@ -2,19 +2,8 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
-from raftstate.entries import check_entry
-from raftstate.entries.kinds.mesh import normalization_of
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
-from tests.unit.proxy.filters.stage import INGRESS, Stage, every_role_and_version, stage
-
-
-async def configure(s: Stage, *, everywhere: bool = False, **fields: object) -> None:
-    """Give the mesh entry to the proxy that has the role, so that no other proxy can act in its place."""
-    entry = check_entry("mesh", "mesh", {"HTTP": {"Incoming": {"RequestNormalization": fields}}})
-    for member in (s.caller, s.callee) if everywhere else (s.subject,):
-        await member.push(self=replace(member.sidecar.config.self, normalization=normalization_of(entry)))
+from tests.unit.proxy.filters.stage import INGRESS, Stage, configure, every_role_and_version, stage
 
 
 async def outcome(s: Stage, path: str) -> str | int:

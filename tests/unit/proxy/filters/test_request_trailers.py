@@ -6,9 +6,17 @@ import pytest
 
 from raftstate.model.rows.jwt import ClaimHeader, JwtForwarding
 from tests.support.http.peers import Message, call_http1, call_http2, serve_http1, serve_http2
-from tests.unit.proxy.authz.test_jwt import provider
-from tests.unit.proxy.filters.stage import CASES, EGRESS, INGRESS, Server, Stage, every_role_and_version, stage
-from tests.unit.proxy.filters.test_request_normalization import configure
+from tests.support.trust.jwt import provider
+from tests.unit.proxy.filters.stage import (
+    CASES,
+    EGRESS,
+    INGRESS,
+    Server,
+    Stage,
+    configure,
+    every_role_and_version,
+    stage,
+)
 
 at_a_gateway = pytest.mark.parametrize("case", [case for case in CASES if case[0] == INGRESS])
 TO_API = {"Services": [{"Name": "api"}]}

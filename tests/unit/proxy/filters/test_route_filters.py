@@ -9,21 +9,12 @@ from typing import Any
 import pytest
 
 from tests.support.sidecars.agentless import until
-from tests.unit.proxy.authz.test_jwt import provider
-from tests.unit.proxy.filters.stage import CASES, INGRESS, stage
+from tests.support.trust.jwt import provider
+from tests.unit.proxy.filters.stage import CASES, INGRESS, JWT, rule, stage
 
 pytestmark = pytest.mark.parametrize("case", [case for case in CASES if case[0] == INGRESS], ids="-".join)
 
-JWT = {"JWT": {"Providers": [{"Name": provider().name}]}}
 APP = "https://app.shop.example"
-
-
-def rule(prefix: str = "/a", method: str = "", own: dict[str, Any] | None = None, **filters: Any) -> dict[str, Any]:
-    return {
-        "Matches": [{"Path": {"Match": "prefix", "Value": prefix}, "Method": method}],
-        "Filters": filters,
-        "Services": [] if "RequestRedirect" in filters else [{"Name": "api", "Filters": own}],
-    }
 
 
 async def test_preflights_need_no_jwt_and_a_401_has_cors_headers(case) -> None:

@@ -1,4 +1,4 @@
-"""The inputs of traffic redirection. `tests/hosts/transparent/test_redirect.py` tests the rules against the kernel."""
+"""The inputs of traffic redirection. `tests/hosts/transparent` tests the rules against the kernel."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ from proxy.telemetry.otlp_headers import CHARS_MAX, endpoint_of, headers_of, rea
 from proxy.telemetry.span_export import SpanExporter
 from tests.support.sidecars.agentless import until
 from tests.support.telemetry.otlp import Collector
-from tests.unit.proxy.telemetry.test_span_export import recorded
+from tests.support.telemetry.spans import recorded
 
 SECRET = "Bearer 5ecret"
 

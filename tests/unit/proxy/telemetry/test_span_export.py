@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime
 
@@ -12,7 +11,6 @@ import pytest
 
 from proxy.net.tasks import Tasks
 from proxy.telemetry import span_export
-from proxy.telemetry.access_log import Entry
 from proxy.telemetry.span_export import (
     FULL,
     REFUSED,
@@ -22,16 +20,9 @@ from proxy.telemetry.span_export import (
     read_rejected,
     read_retry_after,
 )
-from proxy.telemetry.tracing import RequestTrace
 from tests.support.sidecars.agentless import until
 from tests.support.telemetry.otlp import Collector
-
-TRACE, PARENT = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
-ENTRY = Entry("inbound", "http/1.1", "web", "web-1", "db", "db-1", "GET", "/x", 200, "app", 12, 0.5)
-
-
-def recorded(flags: int = 1) -> Entry:
-    return ENTRY._replace(trace=RequestTrace(TRACE, PARENT, "a" * 16, flags, began_ns=time.time_ns()))
+from tests.support.telemetry.spans import ENTRY, recorded
 
 
 @pytest.fixture(autouse=True)

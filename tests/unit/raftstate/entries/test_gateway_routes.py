@@ -9,8 +9,9 @@ import pytest
 from raftstate.entries import BadEntry, check_entry, check_new_entry
 from raftstate.entries.flat_plan import flat_plan
 from raftstate.entries.gateway_routes import common_hosts, covers
-from raftstate.model.proxy.plan import Plan, ResolverNode, RouterNode, SplitterNode
+from raftstate.model.proxy.plan import Plan, RouterNode
 from tests.support.gateways.ingress import listener_plan
+from tests.support.gateways.route_entries import services
 
 GATEWAY = {
     "Listeners": [{"Name": "web", "Port": 8443, "Protocol": "http"}, {"Name": "db", "Port": 5432, "Protocol": "tcp"}]
@@ -20,15 +21,6 @@ PARENTS = [{"Kind": "api-gateway", "Name": "edge", "SectionName": "web"}]
 
 def plan_of(listener: str, entries: dict[tuple[str, str], dict[str, Any]]) -> Plan:
     return flat_plan(listener_plan({("api-gateway", "edge"): GATEWAY, **entries}, listener))
-
-
-def services(plan: Plan, node: str) -> dict[str, float]:
-    """Return the services to which a node leads, with their shares."""
-    found = plan.nodes[node]
-    if isinstance(found, ResolverNode):
-        return {plan.targets[found.target].service: 100.0}
-    assert isinstance(found, SplitterNode)
-    return {name: split.weight for split in found.splits for name in services(plan, split.next_node)}
 
 
 def rule(path: str, *names: str, match: str = "prefix", **more: Any) -> dict[str, Any]:

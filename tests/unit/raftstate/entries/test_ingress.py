@@ -12,7 +12,7 @@ from raftstate.entries.ingress import certificate_hosts, listeners_of
 from raftstate.entries.ingress_paths import ingress_paths
 from raftstate.model.proxy.plan import Plan
 from tests.support.gateways.ingress import listener_plan
-from tests.unit.raftstate.entries.test_gateway_routes import services
+from tests.support.gateways.route_entries import services
 
 KIND = "ingress-gateway"
 ANY = {"Name": "a", "Hosts": ["*"]}

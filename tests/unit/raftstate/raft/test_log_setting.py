@@ -7,7 +7,7 @@ from raftstate.raft.log_setting import LogSetting
 from raftstate.raft.membership import Recovery
 from raftstate.raft.pysyncobj_adapter import prepare_log
 from tests.support.raft.memory import MemoryLog, MemorySnapshots
-from tests.unit.raftstate.raft.test_core import CONFIG, THREE, Lone
+from tests.unit.raftstate.raft.support_core import CONFIG, THREE, Lone
 
 
 def test_the_newest_entry_applies_until_it_is_truncated() -> None:

@@ -11,39 +11,14 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-from cryptography import x509
 
 from proxy.identity.ingress_tls import IngressCertificates
 from raftstate.model.proxy.sidecar import GatewayListener, ListenerCertificate, ListenerTls
 from tests.support.apps.threads import serving_http
 from tests.support.gateways.ingress import Gateway, Mirror, certificate_for, gateway, https, stored, to_all
+from tests.support.gateways.requests import client, serial, shown
 from tests.support.promises import promptly
 from tests.support.sidecars.agentless import Member, Mesh, until
-
-
-def client(**versions: ssl.TLSVersion) -> ssl.SSLContext:
-    """Return the TLS of a client that takes any certificate."""
-    context = ssl.create_default_context()
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    for name, version in versions.items():
-        setattr(context, name, version)
-    return context
-
-
-async def shown(port: int, name: str | None, **versions: ssl.TLSVersion) -> tuple[int, str]:
-    """Return the serial number of the certificate that a client is shown, and the version of TLS."""
-    _, writer = await asyncio.open_connection(
-        "127.0.0.1", port, ssl=client(**versions), server_hostname=name or "127.0.0.1"
-    )
-    tls = writer.get_extra_info("ssl_object")
-    der = tls.getpeercert(binary_form=True)
-    writer.close()
-    return x509.load_der_x509_certificate(der).serial_number, tls.version()
-
-
-def serial(certificate: ListenerCertificate) -> int:
-    return x509.load_pem_x509_certificate(certificate.certificate.encode()).serial_number
 
 
 @pytest.fixture

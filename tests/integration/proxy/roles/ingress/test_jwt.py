@@ -10,7 +10,7 @@ from raftstate.model.rows.jwt import ClaimHeader, JwtForwarding
 from tests.support.apps.threads import serving_http
 from tests.support.gateways.ingress import PARENTS, Mirror, gateway
 from tests.support.sidecars.agentless import Mesh
-from tests.unit.proxy.authz.test_jwt import ISSUER, SIGNER, provider
+from tests.support.trust.jwt import ISSUER, SIGNER, provider
 
 pytestmark = pytest.mark.external
 

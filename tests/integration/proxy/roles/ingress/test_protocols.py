@@ -12,10 +12,10 @@ import grpc.aio
 import msgspec
 import pytest
 
-from tests.integration.proxy.roles.ingress.test_https import client
 from tests.support.apps.grpc_echo import DOWN, UNARY, GrpcEcho
 from tests.support.apps.threads import QuietHandler, serving_http
 from tests.support.gateways.ingress import Gateway, Mirror, certificate_for, gateway, https, to_all
+from tests.support.gateways.requests import client
 from tests.support.promises import promptly
 from tests.support.sidecars.agentless import Member, Mesh
 

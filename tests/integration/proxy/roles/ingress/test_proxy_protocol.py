@@ -9,9 +9,9 @@ import pytest
 
 from proxy.net.proxy_protocol import BadProxyHeader, ProxyHeader, header_v1, header_v2, parse_header
 from raftstate.entries.flat_plan import flat_plan
-from tests.integration.proxy.roles.ingress.test_shared_ports import TLS, connected, get, routes, tcp_route
 from tests.support.apps.threads import serving_http
 from tests.support.gateways.ingress import Mirror, certificate_for, gateway, listener_plan
+from tests.support.gateways.shared_ports import TLS, connected, get, routes, tcp_route
 from tests.support.sidecars.agentless import Mesh, until
 
 V1 = b"PROXY TCP4 192.0.2.7 192.0.2.1 4711 443\r\n"

@@ -6,18 +6,17 @@ import asyncio
 import json
 import ssl
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.integration.proxy.roles.ingress.test_https import client, serial, shown
 from tests.support.apps.threads import serving_http
-from tests.support.gateways.ingress import Entries, Mirror, certificate_for, gateway, stored
+from tests.support.gateways.ingress import Mirror, certificate_for, gateway, stored
+from tests.support.gateways.requests import client, serial, shown
+from tests.support.gateways.shared_ports import TLS, connected, get, routes, tcp_route
 from tests.support.sidecars.agentless import Member, Mesh, until
 
-TLS = {"Certificates": [{"Kind": "inline-certificate", "Name": "any"}]}
 HOSTNAMES = {"any": "", "wide": "*.example", "narrow": "*.shop.example", "exact": "www.shop.example"}
 LISTENERS = [{"Name": name, "Hostname": hostname} for name, hostname in HOSTNAMES.items()]
 OWNERS = {
@@ -32,28 +31,6 @@ OWNERS = {
 }
 
 
-def routes(*listeners: str) -> Entries:
-    """Return one route for each listener, which serves ``/NAME`` only."""
-    return {
-        ("http-route", name): {
-            "Parents": [{"Name": "edge", "SectionName": name}],
-            "Rules": [
-                {"Matches": [{"Path": {"Match": "prefix", "Value": f"/{name}"}}], "Services": [{"Name": "site"}]}
-            ],
-        }
-        for name in listeners
-    }
-
-
-def tcp_route(listener: str, service: str) -> Entries:
-    return {
-        ("tcp-route", listener): {
-            "Parents": [{"Name": "edge", "SectionName": listener}],
-            "Services": [{"Name": service}],
-        }
-    }
-
-
 @pytest.fixture
 async def site() -> AsyncIterator[tuple[Mesh, dict[str, Member]]]:
     with serving_http(Mirror) as port:
@@ -64,25 +41,6 @@ async def site() -> AsyncIterator[tuple[Mesh, dict[str, Member]]]:
 
 
 Site = tuple[Mesh, dict[str, Member]]
-Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
-
-
-@asynccontextmanager
-async def connected(port: int, **options: Any) -> AsyncIterator[Connection]:
-    async with asyncio.timeout(20):
-        reader, writer = await asyncio.open_connection("127.0.0.1", port, **options)
-        try:
-            yield reader, writer
-        finally:
-            writer.close()
-
-
-async def get(connection: Connection, host: str, path: str) -> tuple[int, bytes]:
-    reader, writer = connection
-    writer.write(f"GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode())
-    head = (await reader.readuntil(b"\r\n\r\n")).lower()
-    length = int(head.partition(b"content-length: ")[2].split()[0])
-    return int(head.split()[1]), await reader.readexactly(length)
 
 
 @pytest.mark.external

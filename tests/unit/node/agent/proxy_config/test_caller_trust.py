@@ -19,10 +19,10 @@ from raftstate.model.proxy.gateway_trust import TrustRow
 from raftstate.model.proxy.sidecar import CallerTrust, SidecarUpdate, TrustedGateway
 from raftstate.model.rows.jwt import JwtForwarding, SidecarJwtProvider
 from tests.support.api.http_api import serving
+from tests.support.gateways.config_stream import streaming
 from tests.support.gateways.ingress import Entries, EntrySource
 from tests.support.state.large_entries import entry
 from tests.support.timing.work import counted
-from tests.unit.node.agent.proxy_config.test_gateway_changes import streaming
 
 USER = ("x-user",)
 WEB = {"Name": "web", "Port": 8080, "Protocol": "http"}

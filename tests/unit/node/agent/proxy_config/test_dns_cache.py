@@ -20,8 +20,8 @@ from raftstate.acl import READ
 from raftstate.model.rows.catalog import Node
 from raftstate.state import commands as c
 from tests.support.api.acl import token_with
+from tests.support.api.dns import RULES, LostServers
 from tests.support.timing.virtual_time import VirtualClock, in_virtual_time, loop_clock
-from tests.unit.node.api.dns.test_without_servers import RULES, LostServers
 
 DAY_S = 86_400.0
 RETENTION_S = 10 * REFRESH_INTERVAL_S

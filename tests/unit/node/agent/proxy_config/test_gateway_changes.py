@@ -4,86 +4,27 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 
 from node.agent.proxy_config.cache.files import CacheFiles
-from node.api.http.writes.certificate_keys import with_sealed_keys
 from node.backend.interface import ViewEvent
 from node.backend.state_reads import live_views
 from node.errors import Unsupported
 from raftstate.model.proxy.plan import Plan, RouterNode
-from raftstate.model.proxy.sidecar import SidecarUpdate, SidecarUpstream
-from raftstate.model.proxy.sidecar_changes import DeltaDecoder, certificates_of
-from raftstate.model.rows.catalog import Node as Host
+from raftstate.model.proxy.sidecar_changes import certificates_of
 from raftstate.model.rows.catalog import ServiceInstance, ServiceProxy
-from raftstate.state import commands as c
-from tests.support.api.http_api import Node, serving
+from tests.support.api.http_api import serving
+from tests.support.gateways.config_stream import RELEASE_0_3, Stream, streaming
 from tests.support.gateways.ingress import certificate_for
-from tests.support.promises import PATIENCE_S
-from tests.support.state.large_entries import HTTP, Body, batch_of, entry, gateway, route
+from tests.support.state.large_entries import HTTP, Body, entry, gateway, route
 from tests.support.timing.work import counted
 
 FEW, MANY = 20, 200
 TRIES = 3
 """The cheapest of these counts: the agent's timers may run during the others."""
-RELEASE_0_3 = {"X-Lictor-Changes": "1", "X-Lictor-Gateways": "1"}
-CURRENT = {**RELEASE_0_3, "X-Lictor-Routes": "1"}
-
-
-class Stream:
-    """A gateway's end of its configuration stream."""
-
-    def __init__(self, node: Node, lines: AsyncIterator[bytes]) -> None:
-        self.node, self._lines = node, lines
-        self.known = SidecarUpdate(0)
-        self.bytes = 0
-        self._delta_decoder = DeltaDecoder()
-
-    @property
-    def listener(self) -> SidecarUpstream:
-        return (self.known.upstreams or (SidecarUpstream("", "", "", 0),))[0]
-
-    @property
-    def plan(self) -> Plan:
-        return self.listener.plan or Plan("")
-
-    async def write(self, *bodies: Body) -> None:
-        (await self.node.backend.apply(await with_sealed_keys(self.node.backend, batch_of(bodies)))).unwrap()
-
-    async def register(self, row: ServiceInstance) -> None:
-        (await self.node.backend.apply(c.CatalogRegister(Host("other", "10.0.0.2"), row))).unwrap()
-
-    async def until(self, condition: Callable[[], object]) -> None:
-        async with asyncio.timeout(PATIENCE_S):
-            while not condition():
-                line = await anext(self._lines)
-                self.bytes += len(line)
-                update = self._delta_decoder.apply_delta(msgspec.json.decode(line, type=SidecarUpdate))
-                sections = msgspec.structs.asdict(update).items()
-                self.known = msgspec.structs.replace(self.known, **{k: v for k, v in sections if v is not None})
-
-
-@asynccontextmanager
-async def streaming(node: Node, kind: str, headers: Mapping[str, str] = CURRENT) -> AsyncIterator[Stream]:
-    await node.put("/v1/agent/service/register", {"Name": "edge", "Kind": kind, "Port": 8443})
-    proxy = {"DestinationServiceName": "edge", "DestinationServiceID": "edge"}
-    body = {"Name": "edge-sidecar-proxy", "Kind": "connect-proxy", "Port": 21000, "Proxy": proxy}
-    response = await node.stream("/v1/agent/connect/proxy/edge-sidecar-proxy/stream", body, **headers)
-
-    async def lines() -> Any:
-        rest = b""
-        async for chunk in response.content.iter_any():
-            *whole, rest = (rest + chunk).split(b"\n")
-            for line in whole:
-                yield line
-
-    async with aclosing(lines()) as each:
-        yield Stream(node, each)
 
 
 def to_service(number: int) -> Body:

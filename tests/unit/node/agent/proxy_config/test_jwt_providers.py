@@ -14,18 +14,9 @@ from node.agent.proxy_config.key_sets import KeySets
 from node.security.login import fetch
 from raftstate.entries.kinds.jwt_provider import KeySource, LocalKeys, RemoteKeys
 from tests.support.api.http_api import Node, eventually, serving
+from tests.support.api.sidecar_stream import SERVER_SIDECAR, open_stream, register
+from tests.support.trust.jwt_entries import ENTRY, INTENTIONS, SIDECAR
 from tests.support.trust.provider import Signer, provider
-from tests.unit.node.api.http.test_walkthrough import SERVER_SIDECAR, open_stream, register
-
-SIDECAR = "echo-server-1-sidecar-proxy"
-JWT = {"Providers": [{"Name": "okta"}]}
-ENTRY = {"Kind": "jwt-provider", "Name": "okta"}
-INTENTIONS = {
-    "Kind": "service-intentions",
-    "Name": "echo-server",
-    "Sources": [{"Name": "echo-client", "Action": "allow"}],
-    "JWT": JWT,
-}
 
 
 async def refused(node: Node, entry: dict[str, Any]) -> str:

@@ -12,7 +12,7 @@ from node.agent.proxy_config import leaf
 from node.errors import Busy
 from raftstate.state import commands
 from tests.support.api.http_api import Node, eventually
-from tests.unit.node.agent.proxy_config.test_sidecar_cache import Servers, agent, servers
+from tests.support.api.sidecar_cache import Servers, agent, servers
 
 __all__ = ["servers"]
 

@@ -8,8 +8,8 @@ import pytest
 
 from raftstate.model.proxy.normalization import ESCAPED_SLASH_ACTIONS, UNDERSCORE_ACTIONS, RequestNormalization
 from tests.support.api.http_api import serving
+from tests.support.gateways.config_stream import streaming
 from tests.support.state.large_entries import entry
-from tests.unit.node.agent.proxy_config.test_gateway_changes import streaming
 
 SETTINGS = [
     ({"InsecureDisablePathNormalization": True}, RequestNormalization(disabled=True)),

@@ -13,9 +13,9 @@ from node.errors import Refused
 from raftstate.state.commands import SetConfigEntry
 from raftstate.state.levels import required_level
 from tests.support.api.http_api import serving
+from tests.support.api.sidecar_stream import SERVER_SIDECAR, open_stream, register
+from tests.support.trust.jwt_entries import ENTRY, INTENTIONS, SIDECAR
 from tests.support.trust.provider import provider
-from tests.unit.node.agent.proxy_config.test_jwt_providers import ENTRY, INTENTIONS, SIDECAR
-from tests.unit.node.api.http.test_walkthrough import SERVER_SIDECAR, open_stream, register
 
 ISSUER = "https://login.example.com/tenant/"
 

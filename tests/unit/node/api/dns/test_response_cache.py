@@ -11,8 +11,8 @@ from dnslib import DNSRecord
 
 from node.api.dns.response_cache import BYTES_MAX, IsCurrent, PendingEntry, ResponseCache, always_stale
 from raftstate.metrics import Counter
+from tests.support.api.dns import ask, resolving, settle, values
 from tests.support.promises import PATIENCE_S
-from tests.unit.node.api.dns.test_server import ask, resolving, settle, values
 
 
 def message(number: int, answers: int, text: bytes = b"") -> bytes:

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 import struct
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -19,57 +17,11 @@ from hypothesis import strategies as st
 from node.api.dns.answers import Zone
 from node.api.dns.instances import Instances, Target
 from node.api.dns.message import Address
-from node.api.dns.server import DnsServer
 from node.backend.fairness.scheduler import scheduler
 from node.backend.fairness.usage import Party
 from node.config.settings import DnsSettings
-from tests.support.api.http_api import Node, eventually, serving
-from tests.support.promises import PATIENCE_S
-
-
-@asynccontextmanager
-async def resolving(directory: Path, settings: DnsSettings | None = None) -> AsyncIterator[tuple[Node, DnsServer]]:
-    async with serving(directory) as node:
-        dns = DnsServer(node.backend, node.agent, settings=settings)
-        await dns.start("127.0.0.1", 0)
-        try:
-            yield node, dns
-        finally:
-            await dns.stop()
-
-
-async def ask(dns: DnsServer, name: str, kind: str = "A", *, udp: bool = True, edns: int = 0) -> DNSRecord:
-    question = DNSRecord.question(name, kind)
-    if edns:
-        question.add_ar(EDNS0(udp_len=edns))
-    loop = asyncio.get_running_loop()
-    if udp:
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
-            client.setblocking(False)
-            await loop.sock_connect(client, ("127.0.0.1", dns.port))
-            await loop.sock_sendall(client, bytes(question.pack()))
-            async with asyncio.timeout(PATIENCE_S):
-                return DNSRecord.parse(await loop.sock_recv(client, 65535))
-    reader, writer = await asyncio.open_connection("127.0.0.1", dns.port)
-    data = bytes(question.pack())
-    writer.write(struct.pack("!H", len(data)) + data)
-    (length,) = struct.unpack("!H", await reader.readexactly(2))
-    reply = DNSRecord.parse(await reader.readexactly(length))
-    writer.close()
-    await writer.wait_closed()
-    return reply
-
-
-def values(reply: DNSRecord) -> list[str]:
-    return sorted(str(record.rdata) for record in reply.rr)
-
-
-async def settle(node: Node, dns: DnsServer, name: str, count: int) -> DNSRecord:
-    """Ask until the view shows what was registered."""
-    async with asyncio.timeout(PATIENCE_S):
-        while len((reply := await ask(dns, name, edns=4096)).rr) != count:
-            pass
-        return reply
+from tests.support.api.dns import ask, resolving, settle, values
+from tests.support.api.http_api import eventually
 
 
 async def test_services_nodes_and_negatives(tmp_path: Path) -> None:

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any
 
 import pytest
 from dnslib import RCODE
@@ -14,32 +13,12 @@ from dnslib import RCODE
 from node.agent.proxy_config.cache import dns as cache
 from node.api.dns.server import DnsServer
 from node.backend.acl.tokens import AccessControl, AgentTokens, TokenResolver
-from node.backend.interface import QueryResult
 from node.config.settings import DnsSettings
 from raftstate.state import commands
 from tests.support.api.acl import token_with
+from tests.support.api.dns import RULES, LostServers, ask
 from tests.support.api.http_api import Node, eventually, serving
 from tests.support.promises import PATIENCE_S
-from tests.unit.node.agent.proxy_config.test_sidecar_cache import Servers
-from tests.unit.node.api.dns.test_server import ask
-
-RULES = """
-node_prefix "" { policy = "read" }
-service_prefix "" { policy = "read" }
-service "hidden" { policy = "deny" }
-"""
-
-
-class LostServers(Servers):
-    """While they are stopped, tokens cannot be looked up either."""
-
-    def query_now(self, *args: Any) -> QueryResult | None:
-        return None if self.away else super().query_now(*args)
-
-    async def query(self, *args: Any, **options: Any) -> QueryResult:
-        if self.away:
-            raise self.away
-        return await super().query(*args, **options)
 
 
 class Host:

@@ -11,8 +11,8 @@ from node.api.envoy.session import Session
 from raftstate.model.proxy.sidecar import SidecarUpdate
 from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission, with_jwt
 from raftstate.model.rows.jwt import JwtRequirement, ProviderRef, SidecarJwtProvider
+from tests.support.envoy.fake_envoy import ALLOW, OTHER, WEB, Envoy
 from tests.support.envoy.xds import make_snapshot
-from tests.unit.node.api.envoy.test_rejections import ALLOW, OTHER, WEB, Envoy
 
 RBAC, JOINED = f"{types.HTTP_RBAC}-headers-joined:web", f"{types.JOINED_HEADERS}-headers-joined"
 

@@ -17,10 +17,9 @@ from node.api.envoy.server import _Stream
 from node.api.envoy.session import Session
 from raftstate.model.proxy.sidecar import SidecarUpdate
 from raftstate.model.rows.intention import ENFORCE, HTTPMatch, Intention, Permission
+from tests.support.envoy.fake_envoy import Context, Envoy, nothing
 from tests.support.envoy.xds import make_snapshot
 from tests.support.promises import PATIENCE_S
-from tests.unit.node.api.envoy.test_rejections import Envoy
-from tests.unit.node.api.envoy.test_stream import Context, nothing
 
 
 def source(name: str, count: int = 128) -> Intention:

@@ -15,20 +15,8 @@ from node.api.envoy.server import _Stream
 from node.errors import NodeError
 from raftstate.model.proxy.sidecar import SidecarUpdate
 from raftstate.model.rows.intention import ENFORCE, RECORD
+from tests.support.envoy.fake_envoy import Context, nothing
 from tests.support.promises import PATIENCE_S
-
-
-class Context:
-    """A stream of gRPC that takes a message when it is let."""
-
-    def __init__(self) -> None:
-        self.begun, self.may_leave = asyncio.Event(), asyncio.Event()
-        self.sent: list[str] = []
-
-    async def write(self, response: str) -> None:
-        self.begun.set()
-        await self.may_leave.wait()
-        self.sent.append(response)
 
 
 class Session:
@@ -68,11 +56,6 @@ class Feed:
     async def updates(self) -> AsyncIterator[Any]:
         await asyncio.Event().wait()
         yield
-
-
-async def nothing() -> AsyncIterator[Any]:
-    await asyncio.Event().wait()
-    yield
 
 
 class First:

@@ -13,9 +13,9 @@ from node.errors import NoLeader
 from raftstate.model.proxy.traffic import CallerCounts, ObservedRequest, SidecarTraffic
 from tests.support.api.acl import ROOT, ask, guarded, token_with
 from tests.support.api.http_api import Node, SigningBackend, TestCa, eventually, serving
+from tests.support.api.sidecar_check import SIDECAR, opened
+from tests.support.api.sidecar_stream import register
 from tests.support.promises import PATIENCE_S
-from tests.unit.node.agent.test_sidecar_silence import SIDECAR, opened
-from tests.unit.node.api.http.test_walkthrough import register
 
 
 class WithoutQuorum(SigningBackend):

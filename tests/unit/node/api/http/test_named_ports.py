@@ -18,8 +18,8 @@ from raftstate.model.rows.exported_instance import exported_instance, is_valid_i
 from raftstate.model.rows.ports import ServicePort
 from raftstate.state.commands import CatalogRegister
 from raftstate.state.levels import required_level
+from tests.support.api.dns import ask, resolving, settle, values
 from tests.support.api.http_api import serving
-from tests.unit.node.api.dns.test_server import ask, resolving, settle, values
 
 HTTP, GRPC = {"Name": "http", "Port": 8080, "Default": True}, {"Name": "grpc", "Port": 9090, "Default": False}
 PORTS = (ServicePort("http", 8080, True), ServicePort("grpc", 9090))

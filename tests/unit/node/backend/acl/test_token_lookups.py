@@ -18,8 +18,8 @@ from node.backend.acl.token_versions import (
 from node.backend.protocol.wire import ApplyReply, encode
 from node.errors import OutdatedToken
 from raftstate.state.commands import KVSet
+from tests.support.api.server_link import Link
 from tests.support.timing.virtual_time import in_virtual_time
-from tests.unit.node.agent.servers.test_cached_reads import Link
 
 
 async def test_a_request_runs_again_only_while_that_can_help():

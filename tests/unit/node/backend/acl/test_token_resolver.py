@@ -19,8 +19,8 @@ from raftstate.acl import DENY_ALL, READ, WRITE
 from raftstate.model.rows.acl import Grants
 from raftstate.state import commands as c
 from tests.support.api.acl import token_with
+from tests.support.api.dns import LostServers
 from tests.support.timing.virtual_time import VirtualClock
-from tests.unit.node.api.dns.test_without_servers import LostServers
 
 CREATED_AT = 10
 

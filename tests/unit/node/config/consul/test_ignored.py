@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from node.config.consul.keys import KEYS, RULES
-from tests.unit.node.config.consul.test_translate import agent_of
+from tests.support.consul.agent_files import agent_of
 
 
 @pytest.mark.parametrize(

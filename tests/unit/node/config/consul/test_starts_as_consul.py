@@ -13,7 +13,7 @@ from node.config.consul.merge import merge
 from node.config.consul.translate import DEV, translate
 from node.config.trusted_network import VARIABLE
 from raftstate.model.values.input_warnings import WarningsTo, lenient
-from tests.unit.node.config.consul.test_translate import HOST, loaded, problems_of
+from tests.support.consul.agent_files import HOST, loaded, problems_of
 
 
 def start(text: str, *, trusted: bool = False) -> tuple[ConsulAgent, str]:

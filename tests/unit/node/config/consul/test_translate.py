@@ -9,40 +9,17 @@ from typing import Any
 
 import pytest
 
-from node.config.consul.agent import ConsulAgent
-from node.config.consul.host import Host, Interface
 from node.config.consul.merge import merge
-from node.config.consul.translate import DEV, translate
+from node.config.consul.translate import translate
 from node.config.file import parse_config, read_tables
 from node.config.resolve import Rank, Source, flattened, tables_of
-from node.config.settings import ClusterConfig
 from node.config.toml_text import toml_of
 from node.errors import ConfigErrors
 from node.server.hosts.node_certificates import join_settings
 from raftstate.raft.membership import Member
+from tests.support.consul.agent_files import HOST, agent_of, loaded, problems_of
 
-HOST = Host(
-    "web-1", [Interface("lo", ("127.0.0.1/8", "::1/128")), Interface("eth0", ("10.0.0.5/16",))], directory="/srv"
-)
 KEY = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
-
-
-def agent_of(*files: dict[str, Any], dev: bool = False) -> ConsulAgent:
-    return translate(merge([DEV if dev else {}, *files]), HOST, dev=dev)
-
-
-def loaded(agent: ConsulAgent) -> ClusterConfig:
-    """Return the configuration with which the agent starts."""
-    tables, file = tables_of(agent.sources(), agent.node), Path("/srv/cluster.toml")
-    read = read_tables(tables, file)
-    assert read == parse_config(toml_of(tables), file), "its later starts read the text"
-    return read
-
-
-def problems_of(config: dict[str, Any], *, dev: bool = True) -> str:
-    with pytest.raises(ConfigErrors) as caught:
-        agent_of(config, dev=dev)
-    return "\n".join(caught.value.problems)
 
 
 def test_the_configuration_of_a_test_harness_becomes_a_cluster_file() -> None:

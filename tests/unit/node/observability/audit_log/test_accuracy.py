@@ -19,7 +19,7 @@ from raftstate.model.rows.intention import Intention
 from raftstate.state import commands as c
 from raftstate.state.families import handlers
 from tests.support.state.commands import SETUP, commands_of
-from tests.unit.node.observability.audit_log.test_records import ACCESSOR, Log
+from tests.support.telemetry.audit_records import ACCESSOR, Log
 
 SECRET = "5ec2e700-0000-4000-8000-000000000000"
 PORT_GRANT = c.UpsertIntention(Intention("web", "api", "1", action="allow", ports=("metrics",)), resolve=False)

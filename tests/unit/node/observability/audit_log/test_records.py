@@ -3,53 +3,27 @@
 from __future__ import annotations
 
 import contextvars
-from typing import Any
 
 import msgspec
 import pytest
 
 from node.backend.protocol.audit_log_rpcs import Actor, Change, Record, Refusal, ReportRefusals
 from node.backend.protocol.callers import API, LEADER, UNKNOWN, ActingFor, Caller, current_caller
-from node.observability.audit_log.actors import KEY, Actors
+from node.observability.audit_log.actors import Actors
 from node.observability.audit_log.events import Events
 from node.observability.audit_log.redaction import DETAILED_TEXTS, HIDDEN, Redactor
 from node.observability.audit_log.refusals import SOURCES_MAX, WINDOW_S, SourceLimit
-from node.observability.audit_log.writes import WriteRecords, capture
 from node.security.tls.contexts import Peer
 from raftstate.entries.key_material import SECRET_FIELDS
-from raftstate.model.levels import LEVEL
 from raftstate.model.rows.acl import Token
 from raftstate.model.rows.catalog import Check, Node, ServiceInstance
 from raftstate.model.rows.intention import Intention
 from raftstate.state import commands as c
-from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.machine import StateMachine
 from raftstate.state.sealed import SEALED_FIELDS, SealedEntryField
-from tests.support.state.log import at_level
+from tests.support.telemetry.audit_records import ACCESSOR, SECRET, Log
 
-AT, SECRET, ACTOR = "2026-01-01T00:00:00+00:00", "hunter2", '{"Origin":"api","Node":"web-1"}'
-ACCESSOR = "6f1c22d0-0000-4000-8000-000000000000"
 NODE = Node("web-1", "10.0.0.1")
-
-
-class Log:
-    """A state machine, and the records of its commands."""
-
-    def __init__(self, level: int = LEVEL) -> None:
-        self.machine, self._records, self.last = StateMachine(self), WriteRecords(), list[Record | None]()
-        at_level(self.machine, level)
-        self.write(c.KVSet(KEY, b"k" * 32))
-
-    def applied(self, store: Any, envelope: Any, value: Any, refusal: Any, size: int) -> None:
-        self.last.append(self._records.record(capture(store, envelope, value, refusal), 0))
-
-    def replaced(self, index: int, backup: Any) -> None:
-        raise AssertionError
-
-    def write(self, command: c.Command, request_id: str = "", actor: str = ACTOR) -> Any:
-        self.last.clear()
-        self.machine.apply(self.machine.store.index + 1, encode_envelope(Envelope(request_id, AT, command, actor)))
-        return self.last[0] if self.last else None
 
 
 def test_an_update_has_the_fields_that_differ() -> None:

@@ -19,8 +19,8 @@ from node.observability.diagnosis.findings import DEGRADED, REFUSED, STOPPED, WA
 from node.observability.diagnosis.reference import all_codes
 from raftstate.model.rows.intention import Intention
 from tests.support.diagnosis.evidence import diagnose
+from tests.support.diagnosis.findings import app, sidecar, unavailable
 from tests.ui import meshes
-from tests.unit.node.observability.diagnosis.test_problems import app, sidecar, unavailable
 
 
 def test_codes_are_unique() -> None:

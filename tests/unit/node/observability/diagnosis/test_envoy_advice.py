@@ -17,9 +17,8 @@ from node.observability.traffic.merge import time_text
 from proxy.message import local_reply
 from raftstate.model.proxy.observations import APP_REGRESSION, OUTBOUND, FailureStreak, ProxyObservations
 from tests.support.diagnosis.evidence import diagnose
+from tests.support.diagnosis.findings import API, WEB, app, explain, found, sidecar
 from tests.ui import meshes
-from tests.unit.node.observability.diagnosis.test_problems import app, found, sidecar
-from tests.unit.node.observability.diagnosis.test_why import API, WEB, explain
 
 
 def test_a_disconnected_envoy_is_to_be_killed_before_another_one_starts() -> None:

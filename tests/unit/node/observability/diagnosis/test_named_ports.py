@@ -11,8 +11,8 @@ from node.observability.diagnosis.path import Path, Verdict
 from raftstate.model.proxy.sidecar import ProbeResult
 from raftstate.model.rows.intention import Intention
 from tests.support.diagnosis.evidence import diagnose
+from tests.support.diagnosis.findings import API, WEB, explain
 from tests.ui import meshes
-from tests.unit.node.observability.diagnosis.test_why import API, WEB, explain
 
 
 def naming(port: str) -> dict[str, dict[str, Any]]:

@@ -12,8 +12,8 @@ from node.observability.diagnosis.rules.configuration import untrusted_forwarder
 from raftstate.model.proxy.observations import Dependencies, UpstreamState
 from raftstate.model.rows.intention import Intention
 from tests.support.diagnosis.evidence import diagnose
+from tests.support.diagnosis.report import report
 from tests.ui import meshes
-from tests.unit.node.observability.diagnosis.test_report import report
 
 HTTP = {("proxy-defaults", "global"): {"Config": {"protocol": "http"}}}
 TO_ADMIN = {"Match": {"HTTP": {"PathPrefix": "/admin"}}, "Destination": {"Service": "admin"}}

@@ -12,8 +12,8 @@ from node.observability.diagnosis.instances import InstanceStatus, instance_stat
 from node.observability.diagnosis.rules.instances import cannot_call
 from raftstate.model.proxy.sidecar_facts import DownReason, SidecarFacts
 from raftstate.model.rows.catalog import ENVOY_NOTE, Check, InstanceHealth, Node, ServiceInstance, ServiceProxy
+from tests.support.diagnosis.findings import found
 from tests.ui import meshes
-from tests.unit.node.observability.diagnosis.test_problems import found
 
 WEB = ServiceInstance("n1", "web-1", "web")
 EDGE = ServiceInstance("n1", "edge-2", "edge", kind="api-gateway")

@@ -19,9 +19,8 @@ from raftstate.model.rows.catalog import KIND_TERMINATING_GATEWAY, ServiceProxy
 from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from raftstate.model.values.identity import Identity
 from tests.support.diagnosis.evidence import diagnose
+from tests.support.diagnosis.findings import API, WEB, app, sidecar
 from tests.ui import meshes
-from tests.unit.node.observability.diagnosis.test_problems import app, sidecar
-from tests.unit.node.observability.diagnosis.test_why import API, WEB
 
 ERRORS = [meshes.pair("edge", "web", 9.0, errors=9.0), meshes.pair("web", "api", 9.0, errors=9.0)]
 

@@ -13,7 +13,7 @@ from node.host.process_state.status import Condition
 from node.observability.diagnosis.evidence import Servers
 from raftstate.model.rows.catalog import CRITICAL, SERF_HEALTH, Check
 from tests.support.diagnosis.evidence import diagnose
-from tests.unit.node.observability.diagnosis.test_problems import app
+from tests.support.diagnosis.findings import app
 
 FULL = {"c": DownReport("c", "No space left on device")}
 NO_FILES = "127.0.0.1:80: Too many open files"

@@ -22,14 +22,10 @@ from raftstate.model.proxy.observations import Dependencies
 from raftstate.model.proxy.sidecar import ProbeResult
 from raftstate.model.rows.catalog import NODE_WARNING, Check
 from tests.support.diagnosis.evidence import diagnose
+from tests.support.diagnosis.findings import API, WEB, explain
 from tests.ui import meshes
 
-WEB, API = InstanceStatus("web-1", "n1"), InstanceStatus("api-1", "n2", probe=ProbeResult(address="10.0.0.2:20000"))
 CLOCK = "the clock of n2 is 900 s behind the servers'"
-
-
-def explain(path: Path, **evidence: Any) -> Reason:
-    return why.explain(diagnose(**evidence), path).reason
 
 
 def _explain(fields: dict[str, Any]) -> Reason:

@@ -13,16 +13,9 @@ from raftstate.model.rows.intention import HTTPMatch, Intention, Permission
 from raftstate.model.rows.jwt import JwtRequirement, ProviderRef
 from raftstate.model.values.identity import Identity
 from raftstate.state.intentions import PERMISSIONS_MAX
+from tests.support.traffic.observed import NOW, pair
 
-NOW = 1_800_000_000.0
 HOUR_AGO = NOW - 3600
-
-
-def pair(source: str, destination: str, *requests: tuple[str, str], at: float = NOW, **more: Any) -> dict[str, Any]:
-    rows = [{"Method": method, "Path": path, "LastSeen": time_text(at)} for method, path in requests]
-    whole = {"Protocol": "tcp", "Calls": 3, "Refusals": 0, "Audited": 0, "Active": 0, "LastCall": time_text(at)}
-    names = {"Source": source, "Destination": destination, "LastRefusal": "", "LastAudited": "", "Requests": rows}
-    return whole | names | more
 
 
 def seen(*pairs: dict[str, Any]) -> dict[str, Any]:

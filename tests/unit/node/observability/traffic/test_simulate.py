@@ -6,7 +6,7 @@ from typing import Any
 
 from node.observability.traffic.simulate import changed, simulated
 from raftstate.model.rows.intention import HeaderMatch, HTTPMatch, Intention, Permission
-from tests.unit.node.observability.traffic.test_learn import pair
+from tests.support.traffic.observed import pair
 
 
 def allow(source: str, destination: str, *matches: HTTPMatch, id: str = "") -> Intention:

@@ -22,8 +22,8 @@ from raftstate.model.values.pod_identity import Account, account_of
 from raftstate.state.commands import RenameNode
 from tests.support.api.acl import ROOT, ask, guarded, token_with
 from tests.support.api.http_api import Node
+from tests.support.trust.token_review import REVIEWER, api_server
 from tests.unit.node.api.http.acl.support_acl_api import get, put
-from tests.unit.node.api.http.acl.test_kubernetes_login import REVIEWER, api_server
 
 METHOD = "/v1/acl/auth-method/k8s-prod"
 INJECTED = {"metadata": {"annotations": {"consul.hashicorp.com/connect-inject": "true"}}}

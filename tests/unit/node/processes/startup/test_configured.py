@@ -14,7 +14,7 @@ from node.processes.startup.configured import ConfiguredAgent
 from raftstate.model.rows.replication import Primary, ReplicationState
 from raftstate.state.commands import SetReplicationState
 from tests.support.api.http_api import Node, eventually, serving
-from tests.unit.node.config.consul.test_translate import agent_of
+from tests.support.consul.agent_files import agent_of
 
 DEPTH = {"id": "depth", "name": "queue depth", "service_id": "worker", "ttl": "60s"}
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from node.processes.startup.consul_start import ConsulStart
-from tests.unit.node.config.consul.test_translate import agent_of
+from tests.support.consul.agent_files import agent_of
 
 
 def test_a_setting_that_was_removed_from_the_configuration_is_not_inherited(tmp_path: Path) -> None:

@@ -6,8 +6,6 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from node.security.ca import issuers
@@ -15,17 +13,9 @@ from node.security.ca.bundles import Chain
 from node.server.mesh_ca import external_ca, vault_client
 from raftstate.model.rows.certificates import ExternalCaState
 from tests.support.diagnosis.evidence import diagnose
+from tests.support.trust.expiring import certificate
 
 NOW, DAY = datetime(2030, 1, 10, tzinfo=UTC), timedelta(days=1)
-
-
-def certificate(name: str, start: datetime, end: datetime, key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
-    """Return a self-signed CA certificate."""
-    subject = x509.Name.from_rfc4514_string(f"CN={name}")
-    builder = x509.CertificateBuilder(subject, subject, key.public_key(), 1, start, end)
-    builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-    builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-    return builder.sign(key, hashes.SHA256())
 
 
 def chain(*validities: tuple[float, float]) -> Chain:

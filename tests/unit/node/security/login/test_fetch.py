@@ -3,10 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import ssl
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from typing import Any
 
 import pytest
 from aiohttp import web
@@ -14,21 +10,7 @@ from yarl import URL
 
 from node.errors import Refused
 from node.security.login.fetch import checked_url, fetch_json, tls_context_for
-
-TLS = ssl.create_default_context()
-
-
-@asynccontextmanager
-async def answering(handler: Any) -> AsyncIterator[URL]:
-    app = web.Application()
-    app.router.add_get("/", handler)
-    runner = web.AppRunner(app, shutdown_timeout=0.1)
-    await runner.setup()
-    try:
-        await web.TCPSite(runner, "127.0.0.1", 0).start()
-        yield URL(f"http://127.0.0.1:{runner.addresses[0][1]}/")
-    finally:
-        await runner.cleanup()
+from tests.support.trust.https_server import TLS, answering
 
 
 @pytest.mark.parametrize(

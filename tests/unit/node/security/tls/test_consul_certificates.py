@@ -18,7 +18,7 @@ from node.processes.startup.join_certificates import usable_certificates
 from node.security.tls.certificates import certificate_pem
 from node.security.tls.consul_certificates import ConsulCertificates
 from raftstate.clock import utc_now
-from tests.unit.node.config.consul.test_translate import agent_of
+from tests.support.consul.agent_files import agent_of
 
 SERVER = "server.dc1.consul"
 Issued = tuple[x509.Certificate, Any]

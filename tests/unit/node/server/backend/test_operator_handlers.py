@@ -16,8 +16,8 @@ from node.server.backend.dead_servers import DeadServers
 from node.server.backend.leader_route import LeaderRoute
 from node.server.backend.operator_handlers import OperatorHandlers
 from raftstate.state.machine import StateMachine
+from tests.support.api.leader_route import FakePeers, FakeReplica
 from tests.support.api.server_parts import actors
-from tests.unit.node.server.backend.test_leader_route import FakePeers, FakeReplica
 
 
 class Replica(FakeReplica):

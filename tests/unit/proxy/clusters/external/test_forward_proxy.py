@@ -18,9 +18,9 @@ from proxy.net.no_proxy import parse_no_proxy
 from proxy.net.tasks import Tasks
 from raftstate.model.proxy.external import ExternalEndpoint
 from tests.support.gateways.egress import egress, outside, server_tls, serving_tls, trusting
+from tests.support.gateways.kept_connections import Stage
 from tests.support.ports import free_ports
 from tests.support.sidecars.agentless import Mesh
-from tests.unit.proxy.clusters.external.test_kept_connections import Stage
 
 ESTABLISHED = b"HTTP/1.1 200 Connection established\r\n\r\n"
 

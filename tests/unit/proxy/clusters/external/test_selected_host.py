@@ -24,8 +24,8 @@ from raftstate.model.proxy.external import ExternalEndpoint, ExternalService, Ex
 from raftstate.model.proxy.sidecar import SidecarUpstream
 from raftstate.model.proxy.transparent import MeshService, TransparentConfig
 from tests.support.gateways.egress import Egress, egress, server_tls, serving_tls, trusting
+from tests.support.gateways.kept_connections import Server
 from tests.support.sidecars.agentless import Mesh, allow, hang_up, until
-from tests.unit.proxy.clusters.external.test_kept_connections import Server
 
 PORT = 8080
 VIRTUAL, ONE, TWO = "240.0.0.9", "192.0.2.1", "192.0.2.2"

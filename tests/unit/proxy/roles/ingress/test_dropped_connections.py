@@ -11,10 +11,10 @@ import pytest
 from msgspec import to_builtins
 from msgspec.structs import replace
 
-from tests.integration.proxy.roles.ingress.test_shared_ports import TLS, connected, get, routes, tcp_route
 from tests.support.apps.threads import serving_http
 from tests.support.diagnosis.evidence import diagnose
 from tests.support.gateways.ingress import Mirror, certificate_for, gateway
+from tests.support.gateways.shared_ports import TLS, connected, get, routes, tcp_route
 from tests.support.sidecars.agentless import Mesh
 from tests.ui import meshes
 

@@ -9,8 +9,8 @@ import pytest
 
 from tests.support.api.acl import ROOT, ask, guarded
 from tests.support.api.http_api import Node
+from tests.support.trust.token_review import api_server
 from tests.unit.node.api.http.acl.support_acl_api import get, put
-from tests.unit.node.api.http.acl.test_kubernetes_login import api_server
 
 ACCESSOR, SECRET = "11111111-2222-3333-4444-555555555555", "aaaaaaaa-2222-3333-4444-555555555555"
 

@@ -11,27 +11,15 @@ from msgspec.structs import replace
 
 from node.observability.traffic.breakdown import NodeCounts, SubsetReports
 from node.server.traffic.canary import comparison
-from node.server.traffic.canary.decision import Observation, decide, with_state
+from node.server.traffic.canary.decision import with_state
 from node.server.traffic.canary.sampling import Sampler
 from raftstate.model.levels import level_required_by_value
-from raftstate.model.rows.canary import DEFAULT_THRESHOLDS, Canary, Margin, Sample, Schedule
+from raftstate.model.rows.canary import DEFAULT_THRESHOLDS, Canary, Margin, Sample
 from raftstate.model.values.outcomes import Outcomes
 from tests.support.traffic.canary import outcomes
+from tests.support.traffic.canary_states import GOOD, IDLE, LONG, NEW, RUNNING, after
 
-NEW = Canary("shop", "id", "version=v2", "", Schedule((5.0, 25.0, 50.0, 100.0), 20.0, 100, {}, DEFAULT_THRESHOLDS))
-RUNNING = replace(NEW, state="running", step=1)
-LONG = replace(RUNNING, schedule=replace(NEW.schedule, every_s=3600.0))
-GOOD = Sample(outcomes(380), outcomes(20))
 SLOW = Sample(GOOD.stable, outcomes(20, latency_ms=900))
-IDLE = Sample()
-
-
-def after(canary: Canary, seconds: int, sample: Sample, **fields: Any) -> Canary:
-    """Observe the same every 2 s."""
-    for _ in range(seconds // 2):
-        if canary.is_active:
-            canary = decide(canary, replace(Observation(2.0, sample, 1, 1), **fields))
-    return canary
 
 
 def test_a_step_needs_an_instance_its_time_and_its_calls() -> None:

@@ -21,7 +21,7 @@ from raftstate.model.values.outcomes import Outcomes
 from raftstate.state import commands as c
 from tests.support.state.log import Log
 from tests.support.traffic.canary import HTTP, outcomes
-from tests.unit.node.server.traffic.canary.test_decision import GOOD, IDLE, LONG, NEW, RUNNING, after
+from tests.support.traffic.canary_states import GOOD, IDLE, LONG, NEW, RUNNING, after
 
 
 def shop(*entries: dict[str, Any], status: str = "passing") -> Service:

@@ -1,0 +1,21 @@
+"""A sidecar whose stream decides its health check."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from tests.support.api.http_api import Node
+from tests.support.api.sidecar_stream import SERVER_SIDECAR
+
+SIDECAR = "echo-server-1-sidecar-proxy"
+CHECK = f"service:{SIDECAR}"
+
+
+async def opened(node: Node, sidecar_id: str = SIDECAR, *, answers: bool = True, pid: str = "7") -> Any:
+    headers = {"X-Lictor-Pid": pid} | ({"X-Lictor-Answers": "1"} if answers else {})
+    return await node.stream(f"/v1/agent/connect/proxy/{sidecar_id}/stream", SERVER_SIDECAR, **headers)
+
+
+def status(node: Node) -> tuple[str, str]:
+    row = node.agent.local.checks[CHECK].row
+    return row.status, row.output

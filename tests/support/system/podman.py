@@ -1,0 +1,9 @@
+"""Podman's settings on test hosts."""
+
+from __future__ import annotations
+
+PODMAN_SETTINGS = {
+    "containers.conf": '[engine]\nruntime = "crun"\ncgroup_manager = "cgroupfs"\nevents_logger = "none"\n'
+    'lock_type = "file"\n[containers]\ncgroups = "disabled"\ndefault_ulimits = []\n',
+    "storage.conf": '[storage]\ndriver = "vfs"\n',
+}

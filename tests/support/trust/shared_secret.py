@@ -1,0 +1,68 @@
+"""Agents that join with Consul's ``encrypt``."""
+
+from __future__ import annotations
+
+import http.client
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from cli.api.client import Api
+from cli.errors import UserFacingError
+from node.waiting import wait_until
+from tests.support.promises import PATIENCE_S
+
+KEYS = ("pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=", "aPuGh+5UDskRAbkLaXRzFoSOcSM+5vAK+NEYOWHJH7w=")
+
+
+@contextmanager
+def agent(directory: Path, *flags: str, **variables: str) -> Iterator[subprocess.Popen[bytes]]:
+    """Run an agent on loopback until the end of the block."""
+    command = [sys.executable, "-P", "-m", "cli", "agent", "-bind=127.0.0.1", "-dns-port=-1", *flags]
+    log = directory.with_suffix(".log")
+    with (
+        log.open("a") as file,
+        subprocess.Popen(
+            [*command, f"-data-dir={directory}"], stdout=file, stderr=file, env=os.environ | variables
+        ) as one,
+    ):
+        try:
+            yield one
+        finally:
+            one.send_signal(signal.SIGTERM)
+            one.wait(PATIENCE_S)
+    assert one.returncode == 0, log.read_text()
+
+
+def has_members(api: Api, *names: str) -> bool:
+    try:
+        return {one["Name"] for one in api.get("/v1/agent/members").json()} == set(names)
+    except UserFacingError:
+        return False
+
+
+def accepts_writes(api: Api) -> bool:
+    try:
+        return bool(api.put("/v1/kv/key", b"value").json())
+    except UserFacingError:
+        return False
+
+
+CURRENT = [
+    sys.executable, "-P", "-c",  # each step of a node CA rotation would wait 15 s for reports of lagging nodes
+    "import sys, node.server.node as n, cli.main; n.QUIET_TTLS = 0.6; sys.exit(cli.main.main(sys.argv[1:]))",
+]  # fmt: skip
+
+
+def holds(condition: Callable[[], object]) -> None:
+    def attempt() -> bool:
+        try:
+            return bool(condition())
+        except (UserFacingError, OSError, http.client.HTTPException):
+            return False
+
+    assert wait_until(attempt, 2 * PATIENCE_S), "see the logs"
