@@ -5,7 +5,15 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from cli.commands.upgrade import changes_0_4, changes_0_5, changes_0_6, changes_0_7, changes_0_8, changes_0_9
+from cli.commands.upgrade import (
+    changes_0_4,
+    changes_0_5,
+    changes_0_6,
+    changes_0_7,
+    changes_0_8,
+    changes_0_9,
+    changes_0_10,
+)
 from cli.commands.upgrade.inventory import Inventory
 from cli.errors import NoAgent, Rejected, UserFacingError
 from node.version import LICTOR_VERSION
@@ -18,12 +26,14 @@ RULES = {
     "0.7.0": changes_0_7.RULES,
     "0.8.0": changes_0_8.RULES,
     "0.9.0": changes_0_9.RULES,
+    "0.10.0": changes_0_10.RULES,
 }
 NOTES = {
     "0.6.0": changes_0_6.NOTES,
     "0.7.0": changes_0_7.NOTES,
     "0.8.0": changes_0_8.NOTES,
     "0.9.0": changes_0_9.NOTES,
+    "0.10.0": changes_0_10.NOTES,
 }
 
 

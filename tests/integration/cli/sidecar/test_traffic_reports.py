@@ -31,6 +31,7 @@ from tests.support.nodes.released import (
     V0_6,
     V0_7,
     V0_8,
+    V0_9,
     Release,
     command,
     released,
@@ -228,6 +229,7 @@ def filled(kind):
         (V0_6, "node.input.consul_json", Watch(10.0, details=True, reason_codes=True, failing_targets=True)),
         (V0_7, "node.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
         (V0_8, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
+        (V0_9, "node.config.input.consul_json", Watch(10.0, **dict.fromkeys(WATCH_OPTIONS_OF_0_7, True))),
     ],
     ids=[release.commit for release in RELEASES],
 )
