@@ -19,7 +19,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from raftstate.entries.checks import read_entry
-from raftstate.entries.kinds.proxy_defaults import PROXY_DEFAULTS, GlobalEntry
+from raftstate.entries.kinds.proxy_defaults import PROXY_DEFAULTS
 from raftstate.entries.kinds.service_defaults import SERVICE_DEFAULTS, DefaultsEntry
 from raftstate.entries.kinds.service_resolver import (
     SERVICE_RESOLVER,
@@ -46,7 +46,7 @@ from raftstate.model.proxy.plan import (
     Target,
     target_id,
 )
-from raftstate.model.proxy.sidecar import settings_of
+from raftstate.model.proxy.protocol import service_protocol
 from raftstate.model.values.clusters import cluster_of, describe_cluster, peer_of
 from raftstate.model.values.durations import parse_duration_s
 from raftstate.model.values.listener_name import is_listener
@@ -189,12 +189,7 @@ class _Compiler:
         return self._parsed[key]
 
     def _protocol_of(self, service: str) -> str:
-        defaults: DefaultsEntry | None = self._entry(DEFAULTS, service)
-        if defaults is not None and defaults.protocol:
-            return defaults.protocol
-        proxy_defaults: GlobalEntry | None = self._entry(GLOBAL, "global")
-        protocol = settings_of(proxy_defaults.config).get("protocol", "") if proxy_defaults is not None else ""
-        return protocol if isinstance(protocol, str) else ""
+        return service_protocol(self._entry, service)
 
     def _spend(self, steps: int) -> None:
         if self._budget is not None:

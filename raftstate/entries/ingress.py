@@ -20,10 +20,8 @@ from raftstate.entries.kinds.ingress_gateway import (
     IngressService,
     tls_of,
 )
-from raftstate.entries.kinds.proxy_defaults import PROXY_DEFAULTS
-from raftstate.entries.kinds.service_defaults import SERVICE_DEFAULTS
 from raftstate.entries.kinds.tcp_route import TCP_ROUTE
-from raftstate.model.proxy.sidecar import settings_of
+from raftstate.model.proxy.protocol import service_protocol
 
 Entry = Mapping[str, Any]
 Services = Callable[[], Iterable[str]]
@@ -139,12 +137,7 @@ def exposed_services(listener: IngressListener, lookup: Lookup, services: Servic
 
 def _services_with_protocol(protocol: str, names: Iterable[str], lookup: Lookup) -> list[str]:
     """Return the sorted services whose defaults specify this protocol."""
-    default_protocol = settings_of((lookup(PROXY_DEFAULTS.name, "global") or {}).get("Config")).get("protocol")
-    return [
-        name
-        for name in sorted(names)
-        if ((lookup(SERVICE_DEFAULTS.name, name) or {}).get("Protocol") or default_protocol) == protocol
-    ]
+    return [name for name in sorted(names) if service_protocol(lookup, name) == protocol]
 
 
 def services_behind_ingress(

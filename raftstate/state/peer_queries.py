@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from raftstate.entries.kinds.proxy_defaults import PROXY_DEFAULTS
 from raftstate.entries.kinds.service_defaults import SERVICE_DEFAULTS, port_protocols
+from raftstate.model.proxy.protocol import service_protocol
 from raftstate.model.rows.catalog import InstanceHealth
 from raftstate.model.rows.exported_instance import exported_instance
 from raftstate.model.rows.linked_trust import MeshTrust
@@ -69,18 +69,15 @@ def _all_instances(store: Store, peer: str) -> ReadResult:
 
 def _exports(store: Store, peer: str) -> ReadResult:
     entries, catalog = StoredEntries(store), store.services
-    config = (entries.lookup(PROXY_DEFAULTS.name, "global") or {}).get("Config") or {}
-    default_protocol = next((value for key, value in config.items() if key.lower() == "protocol"), "")
     services, rows = exported_to(store, peer), []
     routed = {service.lower() for service in exported_to(store, peer, only_routed=True)}
     exported, datacenter = {service.lower() for service in services}, datacenter_of(store) if routed else ""
     for service in services:
         defaults = entries.lookup(SERVICE_DEFAULTS.name, service)
-        protocol = (defaults or {}).get("Protocol") or default_protocol
+        protocol = service_protocol(entries.lookup, service)
         spellings = [name for name in catalog.spellings.of(service) if name in catalog.by_name]
         tags = sorted({tag for name in spellings for tag in catalog.tags.get(name, ())})
         splits = exported_splits(service, entries.lookup, datacenter, exported) if service.lower() in routed else ()
-        protocol = protocol if isinstance(protocol, str) else ""
         ports = ports_of(store, service).value
         rows.append(
             ExportedService(service, protocol, tuple(tags), bool(spellings), splits, port_protocols(defaults), ports)

@@ -16,6 +16,7 @@ from cli.terminal.flags import Args, Commands, Flag, port
 from cli.terminal.input.files import read_object
 from cli.terminal.output import Styled, echo, note, one_line, print_json, print_table
 from cli.terminal.rows import print_if_json
+from raftstate.model.proxy.protocol import default_protocol
 
 if TYPE_CHECKING:
     from node.api.client.results import PairTraffic
@@ -203,7 +204,8 @@ def show(args: Args) -> None:
         })  # fmt: skip
         return
     count = len(instances)
-    protocol = entry.get("Protocol") or "tcp (none is declared)"
+    proxy_defaults = api.config.entry("proxy-defaults", "global").find()
+    protocol = default_protocol(entry, proxy_defaults) or "tcp (none is declared)"
     echo(one_line(f"{name}: {count} instance{'' if count == 1 else 's'}, protocol {protocol}"))
     for line, colour in problem_lines(problems):
         echo(Styled(line, colour) if colour else line)

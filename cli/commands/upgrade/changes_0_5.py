@@ -9,9 +9,9 @@ from cli.commands.upgrade.inventory import Inventory
 from cli.commands.upgrade.rules import Affected, Rule, entries_with, values
 from node.observability.diagnosis.rules.configuration import denied
 from raftstate.entries.destination import stored_destination
-from raftstate.entries.protocols import declared_protocol
 from raftstate.entries.transparent import transparent_proxy_of
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS
+from raftstate.model.proxy.protocol import declared_protocol
 from raftstate.model.proxy.transparent import REGISTERED_ADDRESS, TRANSPARENT
 from raftstate.model.rows.catalog import InstanceHealth
 from raftstate.model.rows.dns_name import CONNECT, QUERY, SERVICE, parse_in_any_domain

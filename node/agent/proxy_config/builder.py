@@ -32,12 +32,10 @@ from node.agent.proxy_config.transparent import TransparentFeed
 from node.agent.proxy_config.upstream_feed import UpstreamFeed, UpstreamSet
 from node.backend.selection.named_ports import app_ports, with_plaintext_ports
 from node.backend.selection.proxy_settings import (
-    default_protocol,
     exposed_paths,
     exposes_checks,
     mode_of,
     normalize_config,
-    protocol_of,
     sidecar_config,
 )
 from node.backend.state_reads.live_views import View, ViewSet
@@ -47,6 +45,7 @@ from raftstate.entries.kinds.mesh import curves_of, normalization_of
 from raftstate.model.proxy.draining import drain_time_s
 from raftstate.model.proxy.expose import Expose
 from raftstate.model.proxy.external_authz import ExternalAuthz
+from raftstate.model.proxy.protocol import default_protocol, protocol_of
 from raftstate.model.proxy.sidecar import (
     Endpoint,
     SidecarSelf,

@@ -9,10 +9,11 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from node.agent.proxy_config.upstream_feed import UpstreamFeed
-from node.backend.selection.proxy_settings import default_protocol, endpoint_of, protocol_of, upstream_config
+from node.backend.selection.proxy_settings import endpoint_of, upstream_config
 from node.backend.state_reads.live_views import View, ViewSet
 from raftstate.acl import READ, Authorizer
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS
+from raftstate.model.proxy.protocol import default_protocol, protocol_of
 from raftstate.model.proxy.sidecar import SidecarUpstream
 from raftstate.model.proxy.transparent import CLUSTER_IP, MeshService, parse_upstream_name
 from raftstate.model.rows.catalog import Upstream

@@ -15,12 +15,7 @@ from node.agent.proxy_config.port_tables import PortTableFeed
 from node.backend.acl.queries import SEPARATOR, SINGLE_ROW_KEY
 from node.backend.selection.peer_plans import PeerPlan
 from node.backend.selection.port_routing import PortRouting, chain_port, target_key
-from node.backend.selection.proxy_settings import (
-    protocol_of,
-    upstream_config,
-    upstream_overrides,
-    upstream_protocol,
-)
+from node.backend.selection.proxy_settings import upstream_config, upstream_overrides, upstream_protocol
 from node.backend.selection.upstreams import Resolution, resolve
 from node.backend.state_reads.live_views import View, ViewSet
 from node.config.agent_options import AgentOptions
@@ -28,6 +23,7 @@ from proxy.authz import compile_policy
 from raftstate.entries.compiler import plain_plan
 from raftstate.entries.flat_plan import flat_plan
 from raftstate.model.proxy.plan import ROW_PREFIXES, TABLES, Plan
+from raftstate.model.proxy.protocol import protocol_of
 from raftstate.model.proxy.sidecar import Endpoint, GatewayListener, SidecarUpstream
 from raftstate.model.rows.catalog import CatalogService, ServiceInstance, Upstream
 from raftstate.model.rows.intention import ANY_PORT, Intention

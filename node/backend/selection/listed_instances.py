@@ -9,10 +9,11 @@ from typing import Any, NamedTuple
 import msgspec
 
 from node.backend.selection.named_ports import PortLists, port_lists
-from node.backend.selection.proxy_settings import endpoint_of, endpoint_sort_key, protocol_of, selector
+from node.backend.selection.proxy_settings import endpoint_of, endpoint_sort_key, selector
 from node.backend.selection.wan_addresses import translate_instance
 from node.backend.state_reads.live_views import View
 from raftstate.model.proxy.plan import Target
+from raftstate.model.proxy.protocol import protocol_of
 from raftstate.model.proxy.sidecar import Endpoint, Instances, Key, key_of
 from raftstate.model.rows.catalog import InstanceHealth
 from raftstate.model.values.clusters import federated_datacenter

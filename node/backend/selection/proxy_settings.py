@@ -15,6 +15,7 @@ from raftstate.entries import BadEntry, exposed_by
 from raftstate.model.proxy.caller_address import CALLER_ADDRESS_KEY
 from raftstate.model.proxy.expose import ExposedPath
 from raftstate.model.proxy.plan import Plan, RouterNode, Target
+from raftstate.model.proxy.protocol import protocol_of
 from raftstate.model.proxy.sidecar import Endpoint, SidecarUpstream, settings_of
 from raftstate.model.rows.catalog import CRITICAL, PASSING, WARNING, InstanceHealth
 from raftstate.model.rows.intention import ENFORCE, MODE_KEY, MODES
@@ -140,18 +141,6 @@ def _upstream_part(part: Any) -> dict[str, Any]:
             values["max_failures"] = passive["Consecutive5xx"]
         config["passive_health_check"] = values
     return config
-
-
-def protocol_of(config: Mapping[str, Any]) -> str:
-    """Return the protocol in a configuration, or ``""``."""
-    value = settings_of(config).get("protocol", "")
-    return value if isinstance(value, str) else ""
-
-
-def default_protocol(defaults: Entry | None, proxy_defaults: Entry | None) -> str:
-    """Return a service's protocol from ``service-defaults``, else from ``proxy-defaults``."""
-    global_config = proxy_defaults.get("Config") if proxy_defaults else None
-    return protocol_of(defaults or {}) or protocol_of(global_config if isinstance(global_config, Mapping) else {})
 
 
 def mode_of(defaults: Entry | None, proxy_defaults: Entry | None) -> str:

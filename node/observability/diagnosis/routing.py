@@ -15,9 +15,9 @@ from raftstate.entries.kinds.request_limits import REQUEST_LIMITS
 from raftstate.entries.kinds.service_resolver import SERVICE_RESOLVER, remote_references
 from raftstate.entries.kinds.service_router import SERVICE_ROUTER
 from raftstate.entries.kinds.service_splitter import SERVICE_SPLITTER
-from raftstate.entries.protocols import declared_protocol
 from raftstate.model.proxy.external_authz import ExternalAuthz
 from raftstate.model.proxy.observations import INBOUND, INGRESS, REQUESTS_MAX, FailureStreak
+from raftstate.model.proxy.protocol import declared_protocol
 from raftstate.model.proxy.request_limits import CLIENT
 from raftstate.model.rows.catalog import KIND_INGRESS_GATEWAY
 from raftstate.model.values.clusters import peer_of, split_qualified_name

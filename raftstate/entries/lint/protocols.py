@@ -9,8 +9,8 @@ from raftstate.entries.gateway_routes import ROUTE_KINDS
 from raftstate.entries.kinds import KINDS
 from raftstate.entries.kinds.http_route import HTTP_ROUTE
 from raftstate.entries.lint.view import ClusterView, EntryChanges
-from raftstate.entries.protocols import declared_protocol
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS
+from raftstate.model.proxy.protocol import declared_protocol
 
 
 def protocol_conflicts(before: ClusterView, after: ClusterView, changes: EntryChanges) -> Iterator[str]:

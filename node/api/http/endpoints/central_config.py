@@ -13,7 +13,8 @@ from aiohttp import web
 
 from node.api.http.requests.context import Context
 from node.backend.selection.proxy_mode import with_mode
-from node.backend.selection.proxy_settings import default_protocol, protocol_of, sidecar_config, upstream_config
+from node.backend.selection.proxy_settings import sidecar_config, upstream_config
+from raftstate.model.proxy.protocol import default_protocol, protocol_of
 from raftstate.model.rows.catalog import CatalogService, InstanceHealth, ServiceInstance, ServiceProxy, Upstream
 
 Entry = Mapping[str, Any]

@@ -23,6 +23,7 @@ from raftstate.entries.kinds.request_tests import REQUEST_TESTS
 from raftstate.entries.kinds.service_defaults import port_protocols
 from raftstate.entries.rate_limits import rate_limits
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS
+from raftstate.model.proxy.protocol import declared_protocol
 from raftstate.model.rows.intention import WILDCARD, Intention
 from raftstate.state import commands as c
 
@@ -48,7 +49,7 @@ async def validate_protocols(ctx: Context, *changes: Any) -> None:
         await _apply(ctx, change, entries, l7_services)
     new = violations(entries, l7_services.values()) - before
     for change in filter(_has_l7_rules, changes):
-        if change.name not in l7_names and not _protocol(entries, change.name):
+        if change.name not in l7_names and not declared_protocol(entries, change.name):
             new.add(_not_http_reason(change.name, "tcp"))
     if new:
         raise BadRequest(min(new))
@@ -92,7 +93,7 @@ def violations(entries: Entries, l7_services: Iterable[str]) -> set[str]:
             continue
         if kind != REQUEST_TESTS.name and _has_http_port(entries, name):
             continue
-        if (protocol := _protocol(entries, name) or "tcp") not in HTTP_PROTOCOLS:
+        if (protocol := declared_protocol(entries, name) or "tcp") not in HTTP_PROTOCOLS:
             messages.add(
                 f"{kind} {name!r}: the protocol of {name!r} is {protocol!r}, and {reason}: "
                 "set Protocol to http, http2 or grpc in its service-defaults first"
@@ -102,7 +103,7 @@ def violations(entries: Entries, l7_services: Iterable[str]) -> set[str]:
             messages |= _request_test_violations(entries, name, entry)
         messages.update(f"{kind} {name!r}: {EXT_AUTHZ} {text}" for text in _authz_violations(entries, kind, name))
     for name in l7_services:
-        protocol = _protocol(entries, name)
+        protocol = declared_protocol(entries, name)
         if name != WILDCARD and protocol and protocol not in HTTP_PROTOCOLS and not _has_http_port(entries, name):
             messages.add(_not_http_reason(name, protocol))
     return messages
@@ -119,7 +120,7 @@ def _authz_violations(entries: Entries, kind: str, name: str) -> Iterator[str]:
     if not servers:
         return
     if kind == PROXY_DEFAULTS:
-        if _protocol(entries, WILDCARD) not in HTTP_PROTOCOLS:
+        if declared_protocol(entries, WILDCARD) not in HTTP_PROTOCOLS:
             yield "authorizes only HTTP requests: set Config.protocol to http, http2 or grpc"
     elif _listener_protocols(entries, name) is not None:
         yield "applies only to sidecars: at a gateway, use ForwardAuth in the http-route"
@@ -127,7 +128,7 @@ def _authz_violations(entries: Entries, kind: str, name: str) -> Iterator[str]:
         yield "applies only to sidecars, which an external service does not have"
     elif any(item.service == name for item in servers):
         yield "cannot ask the service that it protects: name another Service, or use a URI"
-    elif _protocol(entries, name) not in HTTP_PROTOCOLS and not _has_http_port(entries, name):
+    elif declared_protocol(entries, name) not in HTTP_PROTOCOLS and not _has_http_port(entries, name):
         yield "authorizes only HTTP requests: set Protocol to http, http2 or grpc"
 
 
@@ -148,7 +149,7 @@ def _request_test_violations(entries: Entries, name: str, entry: Mapping[str, An
         f"{kind} {name!r}: Mirrors need HTTP services, and {item!r} is not one: "
         "set Protocol to http, http2 or grpc in its service-defaults first"
         for item in ((*mirrored, *mirror_targets) if mirror_targets else ())
-        if _protocol(entries, item) not in HTTP_PROTOCOLS
+        if declared_protocol(entries, item) not in HTTP_PROTOCOLS
     }
 
 
@@ -187,13 +188,6 @@ def _has_l7_rules(change: Any) -> bool:
         return False
     sources = change.entry.get("Sources") or ()
     return bool(change.entry.get("JWT")) or any(source.get("Permissions") for source in sources)
-
-
-def _protocol(entries: Entries, service: str) -> str:
-    """Return the protocol from the service's defaults or else the global defaults; empty if neither declares one."""
-    service_protocol = _field(entries.get((SERVICE_DEFAULTS, service)), "protocol")
-    declared = service_protocol or _field(_field(entries.get((PROXY_DEFAULTS, "global")), "config"), "protocol")
-    return declared.lower() if isinstance(declared, str) else ""
 
 
 def _listener_protocols(entries: Entries, name: str) -> set[str] | None:

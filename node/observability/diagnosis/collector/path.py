@@ -17,7 +17,7 @@ from node.backend.selection.gateways import entries_of, ingress_routes_to
 from node.backend.selection.named_ports import app_ports
 from node.backend.selection.port_routing import chain_port
 from node.backend.selection.proxy_mode import outbound_port
-from node.backend.selection.proxy_settings import default_protocol, endpoints_of, mode_of, protocol_of
+from node.backend.selection.proxy_settings import endpoints_of, mode_of
 from node.observability.diagnosis.collector import Collector
 from node.observability.diagnosis.collector.ports import port_routing, port_table
 from node.observability.diagnosis.collector.remote import (
@@ -49,6 +49,7 @@ from raftstate.entries.extensions import external_authz_among
 from raftstate.entries.ingress_paths import IngressPath, filter_services
 from raftstate.entries.kinds.request_tests import REQUEST_TESTS
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS, Plan, ResolverNode, RouterNode, SplitterNode, Target
+from raftstate.model.proxy.protocol import default_protocol, protocol_of
 from raftstate.model.proxy.sidecar import PROBE_TARGETS_MAX, AppPort, Endpoint
 from raftstate.model.rows.catalog import (
     CRITICAL,

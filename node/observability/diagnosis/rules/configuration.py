@@ -27,11 +27,11 @@ from raftstate.entries.kinds.http_route import HTTP_ROUTE
 from raftstate.entries.kinds.ingress_gateway import ALL, IngressEntry
 from raftstate.entries.kinds.jwt_provider import JWT_PROVIDER
 from raftstate.entries.kinds.request_limits import REQUEST_LIMITS
-from raftstate.entries.protocols import declared_protocol
 from raftstate.entries.references import references_of_entry, references_of_intention
 from raftstate.entries.schema import BadEntry
 from raftstate.model.proxy.observations import ANY_SERVICE, ConfigError, UpstreamState
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS
+from raftstate.model.proxy.protocol import declared_protocol
 from raftstate.model.proxy.transparent import AMBIGUOUS, parse_upstream_name
 from raftstate.model.rows.catalog import GATEWAYS
 from raftstate.model.values.clusters import describe_cluster, peer_of, split_qualified_name

@@ -22,8 +22,8 @@ from node.server.traffic.canary.entries import (
 from node.server.traffic.canary.service import Service
 from node.server.traffic.canary.thresholds import thresholds_for
 from raftstate.entries.compiler import RESOLVER, ROUTER, SPLITTER
-from raftstate.entries.protocols import declared_protocol
 from raftstate.model.proxy.plan import HTTP_PROTOCOLS
+from raftstate.model.proxy.protocol import declared_protocol
 from raftstate.model.rows.canary import DEFAULT_THRESHOLDS, LENIENT_THRESHOLDS, THRESHOLDS_LEVEL, Canary, Schedule
 from raftstate.model.rows.new_defaults import CANARY_CLIENT_ERRORS, KUBERNETES_SERVICE_ROUTING
 from raftstate.model.values.durations import parse_duration_s

@@ -558,7 +558,8 @@ def test_a_service_is_shown_with_its_calls_and_problems(capsys: pytest.CaptureFi
         "/v1/health/service/db": [instance],
         "/v1/health/service/nobody": [],
         "/v1/health/connect/db": [],
-        "/v1/config/service-defaults/db": {"Protocol": "http"},
+        "/v1/config/service-defaults/db": {},
+        "/v1/config/proxy-defaults/global": {"Config": {"protocol": "http"}},
         "/v1/mesh/status": {"Troubles": [TROUBLE]},
         "/v1/mesh/traffic": meshes.traffic(pairs),
     }
