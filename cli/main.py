@@ -169,7 +169,7 @@ def run(argv: Sequence[str]) -> int:
     try:
         return _run_command(command, args)
     except UserFacingError as error:
-        if word in ("status", "why"):
+        if name in ("status", "why", "operator raft list-peers"):
             error.args = (_with_cause(error, args),)
         datacenter = "" if isinstance(error, NoAgent) else args.text("datacenter")
         if datacenter and _SUGGESTED_COMMAND.search(str(error)):

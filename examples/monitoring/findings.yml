@@ -23,7 +23,7 @@ groups:
         expr: 'lictor_finding{code="node-cut-off", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "the cluster has a leader according to <servers>, but {{ $labels.node }} has no contact with it, so requests through {{ $labels.node }} fail<difference>", action: "lictor status shows the details; check that {{ $labels.node }} and the servers can connect to each other's RPC port. If {{ $labels.node }} is a server that was removed from Raft, restart its agent to add it again"}
+        annotations: {summary: "{{ $labels.node }} is cut off: the cluster has a leader according to <servers>, but {{ $labels.node }} has no contact with it, so requests through {{ $labels.node }} fail<difference>", action: "lictor status shows the details; check that {{ $labels.node }} and the servers can connect to each other's RPC port. If {{ $labels.node }} is a server that was removed from Raft, restart its agent to add it again"}
       - alert: LictorFindingNodeRejected
         expr: 'lictor_finding{code="node-rejected", severity="problem"}'
         for: 1m

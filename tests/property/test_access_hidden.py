@@ -108,6 +108,7 @@ def paths(name: str) -> Iterator[tuple[str, list[str]]]:
     yield "/v1/mesh/gateways", []
     yield "/v1/internal/ui/service-kinds", []
     yield "/v1/mesh/external", []
+    yield "/v1/mesh/nodes", []
     yield "/v1/mesh/traffic", []
     yield "/v1/mesh/status", []
 

@@ -73,6 +73,7 @@ EMPTIED: list[tuple[str, str, str]] = [
     ("GET /v1/internal/ui/locks", "", 'key "k/2" { policy = "read" }'),
     ("GET /v1/internal/ui/services", "", NODE_R + WEB_R + PROXY_R + 'service "nat" { policy = "read" }'),
     ("GET /v1/discovery/prometheus", "", NODE_R + WEB_R),
+    ("GET /v1/mesh/nodes", "", NODE_R),
     ("GET /v1/mesh/external", "", RENTED_R),
     ("GET /v1/query", "", 'query "q" { policy = "read" }'),
 ]  # fmt: skip

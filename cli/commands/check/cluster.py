@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from node.api.client.subjects.config import Entry
 
 
+UNKNOWN_STATUS = 0
 ALIVE = 1
 ROOT_EXPIRY_WARNING = datetime.timedelta(days=60)
 
@@ -54,15 +55,18 @@ def replaced_servers(instances: Sequence[CatalogServiceRow], voters: Collection[
 
 def members(rows: Sequence[MemberRow], replaced: Collection[str] = ()) -> Iterator[Finding]:
     """Evaluate ``/v1/agent/members``: the agents and their versions."""
-    down = [row["Name"] for row in rows if row["Status"] != ALIVE]
+    unknown = [row["Name"] for row in rows if row["Status"] == UNKNOWN_STATUS]
+    down = [row["Name"] for row in rows if row["Status"] not in (ALIVE, UNKNOWN_STATUS)]
     missing = [name for name in down if name not in replaced]
     if missing:
         yield Finding("agents", FAILED, f"{len(missing)} of {len(rows)} agents are missing: {name_list(missing)}")
     elif down:
         text = f"these servers are down, and no longer vote: {name_list(down)}"
         yield Finding("agents", WARNING, text)
-    else:
+    elif not unknown:
         yield Finding("agents", OK, f"{pluralize(len(rows), 'agent')}, all alive")
+    if unknown:
+        yield Finding("agents", WARNING, f"without a leader, these agents' state is unknown: {name_list(unknown)}")
     yield _versions(rows)
 
 

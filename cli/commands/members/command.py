@@ -29,7 +29,7 @@ LEADER_POLL_S = 0.5
 _COLUMNS: tuple[str, ...] = ("Node", "Address", "Status", "Type", "Build", "DC", "Version")
 _CONSUL_COLUMNS = ("Node", "Address", "Status", "Type", "Build", "Protocol", "DC", "Partition", "Segment")
 """Scripts that call ``consul members`` select these columns by position."""
-_STATES = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
+_STATES = {0: "unknown", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 
 commands = Commands()
 
@@ -37,7 +37,7 @@ commands = Commands()
 @commands.add(
     "members",
     Flag("detailed", "show all tags of each member", switch=True),
-    Flag("status", "only members whose status matches: alive, left, failed (exit code 2 if none does)", "REGEXP"),
+    Flag("status", "only members whose status matches: alive, failed, unknown (exit code 2 if none does)", "REGEXP"),
     Flag("wan", "list the servers of all datacenters", switch=True),
     *READ_FLAGS,
     example="-status 'failed|left'",

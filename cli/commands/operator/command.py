@@ -14,7 +14,7 @@ from cli.commands.operator import callers
 from cli.commands.operator import federation as replication
 from cli.errors import CliError, UsageError
 from cli.terminal.flags import Args, Commands, Flag, go_bool, whole_number
-from cli.terminal.output import echo, note, one_line, print_json, print_table
+from cli.terminal.output import called_as_consul, echo, note, one_line, print_json, print_table
 from cli.terminal.rows import Columns, or_dash, print_if_json, print_rows
 from raftstate.model.values.uuids import UUID
 
@@ -54,8 +54,9 @@ def _healthy(server: AutopilotServer | AutopilotStateServer) -> str:
 
 @commands.add("operator raft list-peers", *READ_FLAGS, example="-stale")
 def list_peers(args: Args) -> None:
-    """List the servers."""
-    response = Api.of(args).raft.configuration().fetch()
+    """List the servers. Unless all of them are alive, a last column shows the status of each."""
+    api = Api.of(args)
+    response = api.raft.configuration().fetch()
     if print_if_json(args, response):
         return
     columns: Columns[RaftServer] = {
@@ -66,7 +67,13 @@ def list_peers(args: Args) -> None:
         "Voter": lambda row: _lower(row["Voter"]),
         "RaftProtocol": lambda row: or_dash(row["ProtocolVersion"]),
     }
+    liveness = None if called_as_consul() else api.mesh.nodes().find(absent=(400, 403, 404, 500, 501))
+    states = {row["Node"]: row["State"] for row in liveness["Nodes"]} if liveness else {}
+    if any(states.get(row["Node"], "alive") != "alive" for row in response["Servers"]):
+        columns = {**columns, "Status": lambda row: states.get(row["Node"], "unknown")}
     print_rows(args, response["Servers"], columns)
+    if liveness and liveness["Outage"]:
+        note(f"Warning: this agent knows of no leader: {one_line(liveness['Outage'])}")
 
 
 @commands.add(

@@ -13,6 +13,8 @@ from __future__ import annotations
 from typing import Any, Literal, NotRequired, TypedDict
 
 from node.api.http.endpoints.federation import FederationResponse as FederationResponse
+from node.api.http.endpoints.liveness import MeshNodes as MeshNodes
+from node.api.http.endpoints.liveness import NodeLiveness as NodeLiveness
 from node.api.http.endpoints.operator import AutopilotState as AutopilotState
 from node.api.http.endpoints.operator import AutopilotStateServer as AutopilotStateServer
 from node.api.http.endpoints.replication import DiscardedRow as DiscardedRow
@@ -1226,6 +1228,7 @@ class MeshStatus(TypedDict):
     Migration: NotRequired[MigrationStatus]
     Notes: NotRequired[list[str]]
     Objects: NotRequired[list[ObjectState]]
+    Outage: NotRequired[str]
     Peerings: NotRequired[list[PeeringSummary]]
     ProbedServers: NotRequired[list[ProbedServer]]
     Restricted: NotRequired[bool]
@@ -1577,6 +1580,7 @@ class ProbedServer(TypedDict):
     State: str
     Error: str
     InOtherCluster: NotRequired[bool]
+    IsPortClosed: NotRequired[bool]
 
 
 class Problem(TypedDict):

@@ -104,6 +104,8 @@ class ProbedServer(Wire, frozen=True):
     error: str = ""
     in_other_cluster: bool = False
     """Whether the node is a server, and has the data of another cluster than this one."""
+    is_port_closed: bool = False
+    """Whether its host has refused the connection. Mere silence may also be a pause or a partition."""
 
 
 class Renewal(Wire, frozen=True):

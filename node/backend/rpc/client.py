@@ -404,7 +404,7 @@ async def handshake(
         kind = UntrustedServer if isinstance(error, ssl.SSLCertVerificationError) else Unreachable
         raise kind(f"{server_label} cannot be reached: {_cause(error)}") from None
     except OSError as error:
-        raise Unreachable(f"{server_label} cannot be reached: {_cause(error)}") from None
+        raise Unreachable(f"{server_label} cannot be reached: {_cause(error)}") from error
     ssl_object = transport.get_extra_info("ssl_object")
     try:
         peer = peer_of(ssl_object, datacenter)

@@ -49,7 +49,8 @@ async def probe_server(
     except ExpiredServer as error:
         return ProbedServer(name, address, ServerState.LOOKS_EXPIRED, str(error))
     except NodeError as error:
-        return ProbedServer(name, address, ServerState.UNREACHABLE, str(error))
+        is_closed = isinstance(error.__cause__, ConnectionRefusedError)
+        return ProbedServer(name, address, ServerState.UNREACHABLE, str(error), is_port_closed=is_closed)
     reply = _Reply()
     tls.early.hand_over(tls.transport, reply)
     try:

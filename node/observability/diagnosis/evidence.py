@@ -26,6 +26,7 @@ from node.observability.diagnosis.declared import Declared, Key
 from node.observability.diagnosis.instances import InstanceStatus, instance_status
 from node.observability.diagnosis.routing import Routing
 from node.observability.diagnosis.stages import Stage
+from node.observability.liveness.verdict import Verdict, failed_nodes
 from node.observability.traffic.older import Entries
 from node.observability.traffic.pairs import Pair
 from node.observability.traffic.snapshot import Egress, ProxyState, Traffic
@@ -187,6 +188,11 @@ class Evidence:
     """What was left out because it does not apply here."""
     gaps: Sequence[str] = ()
     """What could not be collected, and why."""
+
+    @cached_property
+    def liveness(self) -> Verdict:
+        """Which nodes are alive."""
+        return Verdict(self.node, failed_nodes(self.checks), self.servers.lost_quorum, self.probed_servers)
 
     @cached_property
     def declared(self) -> Declared:

@@ -23,6 +23,7 @@ from node.errors import (
     Unreachable,
     may_be_revoked,
 )
+from node.observability.liveness.verdict import servers_down
 from node.server.backend.peers import PeerConnections
 from node.server.backend.token_check import TokenCheck
 from node.tasks import wait_for_event
@@ -103,7 +104,7 @@ class LeaderRoute:
         down = sorted(voters.intersection(self._unreachable(DOWN_AFTER_S)))
         if not voters or len(voters) - len(down) > len(voters) // 2:
             return ""
-        return f"{len(down)} of {len(voters)} servers are down: {', '.join(down)}"
+        return servers_down(down, len(voters), self._replica.id)
 
     async def run(
         self,

@@ -81,7 +81,7 @@ def health(
                 "Version": version(name),
                 "Leader": is_leader,
                 "LastContact": "0s" if is_leader else f"{int(last_contact_s * 1000)}ms",
-                "LastTerm": status.term,
+                "LastTerm": status.term if last_index else 0,  # unknown until it has responded to this leader
                 "LastIndex": last_index,
                 "Healthy": healthy,
                 "Voter": member.voter,

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
         Effect,
         ExternalNode,
         IngressRouteStatus,
+        MeshNodes,
         MeshSeen,
         MeshStatus,
         MeshTokens,
@@ -25,6 +26,10 @@ if TYPE_CHECKING:
 
 class Mesh(Subject):
     """``api.mesh``."""
+
+    def nodes(self) -> Read[MeshNodes]:
+        """Which nodes are alive, and who leads. Releases up to 0.9.0 lack it."""
+        return self._read("/v1/mesh/nodes")
 
     def traffic(self) -> Read[MeshTraffic]:
         """The current calls, and the state of the proxies."""

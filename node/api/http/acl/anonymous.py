@@ -18,7 +18,7 @@ RESTRICTED_HEADER = "X-Lictor-Results-Restricted"
 
 _SERVICE_PATHS = ("/v1/catalog/service/", "/v1/health/service/", "/v1/health/checks/")
 _RESOURCES = {
-    ("/v1/catalog/nodes", "/v1/agent/members", "/v1/coordinate/node"): ("node",),
+    ("/v1/catalog/nodes", "/v1/agent/members", "/v1/coordinate/node", "/v1/mesh/nodes"): ("node",),
     ("/v1/catalog/services", "/v1/agent/services", "/v1/agent/connect/sidecars", "/v1/config"): ("service",),
     ("/v1/internal/service-virtual-ips", "/v1/agent/open-calls", "/v1/canaries"): ("service",),
     (

@@ -13,12 +13,22 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from node.api.http.endpoints.agent_stats import stats_of
+from node.api.http.endpoints.liveness import judged_members
 from node.api.http.reads.reading import filtered
 from node.api.http.requests.context import AGENT_READ, AGENT_WRITE, FILTER, OPERATOR_WRITE, Context, Routes, by_path
 from node.api.http.requests.errors import HttpError, NotFound, NotSupported
 from node.api.http.requests.options import path_part, read_options
 from node.api.http.requests.permit import operates_host, require_permissions
-from node.api.http.responses.agent import ALIVE, FAILED, AgentHost, AgentSelf, AgentVersion, Coordinate, MemberRow
+from node.api.http.responses.agent import (
+    ALIVE,
+    FAILED,
+    UNKNOWN,
+    AgentHost,
+    AgentSelf,
+    AgentVersion,
+    Coordinate,
+    MemberRow,
+)
 from node.api.http.responses.respond import empty, filtered_by_acls, json_response
 from node.api.http.responses.wan_members import wan_members
 from node.api.http.writes.writing import body_as, request_id, write
@@ -28,7 +38,6 @@ from node.backend.fairness.subtasks import gather
 from node.backend.protocol.declarations import A, OperatorRpc, call_operator
 from node.backend.protocol.operator_rpcs import (
     GetFederation,
-    GetKnownServers,
     GetRaftConfiguration,
     GetRaftStatus,
     JoinWan,
@@ -36,19 +45,17 @@ from node.backend.protocol.operator_rpcs import (
     RemoveDatacenter,
 )
 from node.backend.protocol.replication_rpcs import PRIMARY, GetReplicationStatus
-from node.backend.selection.server_names import SERVER_SERVICE, node_names
 from node.config.reload import Changes
 from node.config.token_kinds import TOKEN_KINDS, token_kind
 from node.errors import NodeError
+from node.observability.liveness.roster import LOOKUP_TIMEOUT_S, Roster, read_roster
+from node.observability.liveness.verdict import NodeState
 from node.version import CONSUL_BUILD_DATE, CONSUL_VERSION, ENVOY_VERSIONS
 from raftstate.acl import READ, WRITE
 from raftstate.model.rows.catalog import (
     CRITICAL,
-    NODE_WARNING,
     SERF_HEALTH,
     VERSION_META,
-    WARNING,
-    CatalogService,
     Check,
     Node,
 )
@@ -59,14 +66,12 @@ from raftstate.state import commands
 
 routes = Routes("agent", read=AGENT_READ, write=AGENT_WRITE)
 
-LOOKUP_TIMEOUT_S = 1.0
-"""Timeout for cluster lookups whose results are optional in the response."""
 FORCE_LEAVE_WAIT_S_MAX = 8.0
 STILL_MEMBER_HEADER = "X-Lictor-Still-Member"
 KNOWN_LEADER_HEADER = "X-Lictor-Known-Leader"
 """This agent's own view, which follows an election by up to one heartbeat. ``status/leader`` asks a server."""
 SERF_PORT = 8301
-NO_LEADER = "this agent knows of no leader, so the status of the other nodes may be stale"
+_STATUSES = {NodeState.ALIVE: ALIVE, NodeState.FAILED: FAILED, NodeState.UNKNOWN: UNKNOWN}
 
 
 async def try_operator(ctx: Context, rpc: OperatorRpc[A]) -> A | None:
@@ -77,7 +82,8 @@ async def try_operator(ctx: Context, rpc: OperatorRpc[A]) -> A | None:
     return None
 
 
-def _member(ctx: Context, node: Node, status: int, server_address: str, warning: str, *, wan: bool) -> MemberRow:
+def _member(ctx: Context, node: Node, status: int, roster: Roster, *, wan: bool = False) -> MemberRow:
+    server_address = roster.servers.get(node.node, "")
     host, _, port = server_address.rpartition(":")
     if wan and (wan_address := node.tagged_addresses.get("wan", node.address)) != node.address:
         host = wan_address
@@ -96,8 +102,8 @@ def _member(ctx: Context, node: Node, status: int, server_address: str, warning:
         tags["bootstrap"] = "1"
     if version := node.meta.get(VERSION_META):
         tags["lictor"] = version
-    if warning:
-        tags["warning"] = warning
+    if warnings := roster.warnings.get(node.node):
+        tags["warning"] = "; ".join(warnings)
     return MemberRow(
         name=node.node,
         addr=host.strip("[]") or node.address,
@@ -107,67 +113,21 @@ def _member(ctx: Context, node: Node, status: int, server_address: str, warning:
     )
 
 
-async def _by_node(ctx: Context, servers: dict[str, str]) -> dict[str, str]:
-    """Return the servers' addresses by node name. An agent knows servers only by the names in their certificates."""
-    result = await ctx.backend.query("catalog.service", {"service": SERVER_SERVICE}, mode="stale")
-    rows = result.decode(list[CatalogService])
-    names = node_names(
-        servers.items(), {row.node: host_port(row.service_address or row.address, row.service_port) for row in rows}
-    )
-    return {names[id]: address for id, address in servers.items()}
-
-
-async def members(ctx: Context, *, wan: bool = False) -> list[MemberRow]:
-    """Return every readable node that runs an agent. This node is always included. ``wan``: use WAN addresses."""
-    local_view = await try_operator(ctx, GetKnownServers())  # works without a leader or a token
-    servers = {server["Node"]: server["Address"] for server in local_view["Servers"]} if local_view else {}
-    local_node = ctx.agent.node_row()
-    nodes = {local_node.node: local_node}
-    failed = set[str]()
-    warnings = dict[str, list[str]]()
-    if not ctx.backend.contact().known_leader:
-        warnings[local_node.node] = [NO_LEADER]
-    with suppress(NodeError, TimeoutError):
-        async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-            catalog = await ctx.backend.query("catalog.nodes", {}, mode="stale")
-            agents = await ctx.backend.query("health.agents", {}, mode="stale")
-            health = {row.node: row.status for row in agents.decode(list[Check])}
-            nodes = {row.node: row for row in catalog.decode(list[Node]) if row.node in health} | nodes
-            if servers.keys() - nodes.keys():
-                servers = await _by_node(ctx, servers)
-            failed = {name for name, status in health.items() if status == CRITICAL}
-            warning_checks = await ctx.backend.query("health.state", {"state": WARNING}, mode="stale")
-            for row in warning_checks.decode(list[Check]):
-                if row.check_id.startswith(NODE_WARNING):
-                    warnings.setdefault(row.node, []).append(row.output)
-    return [
-        _member(
-            ctx,
-            node,
-            FAILED if name in failed and name != local_node.node else ALIVE,
-            servers.get(name, ""),
-            "; ".join(warnings.get(name, ())),
-            wan=wan,
-        )
-        for name, node in sorted(nodes.items())
-    ]
-
-
 @routes.add("GET", "/v1/agent/self", response=AgentSelf)
 async def self_(ctx: Context, request: web.Request) -> web.StreamResponse:
     """This agent's configuration and membership information."""
     options = ctx.agent.options
-    leader, all_members, replication = await gather(
-        try_operator(ctx, LeaderAddress()), members(ctx), try_operator(ctx, GetReplicationStatus())
+    leader, roster, replication = await gather(
+        try_operator(ctx, LeaderAddress()), read_roster(ctx.backend), try_operator(ctx, GetReplicationStatus())
     )
     primary = options.datacenter
     if replication is not None and replication["State"] != PRIMARY:
         primary = replication["PrimaryDatacenter"]
-    member = next(item for item in all_members if item.name == options.node)
+    member = _member(ctx, ctx.agent.node_row(), ALIVE, roster)
     raft = await try_operator(ctx, GetRaftStatus()) if options.is_server else None
     federated = await try_operator(ctx, GetFederation()) if options.is_server else None
     datacenters = 1 + (len(federated["Links"]) if federated else 0)
-    servers = sum(1 for item in all_members if item.tags["role"] == "consul")
+    servers = len(roster.servers.keys() & {options.node, *roster.nodes})
     body: AgentSelf = {
         "Config": {
             "Datacenter": options.datacenter,
@@ -267,11 +227,15 @@ async def members_(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Every node with an agent; with ``?wan=1`` the servers of all datacenters, as ``NODE.DATACENTER``."""
     options = read_options(request.query, request.headers)
     wan = bool(request.query.get("wan"))
-    visible_members = [member for member in await members(ctx, wan=wan) if ctx.may_read("node", member.name)]
-    hidden = False
-    with suppress(NodeError, TimeoutError):
-        async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-            hidden = (await ctx.backend.query("health.agents", {}, mode="stale")).filtered
+    roster, verdict = await judged_members(ctx)
+    if verdict.outage:
+        roster.warnings.setdefault(verdict.observer, []).append(f"this agent knows of no leader: {verdict.outage}")
+    # As in Consul, an agent lists itself as alive.
+    verdict = replace(verdict, failed=verdict.failed - {verdict.observer})
+    visible_members = [
+        _member(ctx, node, _STATUSES[verdict.state_of(name)], roster, wan=wan) for name, node in roster.nodes.items()
+    ]
+    hidden = roster.is_filtered
     if wan:
         servers = (item for item in visible_members if item.tags["role"] == "consul")
         visible_members = [

@@ -16,12 +16,13 @@ from node.backend.fairness.subtasks import subtask
 from node.errors import NoLeader
 from node.observability.diagnosis.collector import Collector
 from node.observability.diagnosis.collector.changes import recent_entries
-from node.observability.diagnosis.collector.mesh import collect_mesh, lost_quorum, with_links
+from node.observability.diagnosis.collector.mesh import collect_mesh, with_links
 from node.observability.diagnosis.engine import Diagnosis
 from node.observability.diagnosis.events import SELECTOR, finding_events
 from node.observability.diagnosis.findings import FINDING_METRIC, HEALTHY_METRIC, STOPPED, FindingEvent
 from node.observability.diagnosis.objects import object_states
 from node.observability.diagnosis.sliced import diagnose
+from node.observability.liveness.roster import lost_quorum
 
 LEADER_POLL_S = 0.5
 """How often a request in progress checks that there is still a leader."""
@@ -53,7 +54,7 @@ async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
     the findings as gauges.
     """
     collector = collector_of(ctx)
-    no_leader = await lost_quorum(collector)
+    no_leader = await lost_quorum(ctx.unfiltered)
     if not no_leader:
         # Poll the quorum meanwhile: if the leader is lost, these reads would wait for an election that may never end.
         response = subtask(_status(collector, request, ""))
@@ -62,7 +63,7 @@ async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
                 await asyncio.wait([response], timeout=LEADER_POLL_S)
                 if response.done() and not isinstance(response.exception(), NoLeader):
                     return response.result()
-                no_leader = await lost_quorum(collector)
+                no_leader = await lost_quorum(ctx.unfiltered)
                 if response.done() and not no_leader:
                     return response.result()
         finally:
@@ -97,6 +98,7 @@ async def _status(collector: Collector, request: web.Request, no_leader: str) ->
         "Restricted": not (
             collector.sees_everything and collector.may_read("operator") and collector.may_read("acl")
         ),
+        "Outage": evidence.liveness.outage,
         "Notes": diagnosis.notes,
         "Objects": list(object_states(diagnosis).values()) if "objects" in request.query else (),
         "Events": await _events(collector, diagnosis) if "events" in request.query else (),

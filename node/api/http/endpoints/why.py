@@ -6,6 +6,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from node.api.http.endpoints.intentions import resolve_reference
+from node.api.http.endpoints.liveness import outage_of
 from node.api.http.endpoints.mesh_status import collector_of
 from node.api.http.reads.stale_context import stale_context
 from node.api.http.requests.context import Context
@@ -20,7 +21,6 @@ from node.backend.selection.gateways import entries_of, ingress_routes_to
 from node.errors import Refused
 from node.observability.diagnosis.collector import RESTRICTED
 from node.observability.diagnosis.collector.changes import recent_changes
-from node.observability.diagnosis.collector.mesh import lost_quorum
 from node.observability.diagnosis.collector.path import End
 from node.observability.diagnosis.collector.upstreams import behind_upstream, is_registered
 from node.observability.diagnosis.findings import CAUSES, Reason
@@ -56,7 +56,7 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
     if path and not path.startswith("/"):
         raise BadRequest("path must begin with /")
     notes = []
-    if no_leader := await lost_quorum(collector_of(ctx)):
+    if no_leader := await outage_of(ctx):
         ctx = stale_context(ctx)
         notes.append(
             f"this is based on the last known state, and nothing can be changed until there is a leader: {no_leader}"

@@ -10,6 +10,7 @@ from raftstate.model.wire import Wire
 DIMENSIONS = 8
 
 
+UNKNOWN = 0
 ALIVE = 1
 FAILED = 4
 """The values of a member's status."""

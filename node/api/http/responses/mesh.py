@@ -153,6 +153,8 @@ class MeshStatus(TypedDict):
     Unverified: str
     Migration: NotRequired[MigrationStatus]
     Upgrade: NotRequired[PendingUpgrade]
+    Outage: NotRequired[str]
+    """Why this agent has no leader, in one sentence; empty if it has one."""
     ProbedServers: NotRequired[list[ProbedServer]]
     """Only without a leader: how each server responds to this agent."""
     CertificateRenewal: NotRequired[Renewal]

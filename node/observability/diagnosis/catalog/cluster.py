@@ -90,8 +90,8 @@ NODE_EXPELLED = Code(
 )
 NODE_CUT_OFF = Code(
     "node-cut-off", "quorum", STOPPED,
-    "the cluster has a leader according to {servers}, but {node} has no contact with it, so requests through {node} "
-    "fail{difference}",
+    "{node} is cut off: the cluster has a leader according to {servers}, but {node} has no contact with it, so "
+    "requests through {node} fail{difference}",
     "check that {node} and the servers can connect to each other's RPC port. If {node} is a server that was removed "
     "from Raft, restart its agent to add it again",
     {

@@ -36,7 +36,7 @@ from node.backend.selection.gateways import certificate_statuses_of, entries_wit
 from node.backend.selection.ports import declared_port_names
 from node.backend.selection.server_names import SERVER_SERVICE
 from node.config.settings import is_loopback
-from node.errors import NodeError, NoLeader, NoPath, Refused, Unsupported
+from node.errors import NodeError, Refused, Unsupported
 from node.multicluster.federation.api import UP
 from node.observability.diagnosis.clusters import Datacenters, Peerings
 from node.observability.diagnosis.collector import CONCURRENT_READS, RESTRICTED, Collector
@@ -46,6 +46,7 @@ from node.observability.diagnosis.finished_jobs import without_finished_jobs
 from node.observability.diagnosis.rules.cluster import LAST_CONTACT_MAX_S
 from node.observability.diagnosis.rules.consensus import cannot_commit
 from node.observability.diagnosis.rules.streaks import server_errors
+from node.observability.liveness.verdict import failed_nodes
 from node.observability.traffic.pairs import Pair
 from node.observability.traffic.snapshot import ProxyState, Traffic
 from proxy.authz import Policy, compile_policy
@@ -57,7 +58,6 @@ from raftstate.model.rows.catalog import (
     CRITICAL,
     KIND_CONNECT_PROXY,
     NODE_WARNING,
-    SERF_HEALTH,
     SIDECAR_SUFFIX,
     WARNING,
     CatalogNode,
@@ -97,7 +97,6 @@ PATHS_MAX = 16
 
 EGRESS_PORTS_MAX = 64
 """Maximum number of ports that are searched for pods that apps dial outside the mesh."""
-NO_SERVER = "the servers have no leader, or this agent cannot reach them"
 LINKS_RESTRICTED = "federation links and replication were not checked either, which operator:read would allow"
 
 
@@ -111,22 +110,6 @@ class Census:
     external_nodes: int = 0
     is_filtered: bool = False
     """Whether ACLs hid anything."""
-
-
-async def lost_quorum(collector: Collector) -> str:
-    """Return why there is no leader, or an empty string. Raises NoPath."""
-    if collector.backend.contact().known_leader:
-        return ""
-    try:
-        async with asyncio.timeout(TIMEOUT_S):
-            await collector.unfiltered.query("catalog.datacenters")
-    except NoLeader as error:
-        return str(error).removeprefix("No cluster leader: ")
-    except NoPath:
-        raise  # nothing is known about the leader of an unreachable datacenter
-    except (NodeError, TimeoutError):
-        return NO_SERVER
-    return ""
 
 
 async def collect_mesh(collector: Collector, no_leader: str = "", *, probe: bool = False) -> tuple[Evidence, Census]:
@@ -273,7 +256,7 @@ async def _from_leader(
 
 async def _with_raft_peers(collector: Collector, servers: Servers, checks: Iterable[Check]) -> Servers:
     """Add the leader's view of the servers. It notices a failure before their checks turn critical."""
-    down = {check.node for check in checks if check.check_id == SERF_HEALTH}
+    down = failed_nodes(checks)
     try:
         async with asyncio.timeout(TIMEOUT_S):
             health = await call_operator(collector.unfiltered, GetAutopilotHealth())
@@ -289,7 +272,7 @@ async def _with_raft_peers(collector: Collector, servers: Servers, checks: Itera
     return Servers(names, "", silent_s, frozenset(row["Name"] for row in rows if not row["Voter"]), former)
 
 
-async def _with_voters(collector: Collector, servers: Servers, down: set[str]) -> Servers:
+async def _with_voters(collector: Collector, servers: Servers, down: frozenset[str]) -> Servers:
     """Like `_with_raft_peers`, with what any token may read."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
@@ -359,7 +342,7 @@ async def _unhealthy_services(
     names = {check.service_name for check in checks if check.service_name}
     refusing = {pair.destination for pair in pairs if pair.error_rate and pair.failure == CONNECT_FAILED}
     names |= {name + suffix for name in refusing for suffix in ("", SIDECAR_SUFFIX)}
-    for node in [check.node for check in checks if check.check_id == SERF_HEALTH][:FAILED_NODES_MAX]:
+    for node in sorted(failed_nodes(checks))[:FAILED_NODES_MAX]:
         result = await collector.backend.query("catalog.node", {"node": node}, mode="stale")
         if result.raw is not None:
             names |= {service.service for service in result.decode(CatalogNode).services.values()}

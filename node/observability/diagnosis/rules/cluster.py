@@ -20,9 +20,10 @@ from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import DEGRADED, STOPPED, WARNING, Finding
 from node.observability.diagnosis.rules import EXPIRY_WARNING_S, duration, one_line, rule
 from node.observability.diagnosis.rules.down_reports import as_reported
+from node.observability.liveness.verdict import NodeState
 from node.observability.traffic import older
 from raftstate.model.rows import peering
-from raftstate.model.rows.catalog import CRITICAL, NODE_WARNING, SERF_HEALTH
+from raftstate.model.rows.catalog import NODE_WARNING, SERF_HEALTH
 from raftstate.model.rows.cluster_keys import DONE
 from raftstate.model.rows.migration import Phase
 from raftstate.model.values import pods
@@ -30,7 +31,7 @@ from raftstate.model.values.clusters import cluster_of
 from raftstate.model.values.times import expiry_date
 
 LAST_CONTACT_MAX_S = 3.0
-"""A server counts as down when the leader has not heard from it for this long."""
+"""A server is reported when the leader has not heard from it for this long."""
 RESTART_S = 60.0
 """A server that has been down for less may just be restarting."""
 LAG_MS_MAX = 30_000
@@ -101,9 +102,8 @@ def nodes(evidence: Evidence) -> Iterator[Finding]:
     """Servers and agents that are down. A server is a problem if it stays down, and no other may fail."""
     servers = evidence.servers
     case = Case.LOCAL if evidence.is_local else Case.USUAL
-    critical = {
-        item.node: item for item in evidence.checks if (item.check_id, item.status) == (SERF_HEALTH, CRITICAL)
-    }
+    checks = (item for item in evidence.checks if item.check_id == SERF_HEALTH)
+    critical = {item.node: item for item in checks if evidence.liveness.state_of(item.node) is NodeState.FAILED}
     silent = {name for name, seconds in servers.silent_s.items() if seconds > LAST_CONTACT_MAX_S}
     down = silent | (critical.keys() & servers.names)
     voters = servers.names - servers.non_voters
@@ -128,7 +128,8 @@ def _server_state(evidence: Evidence, node: str, case: Case) -> dict[str, Any]:
     """Return the arguments that describe a server which does not respond to the leader."""
     address = evidence.consensus.unreachable.get(node)
     if address is None or node in evidence.down_reports:
-        return {"state": "down", **as_reported(evidence, node, case)}
+        is_down = node in evidence.liveness.failed or node in evidence.down_reports
+        return {"state": "down" if is_down else "not responding to the leader", **as_reported(evidence, node, case)}
     state = f"running, but the leader cannot reach it at {address}"
     return {"state": state, "address": address, **as_reported(evidence, node, Case.PORT)}
 

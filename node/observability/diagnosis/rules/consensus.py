@@ -80,7 +80,7 @@ def missing_leader(evidence: Evidence) -> Iterator[Finding]:
         probes += f". Running without Raft data: {join_names(empty)}"
     probes += _probe_errors(evidence, except_for=[report.node for report in reports])
     condition = "a majority of the servers is running"
-    yield codes.QUORUM_LOST(case=case, reason=evidence.servers.lost_quorum, condition=condition, probes=probes)
+    yield codes.QUORUM_LOST(case=case, reason=evidence.liveness.outage, condition=condition, probes=probes)
 
 
 def _names(servers: Iterable[ProbedServer], *states: ServerState) -> list[str]:

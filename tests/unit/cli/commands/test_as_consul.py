@@ -120,7 +120,7 @@ def test_operators_see_the_protocol_and_plain_durations(capsys: pytest.CaptureFi
         "Voter": True,
         "ProtocolVersion": "3",
     }
-    assert run({"Servers": [server]}, "operator", "raft", "list-peers")[0] == 0
+    assert run({"Servers": [server], "Nodes": [], "Outage": ""}, "operator", "raft", "list-peers")[0] == 0
     head, line = capsys.readouterr().out.splitlines()
     assert (head.split()[-1], line.split()[-1]) == ("RaftProtocol", "3")
     settings = {

@@ -288,6 +288,11 @@ class Leaderless(LocalBackend):
     def contact(self) -> Contact:
         return Contact(False, 9000)
 
+    async def query(self, name: str, *args: Any, **options: Any) -> Any:
+        if name == "catalog.datacenters":  # with it, an agent waits for an election
+            raise NoLeader()
+        return await super().query(name, *args, **options)
+
     async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
         if rpc_name == "node.servers":
             return {
