@@ -93,6 +93,8 @@ class AntiEntropy:
         self._waiters: dict[Item, list[asyncio.Future[NodeError | None]]] = {}
         self._pushed_index = 0
         """Index of our latest write. A view with a lower index does not show it yet."""
+        self._incarnation = 0
+        """The `View.incarnation` in which that index and the rejections count."""
         self._rejections: dict[Item, Refused] = {}
         self._retry: asyncio.TimerHandle | None = None
         self._tasks = Tasks("anti-entropy")
@@ -375,6 +377,8 @@ class AntiEntropy:
         health = self._health
         if catalog is None or health is None or not (catalog.connected and health.connected):
             return
+        if catalog.incarnation != self._incarnation:
+            self._start_over(catalog.incarnation)
         if self._renaming.is_due:
             self._renaming.start(self._resume)
             return
@@ -405,6 +409,13 @@ class AntiEntropy:
         for item in stale_items:
             if item not in self._dirty and item not in self._in_flight and item not in self._rejections:
                 self.mark(item)
+
+    def _start_over(self, incarnation: int) -> None:
+        """Forget what the servers have responded so far, because they may have lost writes since."""
+        self._incarnation = incarnation
+        self._pushed_index = 0
+        self._rejections.clear()
+        self._prune_due = True
 
     def _other_host(self, catalog: View) -> Node | None:
         """Return the node's row in the catalog if it belongs to another host."""

@@ -31,6 +31,9 @@ QUERY_TIMEOUT_S = 10.0
 """How long a read waits for a leader, in addition to a blocking query's wait time."""
 WAIT_S_MAX = 660.0
 """Consul's longest blocking query: ten minutes, plus one sixteenth for jitter."""
+UNREACHED_WAIT_S = 5.0
+"""The longest wait of a blocking query for an index that the cluster has not reached. Its client may have that index
+from a lost cluster. If the query returned at once, a client that never lowers its index would spin."""
 OMITTED: Any = object()
 """Stands for a large result's rows until they are read. `Reads.query` never returns it."""
 
@@ -99,6 +102,10 @@ class QueryResult(msgspec.Struct):
         """
         return self.index > min_index or (self.index < min_index <= self.applied_index)
 
+    def has_reached(self, min_index: int) -> bool:
+        """Whether the responding server has applied a blocking query's index; see `UNREACHED_WAIT_S`."""
+        return min_index <= self.index or min_index <= self.applied_index
+
     def json(self) -> bytes:
         """The value as Consul's JSON, encoded directly from the stored rows where possible."""
         return to_json(self.raw)
@@ -128,6 +135,8 @@ class ViewEvent:
     deletes: tuple[str, ...] = ()
     is_link_down: bool = False
     """Whether the rows are the last known ones of an unreachable cluster. Only set for its mesh gateways."""
+    is_new_incarnation: bool = False
+    """Whether the indexes of earlier events no longer count. It is set by the subscriber's backend, with `reset`."""
 
     def decode(self, kind: type[T]) -> dict[str, T]:
         """Return `upserts` with every row as `kind`."""
@@ -161,11 +170,13 @@ class Reads(Protocol):
         Raises NoLeader, TimedOut, BadRequest (unknown query or parameter).
         """
 
-    async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
+    async def wait_for_change(
+        self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float
+    ) -> bool | None:
         """Return when the query's index may exceed `min_index` on this node, or after `wait_s`.
 
         A blocking query waits here between its reads. Many readers of one query can share one call. Raises the
-        same errors as `query`.
+        same errors as `query`. True means that the state was replaced, so the query must return whatever its index.
         """
 
     def contact(self) -> Contact:

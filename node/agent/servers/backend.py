@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 import msgspec
 from msgspec.structs import replace
 
+from node.agent.servers.incarnation import IncarnationMonitor
 from node.agent.servers.query_cache import CachedQuery, QueryCache
 from node.agent.servers.retry_budget import RetryBudget
 from node.agent.servers.server_link import ServerLink
@@ -27,6 +28,7 @@ from node.backend.fairness.scheduler import charged_to
 from node.backend.interface import (
     APPLY_TIMEOUT_S,
     QUERY_TIMEOUT_S,
+    UNREACHED_WAIT_S,
     WAIT_S_MAX,
     Applied,
     Backend,
@@ -61,6 +63,7 @@ from node.backend.rpc.pacing import TRANSFER_S_MAX
 from node.backend.rpc.simulated_partitions import FaultFilter
 from node.backend.state_reads.large_results import LargeResults
 from node.backend.state_reads.local_waits import LocalWaits
+from node.backend.state_reads.lock_reads import shows_lock
 from node.backend.state_reads.page_transfer import fetch_pages
 from node.backend.state_reads.replies import SIGN_TIMEOUT_S, as_applied, as_result
 from node.backend.state_reads.seen_indexes import SeenIndexes
@@ -139,8 +142,20 @@ class RpcBackend:
         self._retry_budget = RetryBudget()
         self._waits = LocalWaits()
         link.on_cut_off = self._waits.set_cut_off
+        self._incarnation = IncarnationMonitor(self._start_over)
+        link.on_heartbeat = self._incarnation.on_heartbeat
         self.denial_note: Callable[[], str] = lambda: ""
         """Returns what to add to the servers' "Permission denied" errors."""
+
+    def _start_over(self) -> None:
+        """Drop all that depends on the cluster's earlier indexes. Views keep their rows until new ones arrive."""
+        self._seen = SeenIndexes(self._incarnation.first_index)
+        self._large = LargeResults()
+        self.cache.clear()
+        self._waits.end_all()
+        self.link.leader.reconnect()
+        if (connection := self.link.open_connection()) is not None:
+            connection.end_resumable_streams("the cluster has a new incarnation")
 
     def at(self, datacenter: str) -> Backend:
         """See Backend.at."""
@@ -227,6 +242,8 @@ class RpcBackend:
             direct = None
             await asyncio.sleep(max(0.0, min(BACKOFF.delay_s(failures), deadline - self._loop.time())))
             failures += 1
+        if isinstance(last_error, Stopped):  # it is not this node that is stopping
+            last_error = Unreachable(str(last_error))
         raise UnknownOutcome() if outcome_unknown else last_error or NoLeader()
 
     async def apply_if_permitted(self, command: Command, rules: bytes, request_id: str | None) -> Applied | None:
@@ -260,6 +277,7 @@ class RpcBackend:
         applied = as_applied(decode(response, ApplyReply))
         record_write()
         self._seen.record_write(command.tag(), applied.index)
+        self._incarnation.record_index(applied.index)
         return applied
 
     async def _require_level(self, needed: RequiredLevel) -> None:
@@ -288,25 +306,35 @@ class RpcBackend:
         while True:
             if mode == "stale" and (cached := self.cache.get(name, params, _cache_token(name))) is not None:
                 result = self._usable_result(cached) or await self._refresh(cached, is_blocking=min_index > 0)
-            elif mode == "stale" or min_index <= 0:
+            elif mode == "stale" or (min_index <= 0 and not self._is_cut_off_from_lock(name, params)):
                 result = await self._query_server(name, params, mode, 0, 0.0)
             else:
                 timeout_s = self._waits.read_timeout_s(is_blocking=True)
                 result = await self._query_server(name, params, mode, 0, 0.0, timeout_s=timeout_s)
                 self._waits.record_leader_read()
             self._seen.record_read(name, result.index, is_blocking=min_index > 0)
+            if result.known_leader and not result.has_reached(min_index):
+                deadline = min(deadline, self._loop.time() + UNREACHED_WAIT_S)
             remaining_s = deadline - self._loop.time()
             if min_index <= 0 or remaining_s <= 0 or result.ends_wait(min_index):
                 return result
-            await self.wait_for_change(name, params, min_index, remaining_s)
+            if await self.wait_for_change(name, params, min_index, remaining_s):
+                min_index = 0
 
-    async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
+    def _is_cut_off_from_lock(self, name: str, params: Mapping[str, Any]) -> bool:
+        """Whether a read may be the retry of a lock's holder, which must not take longer than its watch."""
+        result = self.query_now(name, params) if self._waits.is_cut_off else None
+        return result is not None and shows_lock(name, result.raw)
+
+    async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> bool:
         """See Backend.wait_for_change."""
+        incarnation = self._incarnation.changes
         cached = self.cache.get(name, params, _cache_token(name), follow=True)
         if cached is None:
             await self._waits.run(self._query_server(name, params, "stale", min_index, wait_s, omit_large=True))
         else:
             await self._waits.run(cached.wait(min_index, wait_s))
+        return self._incarnation.changes != incarnation
 
     async def _refresh(self, cached: CachedQuery, *, is_blocking: bool) -> QueryResult:
         """Return a server's result for a cached query that may be outdated; without a server, the last one."""
@@ -382,6 +410,7 @@ class RpcBackend:
             else:
                 body = await self._shared.query(connection, encode(request), remaining_s)
             reply = decode(body, QueryReply)
+            self._incarnation.record_index(reply.applied_index)
             result = as_result(reply, mode, name)
             if omit_large or not reply.is_omitted:
                 return result
@@ -398,6 +427,7 @@ class RpcBackend:
         """See Backend.subscribe. When another server sends the whole view, only the difference is passed on."""
         rows: Rows | None = None
         index = 0
+        rows_incarnation = self._incarnation.changes
         backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX, jitter=0.8)
         while True:
             rejection: Busy | None = None
@@ -405,14 +435,18 @@ class RpcBackend:
                 connection = await self.link.connection(3600.0)
                 if not query_spec(name).revokes_access:
                     await self.subscriptions.take_turn(connection)
-                body = encode(
-                    SubscribeRequest(name, dict(params or {}), index, "" if self.link.sends_tokens() else None, LEVEL)
-                )
+                incarnation = self._incarnation.changes
+                body = self._subscription(name, params or {}, index if incarnation == rows_incarnation else 0)
                 async with aclosing(cast(Any, connection.stream(wire.SUBSCRIBE, body, resumable=True))) as items:
                     async for item in items:
                         backoff.reset()
                         event = ViewEvent.unpack(item)
                         index = event.index
+                        self._incarnation.record_index(index)
+                        if incarnation != rows_incarnation:
+                            rows_incarnation = incarnation
+                            rows = None
+                            event = ViewEvent(index, True, event.upserts, is_new_incarnation=True)
                         delta = event if rows is None else as_delta(rows, event)
                         rows = merge(rows or {}, event)
                         if delta is not None:
@@ -431,8 +465,13 @@ class RpcBackend:
                 continue
             await asyncio.sleep(backoff.next_s())
 
+    def _subscription(self, name: str, params: Mapping[str, Any], from_index: int) -> bytes:
+        token = "" if self.link.sends_tokens() else None
+        return encode(SubscribeRequest(name, dict(params), from_index, token, LEVEL, self._incarnation.first_index))
+
     async def close(self) -> None:
         """Stop all cached queries."""
+        await self._incarnation.close()
         await self.subscriptions.close()
         await self.cache.close()
         if self._remote is not None:
@@ -478,6 +517,7 @@ class RpcBackend:
         value = msgspec.msgpack.decode(response)
         if spec.carries_command:
             self._seen.record_write(rpc_name, value["index"])
+            self._incarnation.record_index(value["index"])
         return value
 
     async def snapshot_save(self, *, stale: bool = False) -> AsyncIterator[bytes]:

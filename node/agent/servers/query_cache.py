@@ -162,9 +162,19 @@ class QueryCache:
             query.failure = error
             log.debug("rpc: evicting query %s from the cache: %s", query.name, error)
         finally:
-            self._queries.pop(key, None)
-            query.failure = query.failure or NodeError("the query was evicted from the cache")
-            query.wake()
+            self._evict(key, query)
+
+    def _evict(self, key: str, query: CachedQuery) -> None:
+        if key in self._queries and self._queries[key][0] is query:
+            del self._queries[key]
+        query.failure = query.failure or NodeError("the query was evicted from the cache")
+        query.wake()
+
+    def clear(self) -> None:
+        """Evict all queries."""
+        for key, (query, task) in tuple(self._queries.items()):
+            task.cancel()
+            self._evict(key, query)
 
     async def close(self) -> None:
         """Stop all cached queries."""

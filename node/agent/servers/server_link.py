@@ -115,6 +115,8 @@ class ServerLink:
         """Returns why the servers must reject this node, if it knows."""
         self.on_reply: Callable[[HeartbeatReply, float, float], None] = lambda reply, sent_s, received_s: None
         """Called with each heartbeat response, and the wall clock times before and after the call."""
+        self.on_heartbeat: Callable[[ClientConnection, HeartbeatReply], None] = lambda connection, reply: None
+        """Called with the responses on the current connection only."""
         self.on_cut_off: Callable[[bool], None] = lambda is_cut_off: None
         """Called with True for each `CUT_OFF_AFTER_S` in which this agent knows no leader, and then with False."""
         self._cut_off_timer: asyncio.TimerHandle | None = None
@@ -452,6 +454,7 @@ class ServerLink:
             self.level = reply.level
             self.leader.is_offered = reply.announces_leaders
             self._set_known_leader(reply.known_leader)
+            self.on_heartbeat(connection, reply)
             self._reported_contact_ms = reply.last_contact_ms
             self._last_response_at = asyncio.get_running_loop().time()
             if reply.known_leader:

@@ -555,7 +555,7 @@ def _error(status: int, reason: str, text: str) -> ApiError:
         return TimedOut(text)
     if status == 429 and CONNECTION_LIMIT_RESPONSE in text and CONNECTION_LIMIT_ADVICE not in text:
         return Busy(f"{text.rstrip('.')}. If this is a migration, {CONNECTION_LIMIT_ADVICE}")
-    if status in (429, 503):
+    if status in (429, 503) or reason == reasons.STOPPED:
         return Busy(text)
     if reason == reasons.ACLS_DISABLED:
         text += (

@@ -40,6 +40,9 @@ LEADER_AUTHORIZES_LEVEL = 7
 """Below this feature level, the leader may run 0.8.0 or older. It then trusts the server that forwards a write, and
 ignores `ApplyRequest.rules`."""
 
+INDEX_PROBE = ("acl.resolve", {"secret_hash": "none"})
+"""A query and its parameters, to learn a server's index. Every release serves it at once, with an empty result."""
+
 TokenVersions = Annotated[tuple[tuple[str, bytes], ...], msgspec.Meta(max_length=64)]
 """The hash and the version of each token that has authorized a request; see `node.backend.acl.token_versions`."""
 
@@ -111,6 +114,8 @@ class QueryReply(_Body, frozen=True):
     """Whether the result is large, so that its rows must be fetched with a `PagesRequest`."""
     scope: bytes = b""
     """For a large result: equal for the tokens that may read the same rows of it."""
+    incarnation: bytes = b""
+    """Set in the leader's reply to a follower; see `node.server.backend.incarnation`."""
 
 
 class PagesRequest(_Body, frozen=True):
@@ -139,6 +144,8 @@ class SubscribeRequest(_Body, frozen=True):
     token: str | None = None
     level: int = 0
     """The feature level of the caller's release; 0 for 0.5.0 and older."""
+    seen_index: int = 0
+    """The server must have applied this index. Servers up to 0.9.0 ignore it."""
 
 
 class SignRequest(_Body, frozen=True):
@@ -302,6 +309,8 @@ class HeartbeatReply(_Body, frozen=True):
     """Whether the agent may call the leader directly, as named by the stream `LEADERS`."""
     clock_jump_s: float = 0.0
     """By how much this server's clock has jumped ahead, until it trusts the new time; negative for a jump back."""
+    incarnation: bytes = b""
+    """See `node.server.backend.incarnation`. Empty until the server knows it, and from servers up to 0.9.0."""
 
 
 T = TypeVar("T")

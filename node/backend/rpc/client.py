@@ -115,11 +115,15 @@ class ClientConnection(FrameConnection):
         Streams that can be resumed on another connection end immediately, with Unreachable.
         """
         self.is_draining = True
+        self.end_resumable_streams(f"leaving {self.peer.node}")
+        self._close_if_drained()
+
+    def end_resumable_streams(self, reason: str) -> None:
+        """End the streams that their readers will open again, with Unreachable."""
         for call_id, stream in self._streams.items():
             if stream.resumable:
                 self.send(Cancel(call_id))
-                stream.items.put_nowait(Unreachable(f"leaving {self.peer.node}"))
-        self._close_if_drained()
+                stream.items.put_nowait(Unreachable(reason))
 
     def is_busy_with_transfer(self, timeout_s: float) -> bool:
         """After a ping has timed out: whether the peer is alive, so that a large transfer has only delayed it."""

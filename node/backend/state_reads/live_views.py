@@ -59,7 +59,9 @@ class View(Observable):
         """See ``ViewEvent.is_link_down``."""
         self.rows: Rows = {}
         self.index = 0
-        """The highest index seen. It never decreases."""
+        """The highest index seen in the cluster's current incarnation."""
+        self.incarnation = 0
+        """Counts the times that the cluster's indexes have started again."""
         self.rows_index = 0
         """The index for blocking queries. It decreases if a snapshot restore changes the rows."""
         self.updates = 0
@@ -94,8 +96,9 @@ class View(Observable):
         return await self.until(lambda: self.is_loaded, timeout_s)
 
     async def wait(self, min_index: int, timeout_s: float) -> None:
-        """Return once ``rows_index`` differs from ``min_index`` or the time has passed."""
-        await self.until(lambda: self.rows_index != min_index, timeout_s)
+        """Return once ``rows_index`` differs from ``min_index``, the incarnation changes, or the time has passed."""
+        incarnation = self.incarnation
+        await self.until(lambda: self.rows_index != min_index or self.incarnation != incarnation, timeout_s)
 
     def typed(self, kind: type[T]) -> tuple[T, ...]:
         """Return the rows as model values in the query's order, converted once for each change."""
@@ -152,6 +155,10 @@ class View(Observable):
         rows = merge(self.rows, event)
         changed = not self.is_loaded or not event.reset or rows != self.rows or is_unknown != self.is_unknown
         changed |= event.is_link_down != self.is_link_down
+        if event.is_new_incarnation:
+            self.incarnation += 1
+            self.index = 0
+            changed = True
         self.rows = rows
         self.is_unknown = is_unknown
         self.is_link_down = event.is_link_down

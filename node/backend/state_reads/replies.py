@@ -34,7 +34,7 @@ def as_result(reply: QueryReply, mode: ReadMode, name: str) -> QueryResult:
     )
 
 
-async def as_reply(result: QueryResult) -> QueryReply:
+async def as_reply(result: QueryResult, incarnation: bytes = b"") -> QueryReply:
     """Return a local query's result in the form in which it is sent."""
     is_omitted = result.raw is OMITTED
     if isinstance(result.raw, PagedRows):
@@ -49,6 +49,7 @@ async def as_reply(result: QueryResult) -> QueryReply:
         value,
         result.filtered,
         is_omitted,
+        incarnation=incarnation,
     )
 
 

@@ -15,9 +15,9 @@ class SeenIndexes:
     Tokens have their own, because otherwise the request after each write would wait to look up its token again.
     """
 
-    def __init__(self) -> None:
-        self._newest = 0
-        self._newest_for_tokens = 0
+    def __init__(self, index: int = 0) -> None:
+        self._newest = index
+        self._newest_for_tokens = index
 
     def required_for(self, query: str) -> int:
         """Return the index that a query's result must reflect."""

@@ -61,30 +61,30 @@ class StoreReads:
         """Run a query for a client, without reading the rows of a `Scan`. Raises BadRequest."""
         if query_spec(name).callers is Callers.NOBODY:
             raise BadRequest(f"query {name!r} is internal to the servers")
-        if self._started and self._started_at != (self._source, self._machine.store.index):
+        if self._started and self._started_at != (self.source, self._machine.store.index):
             self._started.clear()
         if name in self._started and (result := self._started[name].get(canonical(name, params))) is not None:
             return result
         result = self._start_any_query(name, params)
         if result.is_large and len(started := self._started.setdefault(name, {})) < STARTED_MAX:
-            self._started_at = (self._source, self._machine.store.index)
+            self._started_at = (self.source, self._machine.store.index)
             started[canonical(name, params)] = result
         return result
 
     @property
-    def _source(self) -> object:
+    def source(self) -> object:
         """Identifies the store, which a restore replaces, without keeping it in memory."""
         return self._machine.store.recent
 
     async def large_result(self, name: str, params: Mapping[str, Any], applied_index: int) -> Version:
         """Return a list's rows as of an index that this server has applied, or later. Raises BadRequest."""
         return await self.large.get(
-            canonical(name, params), self._source, applied_index, partial(self._scan, name, params)
+            canonical(name, params), self.source, applied_index, partial(self._scan, name, params)
         )
 
     def large_result_now(self, name: str, params: Mapping[str, Any]) -> Version | None:
         """Return a list's current rows, if they have been read already."""
-        return self.large.peek(canonical(name, params), self._source, self._applied_index())
+        return self.large.peek(canonical(name, params), self.source, self._applied_index())
 
     async def _scan(self, name: str, params: Mapping[str, Any], previous: PagedRows | None) -> Version:
         applied_index = self._applied_index()
@@ -116,9 +116,14 @@ class StoreReads:
             raise BadRequest(f"query {name}: a parameter has the wrong type ({error})") from error
 
     async def park(self, name: str, params: Mapping[str, Any], min_index: int, timeout_s: float) -> None:
-        """Return once the query's index exceeds `min_index` on this node, or on timeout."""
+        """Return once the query's index exceeds `min_index` on this node, the state is replaced, or on timeout."""
         watch = self.start(name, params).watch
-        await self._watches.wait(watch, lambda: self.start(name, params).index, min_index, min(timeout_s, WAIT_S_MAX))
+        source = self.source
+
+        def index() -> int:
+            return self.start(name, params).index if self.source is source else min_index + 1
+
+        await self._watches.wait(watch, index, min_index, min(timeout_s, WAIT_S_MAX))
 
     def subscribe(
         self, name: str, params: Mapping[str, Any] | None = None, *, from_index: int = 0

@@ -41,6 +41,7 @@ from node.backend.state_reads.replies import SIGN_TIMEOUT_S, as_result
 from node.backend.state_reads.store_reads import StoreReads
 from node.errors import NodeError, TimedOut
 from node.server.backend.handed_over_streams import HandedOverStreams
+from node.server.backend.incarnation import Incarnation
 from node.server.backend.lag_monitor import LagMonitor
 from node.server.backend.leader_route import LeaderRoute
 from node.server.backend.writes import ServerWrites
@@ -95,7 +96,8 @@ class ServerBackend:
         self._remote = remote
         self._datacenter = datacenter.lower()
         self.host_id = host_id
-        self.lag = LagMonitor(replica, route)
+        self.incarnation = Incarnation(lambda: reads.source)
+        self.lag = LagMonitor(replica, route, self.incarnation)
         self._streams = HandedOverStreams(reads, route, self.lag, lambda: replica.applied_index)
         self._seen = writes.seen
         self._handed_over_index = 0
@@ -168,7 +170,8 @@ class ServerBackend:
                 result = await self._read_at_leader(name, params, mode, min_index > 0, forwarded)
             if min_index <= 0 or result.ends_wait(min_index) or self._loop.time() >= deadline:
                 return result
-            await self.wait_for_change(name, params, min_index, deadline - self._loop.time())
+            if await self.wait_for_change(name, params, min_index, deadline - self._loop.time()):
+                min_index = 0
 
     async def _read_at_leader(
         self, name: str, params: Mapping[str, Any], mode: ReadMode, is_blocking: bool, forwarded: bool
@@ -215,10 +218,12 @@ class ServerBackend:
         leader = await self.route.connection(HANDOVER_TIMEOUT_S)
         return await _call(request, leader, request.wait_s + HANDOVER_TIMEOUT_S)
 
-    async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
+    async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> bool:
         """Wait until the query's index may exceed ``min_index``, or for ``wait_s``. See Backend.wait_for_change."""
         wait = self._wait_at_leader if self.lag.hands_over else self.reads.park
+        state = self.reads.source
         await self.lag.waits.run(wait(name, params, min_index, min(wait_s, WAIT_S_MAX)))
+        return self.reads.source is not state
 
     async def _wait_at_leader(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
         deadline = self._loop.time() + wait_s

@@ -15,6 +15,7 @@ from node.backend.protocol.wire import QueryReply, QueryRequest, decode, encode
 from node.backend.rpc.client import ClientConnection
 from node.backend.state_reads.local_waits import CUT_OFF_AFTER_S, LocalWaits
 from node.errors import Busy, NodeError
+from node.server.backend.incarnation import Incarnation
 from node.server.backend.leader_route import LeaderRoute
 from proxy.net.jobs import rounds
 from raftstate.errors import RaftError
@@ -27,19 +28,19 @@ BEHIND_AFTER_S = 2.0
 """A server that needs longer to apply what the leader has applied is *behind*."""
 _WAIT_STEPS = 4
 """That wait is taken in steps, so that a stall of this server uses up only one."""
-_PROBE = encode(QueryRequest("acl.resolve", {"secret_hash": "none"}, forwarded=True))
-"""A read that every release serves at once, and whose result is empty."""
+_PROBE = encode(QueryRequest(*wire.INDEX_PROBE, forwarded=True))
 
 
 class LagMonitor:
     """This server's lag. It ends the `waits` of blocking queries and of `streams` whenever they must move."""
 
-    def __init__(self, replica: Replica, route: LeaderRoute) -> None:
+    def __init__(self, replica: Replica, route: LeaderRoute, incarnation: Incarnation) -> None:
         self.waits = LocalWaits()
         self.streams = LocalWaits()
         self.is_behind = False
         self._replica = replica
         self._route = route
+        self._incarnation = incarnation
         self._loop = asyncio.get_running_loop()
         self._leader_index = 0
         self._asked_at = self._loop.time()
@@ -72,7 +73,7 @@ class LagMonitor:
     async def _ask_leader(self) -> None:
         asked_at = self._loop.time()
         try:
-            index = await self._route.run(self._own_index, _index_of, timeout_s=CUT_OFF_AFTER_S, write=False)
+            index = await self._route.run(self._own_index, self._index_of, timeout_s=CUT_OFF_AFTER_S, write=False)
         except Busy:
             return
         except NodeError:
@@ -83,7 +84,14 @@ class LagMonitor:
         self._asked_at = asked_at
 
     async def _own_index(self, remaining_s: float) -> int:
-        return (await self._replica.reads.barrier("default", remaining_s)).index
+        stamp = await self._replica.reads.barrier("default", remaining_s)
+        self._incarnation.lead()
+        return stamp.index
+
+    async def _index_of(self, leader: ClientConnection, remaining_s: float) -> int:
+        reply = decode(await leader.call(wire.QUERY, _PROBE, remaining_s), QueryReply)
+        self._incarnation.follow(reply.incarnation)
+        return reply.applied_index
 
     async def _has_caught_up(self) -> bool:
         for _ in range(_WAIT_STEPS):
@@ -100,7 +108,3 @@ class LagMonitor:
         self.is_behind = is_behind
         if not is_behind:
             self._current_at = self._asked_at
-
-
-async def _index_of(leader: ClientConnection, remaining_s: float) -> int:
-    return decode(await leader.call(wire.QUERY, _PROBE, remaining_s), QueryReply).applied_index

@@ -227,7 +227,7 @@ class ServerRpc:
     def feed(self, call: Call, feed: Feed) -> bool:
         """Subscribe to a query without a task; changes are pushed to the stream."""
         request = self._subscription(call)
-        if not self._backend.replica.reads.caught_up:
+        if not self._backend.replica.reads.caught_up or self._backend.applied_index < request.seen_index:
             return False
         self._authorize_subscription(call, request)
         return self._backend.reads.hub.feed(_query_for(request), request.params, request.from_index, feed)
@@ -240,6 +240,7 @@ class ServerRpc:
         except RaftError as error:
             raise translate(error) from None
         self._authorize_subscription(call, request)
+        await self._backend.catch_up(request.seen_index)
         events = self._backend.reads.subscribe(_query_for(request), request.params, from_index=request.from_index)
         async with aclosing(cast(Any, events)):
             async for event in events:
@@ -353,6 +354,7 @@ class ServerRpc:
                 # Rate limits are per server, so all calls would otherwise have to fit into the leader's.
                 announces_leaders=self._limits is None or not self._limits.is_limiting,
                 clock_jump_s=self._clock_jump_s(),
+                incarnation=self._backend.incarnation.name,
             )
             self._packed_reply = encode(self._reply)
         if external := self._checks_version(call.peer.node):

@@ -123,7 +123,8 @@ class QueryRpc:
         elif restriction is not None:
             rows = await select(result.raw, visible_keys(restriction, request.params))
             result = replace(result, raw=rows, filtered=len(rows) < len(result.raw))
-        return encode(await as_reply(result))
+        is_leader = is_forwarded and mode != "stale"
+        return encode(await as_reply(result, self._backend.incarnation.lead() if is_leader else b""))
 
     async def _whole_result(self, call: Call, request: QueryRequest, result: QueryResult, work: Work) -> QueryResult:
         """Add the rows for a node of 0.6.0 or older, which needs them in one response."""

@@ -7,12 +7,14 @@ zone.
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Any
 
 import msgspec
 from aiohttp import web
 
 from node.api.http.endpoints.registrations import check_datacenter
+from node.api.http.reads.outages import deadline_of, read_until
 from node.api.http.reads.reading import headers_of
 from node.api.http.requests.context import BODY, FILTER, OPEN_UNFILTERED, Context, Routes, requires_read
 from node.api.http.requests.errors import BadRequest, HttpError
@@ -52,6 +54,7 @@ async def _wait_for_change(ctx: Context, request: web.Request, name: str, params
     """Run a blocking query on both a catalog query and the stored coordinates; return the response headers."""
     options = read_options(request.query, request.headers)
     mode = options.mode
+    deadline = deadline_of(options)
     queries = ((ctx.backend, name, params), (ctx.unfiltered, "kv.keys", {"prefix": PREFIX}))
     if options.min_index:
         waits = [
@@ -66,7 +69,10 @@ async def _wait_for_change(ctx: Context, request: web.Request, name: str, params
             for wait in waits:
                 wait.cancel()
             await asyncio.gather(*waits, return_exceptions=True)  # an error recurs in the queries below
-    catalog, stored = [await reads.query(query, arguments, mode=mode) for reads, query, arguments in queries]
+    catalog, stored = [
+        await read_until(deadline, ctx, partial(reads.query, query, arguments, mode=mode))
+        for reads, query, arguments in queries
+    ]
     return headers_of(catalog) | {"X-Consul-Index": str(max(catalog.index, stored.index, 1))}
 
 

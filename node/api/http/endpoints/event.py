@@ -12,6 +12,7 @@ import base64
 import msgspec
 from aiohttp import web
 
+from node.api.http.reads.outages import deadline_of, read_until
 from node.api.http.requests.context import FILTER, Context, Routes, requires_write
 from node.api.http.requests.errors import BadRequest
 from node.api.http.requests.options import path_part, read_options
@@ -100,9 +101,9 @@ async def list_all(ctx: Context, request: web.Request) -> web.StreamResponse:
     options = read_options(request.query, request.headers)
     name_filter = request.query.get("name", "")
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + options.wait_s
+    deadline = deadline_of(options)
     while True:
-        result = await ctx.unfiltered.query("kv.list", {"prefix": PREFIX})
+        result = await read_until(deadline, ctx, lambda: ctx.unfiltered.query("kv.list", {"prefix": PREFIX}))
         events = []
         hidden = False
         for entry in sorted(result.decode(list[KVEntry]), key=lambda entry: entry.create_index):

@@ -9,7 +9,7 @@ import msgspec
 from aiohttp import web
 
 from node.api.http.reads.sources import Source
-from node.api.http.requests.body import Body, Watchable
+from node.api.http.requests.body import Body, Parked, Watchable
 from node.api.http.requests.options import ReadOptions
 from node.backend.interface import ReadMode
 
@@ -28,6 +28,10 @@ class ReadPlan(msgspec.Struct, frozen=True):
     """The ``X-Cache`` header, unless the leader is asked. Empty without ``?cached``."""
     is_repeatable: bool
     """Whether the result depends only on this node's rows, so that the listener can read it without the handler."""
+    woken_from: Parked | None = None
+    """See `Body.woken_from`."""
+    has_waited: bool = False
+    """Whether the request was woken, or has timed out."""
 
 
 def plan_read(source: Source, options: ReadOptions, request: web.Request) -> ReadPlan:
@@ -43,7 +47,9 @@ def plan_read(source: Source, options: ReadOptions, request: web.Request) -> Rea
         status = "HIT" if source.is_cached() else "MISS"
         return ReadPlan("stale", wait_s, parks_on, max_age_s, status, is_repeatable=False)
     is_repeatable = options.mode == "stale" and max_stale_s == math.inf and not source.is_remote
-    return ReadPlan(options.mode, wait_s, parks_on, max_stale_s, "", is_repeatable)
+    woken_from = body.woken_from if is_parkable else None
+    has_waited = is_parkable and (woken_from is not None or not body.may_block)
+    return ReadPlan(options.mode, wait_s, parks_on, max_stale_s, "", is_repeatable, woken_from, has_waited)
 
 
 def _cache_control_age_s(options: ReadOptions) -> float:

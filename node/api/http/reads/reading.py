@@ -9,7 +9,8 @@ import msgspec
 from aiohttp import web
 
 from node.api.http.reads.lists import list_response
-from node.api.http.reads.plan import plan_read
+from node.api.http.reads.outages import query_or_park, until_leader
+from node.api.http.reads.plan import ReadPlan, plan_read
 from node.api.http.reads.selectors import RowFilter, matching, row_filter
 from node.api.http.reads.sources import Source, source_of
 from node.api.http.reads.view_rows import sorted_rows, typed_rows
@@ -19,10 +20,11 @@ from node.api.http.requests.errors import BadRequest
 from node.api.http.requests.options import ReadOptions, read_options
 from node.api.http.responses.respond import filtered_by_acls, json_response, query_headers
 from node.backend.fairness.pages import PagedRows
-from node.backend.interface import QueryResult
+from node.backend.interface import UNREACHED_WAIT_S, QueryResult
 from node.backend.selection.locality import Location, distance
 from node.backend.selection.prepared_queries import location_near
 from node.backend.selection.wan_addresses import TRANSLATED_HEADER, translate_result
+from node.backend.state_reads.lock_reads import shows_lock
 from node.errors import NodeError, Refused
 from raftstate.model.values.filter import BadFilter
 
@@ -74,13 +76,12 @@ async def read(
     source = source_of(ctx, request, name, params or {}, prefers_view=options.cached and rows)
     plan = plan_read(source, options, request)
 
-    result = await source.query(plan.mode, options.min_index, plan.wait_s)
+    result = await query_or_park(source, plan, options)
     cache_status = plan.cache_status
     if result.last_contact_ms / 1000 > plan.max_age_s and (fresh := await _revalidate(source, result, options)):
         result = fresh
         cache_status = cache_status and "MISS"
-    if plan.parks_on is not None and not result.ends_wait(options.min_index):
-        raise Parked(plan.parks_on, name, source.params, options.min_index, options.wait_s, stale=plan.is_repeatable)
+    _park_if_unchanged(source, plan, options, result)
 
     outcome = ReadResult(result.raw, result.index, headers_of(result), options)
     if cache_status:
@@ -91,6 +92,25 @@ async def read(
     if plan.is_repeatable and not (options.min_index or source.reports_on_other_rows()):
         outcome.query = (name, source.params, result.raw if result.unfiltered is msgspec.UNSET else result.unfiltered)
     return outcome
+
+
+def _park_if_unchanged(source: Source, plan: ReadPlan, options: ReadOptions, result: QueryResult) -> None:
+    """Raise Parked if a blocking query must wait for another result."""
+    index = options.min_index
+    if plan.parks_on is None or result.ends_wait(index):
+        return
+    wait_s = options.wait_s
+    if not result.has_reached(index):
+        if result.known_leader and plan.has_waited:
+            return
+        if result.known_leader:
+            wait_s = min(wait_s, UNREACHED_WAIT_S)
+        elif not source.is_remote:  # this node may only be behind
+            raise until_leader(source, index, wait_s)
+    is_lock = plan.mode != "stale" and shows_lock(source.name, result.raw)
+    raise Parked(
+        plan.parks_on, source.name, source.params, index, wait_s, stale=plan.is_repeatable, guards_lock=is_lock
+    )
 
 
 async def _revalidate(source: Source, result: QueryResult, options: ReadOptions) -> QueryResult | None:

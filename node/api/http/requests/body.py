@@ -15,12 +15,14 @@ class Body:
     """A buffered request body with aiohttp's read methods. It also carries the state that `record_query` saves for
     response caching."""
 
-    __slots__ = ("_data", "may_block", "recorded_query", "still_authorized")
+    __slots__ = ("_data", "may_block", "recorded_query", "still_authorized", "woken_from")
 
-    def __init__(self, data: bytes, *, may_block: bool = True) -> None:
+    def __init__(self, data: bytes, *, may_block: bool = True, woken_from: Parked | None = None) -> None:
         self._data = data
         self.may_block = may_block
         """False if a blocking query has timed out, so the handler must respond with the current data."""
+        self.woken_from = woken_from
+        """Set if the handler runs again because this wait has ended."""
         self.recorded_query: tuple[str, Mapping[str, Any], Any] | None = None
         self.still_authorized: Callable[[], bool] | None = None
         """Whether the request's token still has the permissions it had when this response was built."""
@@ -51,7 +53,9 @@ class IndexedBody(Wire, frozen=True):
 class Watchable(Protocol):
     """What a parked request waits on."""
 
-    async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
+    async def wait_for_change(
+        self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float
+    ) -> bool | None:
         """See Reads.wait_for_change."""
 
 
@@ -67,6 +71,7 @@ class Parked(Exception):
         wait_s: float,
         *,
         stale: bool,
+        guards_lock: bool = False,
     ) -> None:
         super().__init__(name)
         self.work = scheduler().current
@@ -78,6 +83,8 @@ class Parked(Exception):
         self.wait_s = wait_s
         self.stale = stale
         """Whether this is a `?stale` read. If so, this node's local state decides whether to wait."""
+        self.guards_lock = guards_lock
+        """Whether its client may hold a lock that the result shows; see `node.api.http.reads.outages`."""
 
 
 def record_query(request: web.Request, name: str, params: Mapping[str, Any], raw: Any) -> None:

@@ -19,6 +19,7 @@ from node.backend.fairness.large_writes import LargeWrites
 from node.backend.interface import Backend, Reads
 from node.backend.overload.limits import ConfiguredLimits
 from node.backend.state_reads.large_results import LargeResults
+from node.backend.state_reads.leader_wait import LeaderWait
 from node.config.explain import NodeSettings
 from node.config.reload import Changes
 from node.multicluster.consul_fallback import FORWARDED_HEADER
@@ -146,11 +147,13 @@ class Context:
     backend: Reads = field(init=False)
     local: LocalReads = field(init=False)
     mesh: MeshView = field(init=False)
+    leader_wait: LeaderWait = field(init=False)
 
     def __post_init__(self) -> None:
         self.backend = self.unfiltered
         self.local = self.agent.local
         self.mesh = MeshView(self.unfiltered)
+        self.leader_wait = LeaderWait(lambda: self.unfiltered.contact().known_leader)
         self.home = self
 
     @property

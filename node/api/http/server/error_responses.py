@@ -13,7 +13,7 @@ from node.api.http.requests.redaction import without_private_keys
 from node.api.http.responses.respond import empty
 from node.api.http.writes.writing import REQUEST_ID_HEADER
 from node.config.definitions.services_and_checks import BadDefinition
-from node.errors import Busy, NodeError, NoLeader, TimedOut, UnknownOutcome
+from node.errors import Busy, NodeError, NoLeader, Stopped, TimedOut, UnknownOutcome, Unreachable
 from raftstate.model.reason_codes import INTERNAL, OUTCOME_HEADER, REASON_HEADER, code_for_status
 
 log = logging.getLogger("lictor.http")
@@ -47,7 +47,10 @@ def error_response(request: web.Request, error: Exception) -> web.Response:
         case BadDefinition():
             return plain_text(400, str(error))
         case NodeError():
-            return node_error(error)
+            response = node_error(error)
+            if request.method == "GET" and isinstance(error, Unreachable | Stopped):
+                response.set_status(500)  # the only status after which Consul's clients repeat a read
+            return response
     # Any other exception is a bug: the client gets a short text, the log the traceback.
     log.error("%s %s failed", request.method, without_private_keys(request.path), exc_info=error)
     if isinstance(error, msgspec.ValidationError):

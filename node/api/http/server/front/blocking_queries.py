@@ -67,7 +67,7 @@ class ParkedQueries:
             result = stale_read(parked.name, parked.params)
         except NodeError:
             return False  # the handler will get the same error and send the response
-        if result is None or result.ends_wait(parked.min_index):
+        if result is None or result.index != parked.min_index:
             return False
         self._park(reader, head, parked, wait_of(parse_query(head.target.partition("?")[2])))
         return True
@@ -109,7 +109,8 @@ class ParkedQueries:
             try:
                 if may_block:
                     change = parked.source.wait_for_change(parked.name, parked.params, parked.min_index, WAIT_S_MAX)
-                    await (change if parked.work is None else parked.work.run(change))
+                    is_replaced = await (change if parked.work is None else parked.work.run(change))
+                    may_block = not is_replaced
             except NodeError as error:
                 log.debug("http: waiting for %s: %s", parked.name, error)
                 may_block = False
@@ -118,9 +119,10 @@ class ParkedQueries:
                 return
             try:
                 response, close_after = await next(iter(group.readers)).build_response(
-                    head, Body(b"", may_block=may_block)
+                    head, Body(b"", may_block=may_block, woken_from=parked)
                 )
-            except Parked:
+            except Parked as again:
+                parked = again.with_traceback(None)
                 if self._resume(group):
                     continue
                 return

@@ -417,7 +417,7 @@ class Connection(asyncio.Protocol):
         if self._task is not None:
             self._task.cancel()
             if self._task_head is not None and self._task_head.method == "GET":
-                self._send(closing_response(503, "Service Unavailable", STOPPING), close_after=True)
+                self._send(closing_response(500, "Internal Server Error", STOPPING), close_after=True)
         self.close()
 
     def _reject(self, status: int, reason: str, text: str) -> None:

@@ -35,6 +35,7 @@ class Follower:
         self.is_omitted = False
         self.waits = []
         self.reads = self
+        self.source = self
         seen = SimpleNamespace(required_for=lambda name: self.seen_index)
         parts = (self, self, self, SimpleNamespace(seen=seen), None, None)
         self.backend = ServerBackend(*parts, remote=None, node="s2", datacenter="dc1")

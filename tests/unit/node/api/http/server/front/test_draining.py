@@ -65,7 +65,7 @@ async def test_a_kept_alive_connection_is_told_to_close(tmp_path: Path, monkeypa
             await require_last_response(client)
 
 
-@pytest.mark.parametrize(("path", "status"), [("catalog/nodes", 200), ("agent/connect/ca/leaf/web", 503)])
+@pytest.mark.parametrize(("path", "status"), [("catalog/nodes", 200), ("agent/connect/ca/leaf/web", 500)])
 async def test_a_blocking_query_gets_a_response(tmp_path: Path, path: str, status: int) -> None:
     async with serving(tmp_path) as node, await RawClient.open(node.port) as client:
         client.send(get(f"/v1/{path}"))
