@@ -29,7 +29,7 @@ from node.config.file import load_config
 from node.config.settings import ClusterConfig
 from node.processes.startup.main import configure_garbage_collection
 from node.security.tls.certificates import ensure_local_pki
-from node.server.node import ServerNode
+from node.server.node import ServerNode, open_server
 from raftstate.state import commands as c
 from raftstate.storage.disk import RealDisk
 from raftstate.storage.journal import Journal
@@ -76,7 +76,7 @@ class Watch:
 
 async def serve(config: ClusterConfig, name: str) -> None:
     """Run one server, executing each line on stdin as a command and replying with one line of JSON."""
-    server = ServerNode(config, config.node(name))
+    server = await open_server(config, config.node(name))
     watch = Watch()
     tasks = [asyncio.create_task(watch.run())]
     await server.start()

@@ -195,7 +195,7 @@ async def test_older_agents_work_until_the_last_one_is_upgraded(tmp_path: Path) 
             await asyncio.sleep(0.2)
         leader = await made.leader()
         assert KEY not in leader.replica.machine.store.kv.rows, "an agent of an older release is there"  # type: ignore[attr-defined]
-        await eventually(lambda: all(server.tokens_required.is_required() for server in made.servers.values()))
+        await eventually(lambda: all(server.core.tokens_required.is_required() for server in made.servers.values()))
         for method, body in ((APPLY, old_write), (QUERY, old_read)):
             with pytest.raises(Refused, match="Permission denied"):
                 await connection.call(method, body, 5)

@@ -80,7 +80,7 @@ async def test_a_rotation_by_a_clock_that_is_decades_ahead_does_no_harm(leader, 
 
 async def run_with_disputed_clock(day, leader, monkeypatch):
     questions = []
-    monkeypatch.setattr(leader.clocks, "all_agree", lambda: questions.append(None))
+    monkeypatch.setattr(leader.core.consensus.clocks, "all_agree", lambda: questions.append(None))
     set_day(monkeypatch, day)
     await eventually(lambda: len(questions) > 10)
 

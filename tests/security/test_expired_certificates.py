@@ -85,7 +85,7 @@ async def test_a_renewal_is_refused_even_on_an_open_connection(site, tmp_path, r
 
 
 async def test_a_servers_certificate_is_not_renewed_for_its_holder(site, tmp_path):
-    files = TlsFiles(site.server.config.tls_dir)
+    files = TlsFiles(site.server.core.config.tls_dir)
     with await connect(site.server, files, "server-1") as connection, pytest.raises(Refused, match="a server's"):
         await renew(connection, "server-1", tmp_path / "renewed")
 

@@ -243,7 +243,7 @@ async def test_a_restore_does_not_readmit_an_expelled_host(tmp_path: Path) -> No
 async def test_a_server_accepts_no_host_while_its_restore_is_pending(tmp_path: Path) -> None:
     async with secured(tmp_path) as (_, leader):
         files = await joined_files(await create(leader), "web", tmp_path / "web")
-        pending = TlsFiles(Path(leader.config.tls_dir)).restore_pending
+        pending = TlsFiles(Path(leader.core.config.tls_dir)).restore_pending
         pending.touch()
         assert not await is_accepted(leader, files, "web")
         pending.unlink()

@@ -20,7 +20,7 @@ from node.processes.startup.token_join import join_cluster
 from node.security.tls.contexts import ALPN_RPC, TlsFiles
 from node.security.tls.expiry import summary_of
 from node.security.tls.join_tokens import parse_token
-from node.server.node import ServerNode
+from node.server.node import ServerNode, open_server
 from raftstate.state.commands import KVSet
 from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster import Cluster, cluster
@@ -75,7 +75,7 @@ async def test_a_server_joins_with_a_token_and_votes(tmp_path: Path) -> None:
         (port,) = free_ports(1)
         ports = {"http_port": 0, "dns_port": 0, "rpc_port": port}
         config = load_config(await join_cluster([address], token, "server-9", tmp_path / "new", ports))
-        joined = ServerNode(config, config.node("server-9"))
+        joined = await open_server(config, config.node("server-9"))
         await joined.start()
         try:
             await eventually(lambda: any(one.id == "server-9" and one.voter for one in server.replica.members()))

@@ -233,12 +233,12 @@ class Behind:
         pass
 
 
-def leader() -> Behind:
+def leader(access: RpcAuthorizer) -> Behind:
     """Return a leader's backend, whose writes are real up to the point where it would propose them."""
     route = SimpleNamespace(run=lambda run_locally, forward, **options: run_locally(5))
     backend = Behind()
     with patch("asyncio.get_running_loop"):  # the tests share it, and each has its own loop
-        backend.writes = server_writes(SimpleNamespace(reads=AsyncMock()), route)
+        backend.writes = server_writes(SimpleNamespace(reads=AsyncMock()), route, access)
     backend.writes._apply_as_leader = Behind()
     return backend
 
@@ -258,7 +258,7 @@ class Server:
         log.do(named_query("q"))
         self.rows = LocalRows(self.query, lambda: log.machine.store)
         self.access = RpcAuthorizer(Tokens(), self.rows, tokens_required=lambda: True)
-        self.methods = server_rpc(leader(), Behind(), Behind(), Behind(), self.access).methods
+        self.methods = server_rpc(leader(self.access), Behind(), Behind(), Behind(), self.access).methods
 
     async def query(self, name: str, params: dict[str, Any]) -> Any:
         return msgspec.to_builtins(self.log.ask(name, **params).value, builtin_types=(bytes,))
@@ -422,7 +422,7 @@ async def test_only_a_real_host_gets_the_certificates_of_its_services_without_a_
 async def test_the_key_list_policy_needs_more_than_read(server: Server, request_with: Any, method: str) -> None:
     strict = Server()
     access = RpcAuthorizer(Tokens(), strict.rows, tokens_required=lambda: True, key_list_policy=True)
-    strict.methods = server_rpc(leader(), Behind(), Behind(), Behind(), access).methods
+    strict.methods = server_rpc(leader(access), Behind(), Behind(), Behind(), access).methods
     await require_exactly("key:list a/", lambda token: strict.call(method, request_with(token)))
     assert await is_served(lambda token: server.call(method, request_with(token)), only(Grant.of("key:read a/")))
 

@@ -113,7 +113,7 @@ class NodeProcess:
         on_stop(self._tasks.close)
         tokens = await asyncio.to_thread(_read_agent_tokens, self.config, self.node)
 
-        member = self._build_server(tokens) if self.node.is_server else self._build_client(tokens)
+        member = await self._build_server(tokens) if self.node.is_server else self._build_client(tokens)
         on_stop(member.stop)
         await member.start()
         if self._installation.join_port is not None:
@@ -143,12 +143,13 @@ class NodeProcess:
         )
         jobs.start_job(AgentJob.PROCESS_MONITOR, partial(reports.processes.run, survey, self._test_dns_port))
         jobs.start_job(AgentJob.PACKET_LOSS, partial(reports.packet_loss.run, member.server_sockets))
-        strays = self._server.directory.strays if self._server is not None else lambda: ()
+        strays = self._server.core.consensus.directory.strays if self._server is not None else lambda: ()
         probes = ServerProbes(self.config, self.node, member.backend, strays)
         reports.probe_servers = probes.results
         reports.renewal = lambda: Renewal(member.renewal.failure, member.renewal.is_refused)
         if self._server is not None:
-            jobs.start_job(ServerJob.OWN_EXPULSION, partial(probes.watch_for_expulsion, self._server.on_expulsion))
+            on_expulsion = self._server.backend.route.set_exclusion
+            jobs.start_job(ServerJob.OWN_EXPULSION, partial(probes.watch_for_expulsion, on_expulsion))
 
     def _raft_loss(self) -> Callable[[], str]:
         if not self.node.is_server:
@@ -171,20 +172,20 @@ class NodeProcess:
 
             await asyncio.to_thread(update_tokens, tokens, self._installation.definitions, self.node.data_dir)
 
-    def _build_server(self, tokens: AgentTokens | None) -> ServerNode:
+    async def _build_server(self, tokens: AgentTokens | None) -> ServerNode:
+        from node.server.core import ServerOptions
         from node.server.hosts.host_admission import HostAdmission
-        from node.server.node import ServerNode  # server-only modules would cost a client agent 3 MiB
+        from node.server.node import open_server  # server-only modules would cost a client agent 3 MiB
 
         port = self._installation.join_port
-        self._server = ServerNode(
-            self.config,
-            self.node,
-            admission=HostAdmission(port.policy, port.certificates) if port is not None else None,
+        options = ServerOptions(
+            admission=HostAdmission(port.policy, port.certificates) if port is not None else HostAdmission(),
             agent_tokens=tokens,
             on_heartbeat=self._on_heartbeat,
             on_failure=self._raft_failed,
             data_dir_locked_at=self._data_dir_locked_at,
         )
+        self._server = await open_server(self.config, self.node, options)
         return self._server
 
     def _build_client(self, tokens: AgentTokens | None) -> ClientNode:

@@ -32,13 +32,8 @@ from raftstate.state.store import Store
 
 AdmissibleCommand = c.SetConfigEntry | c.DeleteConfigEntry | c.UpsertIntention | c.Batch
 _ENTRY_WRITES = frozenset(kind.tag() for kind in (c.SetConfigEntry, c.DeleteConfigEntry, c.Batch))
-_ADMITTED_TAGS = _ENTRY_WRITES | {c.UpsertIntention.tag()}
+ADMITTED_TAGS = _ENTRY_WRITES | {c.UpsertIntention.tag()}
 _decoder = msgspec.msgpack.Decoder(AdmissibleCommand)
-
-
-def needs_admission(name: str) -> bool:
-    """Whether commands of this name must pass :meth:`Admission.admit`."""
-    return name in _ADMITTED_TAGS
 
 
 class Admission:

@@ -13,6 +13,7 @@ import random
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from contextvars import ContextVar
 from typing import Any
 
 import msgspec
@@ -56,6 +57,8 @@ QUERY_TIMEOUT_S = 2.0
 HOLD_S = 7 * 24 * 3600
 HOLD_STEP_S = 3600
 
+_is_raising = ContextVar("is_raising", default=False)
+
 
 class FeatureLevel:
     """One server's view of the feature level."""
@@ -77,6 +80,7 @@ class FeatureLevel:
         self._at_own_level = False
         """Whether the cluster has reached this server's level. The level never decreases."""
         self._has_tried = False
+        self._first_try = asyncio.Lock()
         self._counted_at = time.monotonic()
         """When this server started, or last saw the hold change."""
         self._counted_hold_s: int | None = None
@@ -181,14 +185,18 @@ class FeatureLevel:
 
     @property
     def is_raise_due(self) -> bool:
-        """Whether the level is not held, and this server has yet to try to raise it, as in a new cluster."""
-        return not self._has_tried and self.current < LEVEL and not self._is_held
+        """Whether a write must wait for `try_raise`, as in a new cluster. Those that raise the level do not."""
+        if self._at_own_level or self._has_tried or _is_raising.get():
+            return False
+        return self.current < LEVEL and not self._is_held
 
     async def try_raise(self) -> None:
-        """On the leader: raise the level now, instead of at the next check."""
-        with suppress(NodeError, RaftError):
-            await self._raise_level()
-        self._has_tried = True
+        """On the leader: raise the level now, instead of at the next check. Concurrent callers share one attempt."""
+        async with self._first_try:
+            if self.is_raise_due:
+                with suppress(NodeError, RaftError):
+                    await self._raise_level()
+            self._has_tried = True
 
     async def reach(self, request: RaiseFeatureLevel) -> int:
         """Raise the level if that is allowed; return the level that this server supports. Raises Refused."""
@@ -225,7 +233,7 @@ class FeatureLevel:
         level = min([highest, *(supported or 0 for supported in responses.values())])
         if RecordHost.since_level <= self.current < RECORDED_LEVEL <= level:
             for id, node in unrecorded_hosts(self._store).items():
-                await self._apply(RecordHost(id, node, is_server=True))
+                await self._write(RecordHost(id, node, is_server=True))
         while level > self.current:  # a concurrent call may raise it only part of the way
             if await self._replace(KEY, level):
                 log.info("server: raised the cluster to feature level %d, which all servers support", level)
@@ -237,10 +245,17 @@ class FeatureLevel:
         """A single server has no peers that would reject an older release, so its files must do that."""
         self._replica.require_level(min(self.current, LEVEL))
 
+    async def _write(self, command: Command) -> Any:
+        token = _is_raising.set(True)
+        try:
+            return await self._apply(command)
+        finally:
+            _is_raising.reset(token)
+
     async def _replace(self, key: str, value: int) -> bool:
         """Write a number, unless another write comes first."""
         row = self._store.kv.rows.get(key)
-        applied = await self._apply(KVCas(key, str(value).encode(), row.modify_index if row is not None else 0))
+        applied = await self._write(KVCas(key, str(value).encode(), row.modify_index if row is not None else 0))
         return bool(applied.unwrap())
 
     # -- the hold --------------------------------------------------------------------------------------------------

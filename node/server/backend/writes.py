@@ -1,4 +1,10 @@
-"""A server's writes: replicated by its own replica if it is the leader, otherwise forwarded to the leader."""
+"""A server's writes: replicated by its own replica if it is the leader, otherwise forwarded to the leader.
+
+1. `apply_raw` sends the write to the leader. During an upgrade or in a secondary datacenter, `_prepare` comes first.
+2. `_apply_for_agent` authorizes it there, if it is an agent's.
+3. `_apply_as_leader` looks up the step that its command needs, if any.
+4. `_replicate` puts it in the log.
+"""
 
 from __future__ import annotations
 
@@ -28,16 +34,16 @@ from node.backend.state_reads.replies import as_applied
 from node.backend.state_reads.seen_indexes import SeenIndexes
 from node.errors import NotApproved
 from node.observability.audit_log.actors import Actors
-from node.server.backend.admission import Admission, needs_admission
+from node.server.backend.admission import ADMITTED_TAGS, Admission
 from node.server.backend.agent_writes import Write
 from node.server.backend.leader_route import LeaderRoute
 from node.server.backend.logged_trees import LoggedTrees, may_read_trees
 from raftstate.clock import utc_now
 from raftstate.loop_load import LOOP
 from raftstate.metrics import timing
+from raftstate.model.levels import LEVEL
 from raftstate.state.commands import KVLock, ReplicateObjects, Reseal, SessionRenew, SetKeyState, Txn
 from raftstate.state.envelope import ACTOR_LEVEL
-from raftstate.state.lock_delays import DelayedKeys
 from raftstate.state.refusal import Refused
 from raftstate.state.request_ids import DIGEST_LEVEL, GENERATED, digest_of_request, split_digest, with_digest
 
@@ -45,11 +51,13 @@ if TYPE_CHECKING:
     from node.backend.rpc.client import ClientConnection
     from node.multicluster.replication.forwarding import WriteForwarder
     from node.server.backend.feature_level import FeatureLevel
-    from raftstate.model.levels import RequiredLevel
     from raftstate.replica.replica import Replica
     from raftstate.state.commands import Command
 
-_LOCKING = (KVLock.tag(), Txn.tag())
+Authorize = Callable[[ApplyRequest, Write, TokenVersions], Awaitable[bytes]]
+"""Runs an agent's write if it is permitted."""
+_Step = Callable[[str, ApplyRequest, float], Awaitable[bytes]]
+
 _ANY_SIZE = (ReplicateObjects.tag(), Reseal.tag())
 """A limit has already bounded their objects. Rejecting one here would stall replication or a key rotation."""
 
@@ -103,12 +111,16 @@ class ServerWrites:
         admission: Admission,
         actors: Actors,
         *,
+        authorize: Authorize | None,
+        before_lock: Callable[[msgspec.Raw], Awaitable[None]],
         forwarder_for: Callable[[str], WriteForwarder | None],
         on_session_renewed: Callable[[Any], None],
-        is_session_live: Callable[[str], bool] = lambda session: False,
+        is_session_live: Callable[[str], bool],
     ) -> None:
-        """``forwarder_for`` returns the forwarder of a secondary, for commands that may write global objects.
+        """``authorize`` is None only if ACLs are disabled.
 
+        ``before_lock`` is called on the leader with each command that may lock a key.
+        ``forwarder_for`` returns the forwarder of a secondary, for commands that may write global objects.
         ``is_session_live``: whether this leader tracks a session's TTL, and has not decided to invalidate it.
         """
         self._is_session_live = is_session_live
@@ -120,10 +132,14 @@ class ServerWrites:
         self._trees = LoggedTrees()
         self._forwarder_for = forwarder_for
         self._on_session_renewed = on_session_renewed
-        self.authorize: Callable[[ApplyRequest, Write, TokenVersions], Awaitable[bytes]] | None = None
-        """Runs an agent's write if it is permitted; None if ACLs are disabled."""
-        self.before_lock: Callable[[msgspec.Raw], Awaitable[None]] | None = None
-        """Called on the leader with each command that may lock a key."""
+        self._authorize = authorize
+        self._before_lock = before_lock
+        self._steps: dict[str, _Step] = {
+            SessionRenew.tag(): self._renew,
+            KVLock.tag(): self._lock,
+            Txn.tag(): self._lock,
+            **dict.fromkeys(ADMITTED_TAGS, self._admit),
+        }
         self.seen = SeenIndexes()
         self._loop = asyncio.get_running_loop()
         self._tick = (-1.0, "")
@@ -177,29 +193,19 @@ class ServerWrites:
         LOOP.requests -= 1  # it only waits for Raft
         name = name or wire.command_name(request.command)
         primary = None if request.forwarded else self._forwarder_for(name)
-        if request.agent is not None and self.authorize is not None and not request.forwarded:
-            may_skip_check = primary is not None or not self.leader_authorizes
-            if may_skip_check:  # it goes to another datacenter, or perhaps to an older leader
-                return self.authorize(request, partial(self._send, name, request, primary, timeout_s), ())
-        return self._send(name, request, primary, timeout_s)
-
-    def _send(
-        self, name: str, request: ApplyRequest, primary: WriteForwarder | None, timeout_s: float
-    ) -> Awaitable[bytes]:
-        unmet = self._level.missing_level(request.command)
-        if unmet is None and primary is None:
+        if primary is None and self._level.has_reached(LEVEL):
             return self._send_to_leader(name, request, timeout_s)
-        return self._prepare_and_send(name, request, unmet, primary, timeout_s)
+        send = partial(self._prepare, name, request, primary, timeout_s)
+        may_skip_check = primary is not None or not self.leader_authorizes  # another datacenter, or an older leader
+        if may_skip_check and self._authorize is not None and request.agent is not None and not request.forwarded:
+            return self._authorize(request, send, ())
+        return send()
 
-    async def _prepare_and_send(
-        self,
-        name: str,
-        request: ApplyRequest,
-        unmet: RequiredLevel | None,
-        primary: WriteForwarder | None,
-        timeout_s: float,
+    async def _prepare(
+        self, name: str, request: ApplyRequest, primary: WriteForwarder | None, timeout_s: float
     ) -> bytes:
-        if unmet is not None:
+        """Require the command's feature level, and send the write to the primary datacenter if it belongs there."""
+        if (unmet := self._level.missing_level(request.command)) is not None:
             await self._level.require(unmet)
         if primary is not None:
             request_id = request.request_id or self._new_request_id()
@@ -220,45 +226,35 @@ class ServerWrites:
 
     async def _apply_for_agent(self, name: str, request: ApplyRequest, remaining_s: float) -> bytes:
         write = partial(self._apply_as_leader, name, request, remaining_s)
-        if self.authorize is None:
+        if self._authorize is None:
             if request.rules:
                 raise NotApproved
             return await write()
         if not request.token_versions:  # otherwise the route has waited for this, and has confirmed them
             await self._replica.reads.leader_caught_up(remaining_s)
-        return await self.authorize(request, write, request.token_versions)
+        return await self._authorize(request, write, request.token_versions)
 
     def _apply_as_leader(self, name: str, request: ApplyRequest, remaining_s: float) -> Awaitable[bytes]:
-        if name == "SessionRenew":
-            return self._renew(name, request, remaining_s)
-        if needs_admission(name):
-            return self._admit(name, request, remaining_s)
-        if name == "SessionCreate" and self._level.is_raise_due:
-            return self._create_first_session(name, request, remaining_s)
-        if name in _LOCKING and self._replica.machine.store.of(DelayedKeys).rows:
-            return self._lock(name, request, remaining_s)
-        return self._propose(name, request, remaining_s)
+        step = self._steps.get(name, self._replicate)
+        if self._level.is_raise_due:
+            return self._raise_level_before(partial(step, name, request), remaining_s)
+        return step(name, request, remaining_s)
 
-    async def _create_first_session(self, name: str, request: ApplyRequest, remaining_s: float) -> bytes:
-        """A lock delay needs the current level for its full length, even in a cluster's first second."""
+    async def _raise_level_before(self, write: Callable[[float], Awaitable[bytes]], remaining_s: float) -> bytes:
+        """A new cluster applies even its first write by the rules of the current level."""
         deadline = self._loop.time() + remaining_s
         await self._level.try_raise()
-        return await self._propose(name, request, deadline - self._loop.time())
+        return await write(deadline - self._loop.time())
 
     async def _lock(self, name: str, request: ApplyRequest, remaining_s: float) -> bytes:
+        """End the lock delays that are over. A transaction that reads trees also waits for its turn."""
         deadline = self._loop.time() + remaining_s
-        if self.before_lock is not None:
-            await self.before_lock(request.command)
-        return await self._propose(name, request, deadline - self._loop.time())
-
-    def _propose(self, name: str, request: ApplyRequest, remaining_s: float) -> Awaitable[bytes]:
+        await self._before_lock(request.command)
+        remaining_s = deadline - self._loop.time()
         if may_read_trees(name, request.command) and len(self._replica.members()) > 1:  # one holds no elections
-            return self._read_trees(name, request, remaining_s)
-        return self._replicate(name, request, remaining_s)
-
-    async def _read_trees(self, name: str, request: ApplyRequest, remaining_s: float) -> bytes:
-        async with self._trees.turn(self._replica.machine.store, request.command):
-            return await self._replicate(name, request, remaining_s)
+            async with self._trees.turn(self._replica.machine.store, request.command):
+                return await self._replicate(name, request, remaining_s)
+        return await self._replicate(name, request, remaining_s)
 
     async def _admit(self, name: str, request: ApplyRequest, remaining_s: float) -> bytes:
         deadline = self._loop.time() + remaining_s

@@ -24,7 +24,7 @@ from node.security.ca.key_ring import KeyRing
 from node.server.acl_management.acl_writes import AclWrites
 from node.server.acl_management.batch_writes import BatchWrites
 from node.server.acl_management.logins import Logins
-from node.server.backend.admission import Admission, needs_admission
+from node.server.backend.admission import ADMITTED_TAGS, Admission
 from node.server.backend.gateway_keys import GatewayKeys
 from node.server.backend.key_admission import KeyAdmission
 from node.server.backend.token_secrets import TokenSecrets
@@ -113,7 +113,7 @@ class ScratchBackend:
         self._require_level(levels.required_level(command))
         encoded = msgspec.Raw(to_msgpack(command))
         try:
-            if needs_admission(command.tag()):
+            if command.tag() in ADMITTED_TAGS:
                 encoded = await self._admission.admit(encoded)
         except refusal.Refused as error:
             return Applied(0, None, Rejection(error.refusal.code, error.refusal.message, error.refusal.http_status))

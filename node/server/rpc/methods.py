@@ -44,7 +44,7 @@ from node.jobs import ServerJob
 from node.observability.audit_log.events import Events
 from node.security.tls.contexts import Peer
 from node.server.acl_management.batch_writes import writes_reserved_key
-from node.server.backend.agent_writes import decode_command, write_if_authorized
+from node.server.backend.agent_writes import decode_command
 from node.server.backend.backend import ServerBackend
 from node.server.backend.leader_route import translate
 from node.server.backend.operator_handlers import OperatorHandlers
@@ -93,6 +93,7 @@ class ServerRpc:
         access: RpcAuthorizer | None,
         events: Events,
         *,
+        server_calls: ServerCalls,
         median_time: Callable[[], float],
         clock_jump_s: Callable[[], float],
         defaults: Callable[[], AccessDefaults],
@@ -112,8 +113,6 @@ class ServerRpc:
         self._duties = duties
         self._reports = reports
         self._access = access
-        if access is not None:
-            backend.writes.authorize = partial(write_if_authorized, access, events)
         self._median_time = median_time
         self._clock_jump_s = clock_jump_s
         self._defaults = defaults
@@ -126,7 +125,7 @@ class ServerRpc:
         self._pending_heartbeats: set[str] = set()
         self._limits = limits
         self._large_writes = LargeWrites()
-        self.server_calls = ServerCalls()
+        self.server_calls = server_calls
         self._has_heartbeats = asyncio.Event()
         self._failed_forwards: Counter[str | None] = Counter()
         """By leader: how often forwarding heartbeats has failed since it last succeeded."""

@@ -40,7 +40,7 @@ async def test_followers_that_cannot_reach_each_other(tmp_path: Path, monkeypatc
             first, second = (server for server in datacenter.servers.values() if server is not leader)
             heal()
             first.faults.block([second.node.name])
-            first.peers.drop_all_but(leader.node.name)
+            first.core.peers.drop_all_but(leader.node.name)
             found = await findings(datacenter, f" cannot connect to {second.node.name} at ")
             return found == [f"server {first.node.name}"]
 

@@ -37,5 +37,5 @@ async def test_a_running_server_that_an_operator_has_removed_stays_out(tmp_path:
         removed = await running.follower()
         leader = await running.leader()
         await call_operator(leader.backend, RemovePeer(removed.node.name))
-        await removed._joining._return_if_removed()
+        await removed.core.consensus.joining._return_if_removed()
         assert len(leader.replica.members()) == 2

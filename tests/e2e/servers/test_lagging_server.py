@@ -183,7 +183,7 @@ async def test_the_leader_authorizes_in_place_of_the_api_with_the_token_alone(tm
             status, text = await register("client-1")  # the agent's certificate would permit it
             assert status == 403
             assert text.endswith("lacks permission 'node:write' on \"client-1\"")
-            found.leader.backend.writes.authorize = None  # as if it had ACLs disabled
+            found.leader.backend.writes._authorize = None  # as if it had ACLs disabled
             assert (await register("client-1"))[0] == 403
             assert (await register("other"))[0] == 200
 
@@ -229,7 +229,7 @@ async def test_a_subscription_moves_to_the_leader_and_back(tmp_path: Path) -> No
         del found.follower.replica._core.apply_committed
         await eventually(lambda: not found.follower.backend.lag.is_behind)
         assert "behind" in (await anext(events)).upserts
-        assert not found.follower.peers.cached(found.leader.node.name, found.leader.node.rpc_endpoint)._streams
+        assert not found.follower.core.peers.cached(found.leader.node.name, found.leader.node.rpc_endpoint)._streams
         await register("after")
         await events.aclose()
 

@@ -248,7 +248,7 @@ async def test_an_agent_leaves_a_server_that_hears_the_leader_but_cannot_reach_i
     await eventually(lambda: link.known_leader)
     cut_off = hosts[link.server]
     await cut_off.hand_over(PATIENCE_S)
-    await cut_off.peers.close()
+    await cut_off.core.peers.close()
     await eventually(lambda: link.server not in ("", cut_off.node.name))
     assert (await hosts["agent"].backend.apply(KVSet("key", b"2"))).unwrap()
 
@@ -283,7 +283,7 @@ async def test_expelling_a_renamed_server_bans_the_certificate_with_its_old_name
     await hosts.stop("renamed")
     leader = await hosts.leader()
     assert (await call_operator(leader.backend, Expel("renamed")))["Names"] == ["renamed", "s3"]
-    assert leader.expulsion.is_banned(certificate)
+    assert leader.hosts.expulsion.is_banned(certificate)
 
 
 async def test_status_names_two_leaders_and_an_agent_keeps_to_its_cluster(hosts: Hosts) -> None:

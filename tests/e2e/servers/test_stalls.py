@@ -19,7 +19,7 @@ STALL_S = 2.5
 
 
 def notice_links(server: ServerNode) -> int:
-    return len(server.transport._notice_links)
+    return len(server.core.consensus.transport._notice_links)
 
 
 def terms(made: Cluster) -> set[int]:
@@ -40,7 +40,7 @@ async def test_a_stall_of_all_servers_causes_no_election(tmp_path: Path) -> None
 
 async def test_a_broken_link_for_notices_is_dialled_again(tmp_path: Path) -> None:
     async with cluster(tmp_path, servers=2) as made:
-        receivers = made.servers["server-1"].transport._notice_receivers
+        receivers = made.servers["server-1"].core.consensus.transport._notice_receivers
         await eventually(lambda: "server-2" in receivers)
         broken = receivers["server-2"]
         broken.abort()
@@ -54,6 +54,6 @@ async def test_a_server_without_notices_is_asked_once_and_rejects_nothing(
     async with cluster(tmp_path, servers=2) as made:
         leader = await made.leader()
         await eventually(lambda: not any(task.get_name().startswith("raft-notices") for task in asyncio.all_tasks()))
-        assert leader.transport.connected
+        assert leader.core.consensus.transport.connected
         assert notice_links(leader) == 0
         assert "it offered" not in caplog.text

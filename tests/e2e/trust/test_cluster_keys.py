@@ -251,7 +251,7 @@ async def test_one_backup_and_the_recovery_file_replace_all_servers(tmp_path: Pa
 
 
 async def test_secure_keeps_existing_links(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("node.server.node.QUIET_TTLS", 1.2)
+    monkeypatch.setattr("node.server.hosts.install.QUIET_TTLS", 1.2)
     fast = '[liveness]\nheartbeat = "100ms"\nnode_ttl = "1s"'
     async with federation(tmp_path, settings={"dc2": fast}) as fed:
         other, dc = await fed["dc1"].leader(), fed["dc2"]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from functools import cache
+from functools import cache, partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -11,8 +11,10 @@ from node.backend.protocol.access_settings import AccessDefaults
 from node.observability.audit_log.actors import Actors
 from node.observability.audit_log.events import Events
 from node.server.backend.admission import Admission
+from node.server.backend.agent_writes import write_if_authorized
 from node.server.backend.writes import ServerWrites
 from node.server.rpc.methods import ServerRpc
+from node.server.rpc.server_calls import ServerCalls
 from raftstate.model.levels import LEVEL
 from raftstate.state.machine import StateMachine
 
@@ -27,9 +29,11 @@ def actors() -> Actors:
     return Actors(store, "server-1", enabled=False, has_acls=False)
 
 
-def server_writes(replica: Any, route: Any) -> ServerWrites:
+def server_writes(replica: Any, route: Any, access: Any = None) -> ServerWrites:
     """Return the writes of a primary at the current feature level. Private keys are not sealed."""
-    level: Any = SimpleNamespace(current=LEVEL, missing_level=lambda command: None, has_reached=lambda level: True)
+    level: Any = SimpleNamespace(
+        current=LEVEL, missing_level=lambda command: None, has_reached=lambda level: True, is_raise_due=False
+    )
     keys: Any = SimpleNamespace(admit=unchanged)
     admission = Admission(lambda: replica.machine.store, keys)
     return ServerWrites(
@@ -38,6 +42,9 @@ def server_writes(replica: Any, route: Any) -> ServerWrites:
         level,
         admission,
         actors(),
+        authorize=None if access is None else partial(write_if_authorized, access, Events(actors(), None)),
+        before_lock=unchanged,
+        is_session_live=lambda session: False,
         forwarder_for=lambda name: None,
         on_session_renewed=lambda session: None,
     )
@@ -48,6 +55,7 @@ def server_rpc(*parts: Any) -> ServerRpc:
     return ServerRpc(
         *parts,
         Events(actors(), None),
+        server_calls=ServerCalls(),
         median_time=time.time,
         clock_jump_s=lambda: 0.0,
         defaults=lambda: AccessDefaults(True, "", ""),

@@ -11,7 +11,7 @@ from node.agent.servers.node import ClientNode
 from node.config.file import parse_config
 from node.config.settings import ClusterConfig
 from node.security.tls import certificates as pki
-from node.server.node import ServerNode
+from node.server.node import ServerNode, open_server
 from tests.support.api.rpc import eventually
 from tests.support.nodes.teardown import skip_leadership_transfer
 from tests.support.ports import free_ports
@@ -42,7 +42,7 @@ class Cluster:
         self.clients: dict[str, ClientNode] = {}
 
     async def start_server(self, name: str) -> ServerNode:
-        server = ServerNode(self.config, self.config.node(name))
+        server = await open_server(self.config, self.config.node(name))
         await server.start()
         self.servers[name] = server
         return server

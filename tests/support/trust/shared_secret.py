@@ -54,7 +54,7 @@ def accepts_writes(api: Api) -> bool:
 
 CURRENT = [
     sys.executable, "-P", "-c",  # each step of a node CA rotation would wait 15 s for reports of lagging nodes
-    "import sys, node.server.node as n, cli.main; n.QUIET_TTLS = 0.6; sys.exit(cli.main.main(sys.argv[1:]))",
+    "import sys, node.server.hosts.install as n, cli.main; n.QUIET_TTLS = 0.6; sys.exit(cli.main.main(sys.argv[1:]))",
 ]  # fmt: skip
 
 

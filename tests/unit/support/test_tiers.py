@@ -55,7 +55,7 @@ def test_each_file_is_in_one_share_and_the_shares_are_even():
 
 def test_a_file_belongs_to_the_first_part_that_matches():
     assert part_of("tests/e2e/envoy/test_envoy_jwt.py").name == "envoy"
-    assert part_of("tests/e2e/test_something_new.py").name == "commands"
+    assert part_of("tests/e2e/commands/test_something_new.py").name == "commands"
     assert part_of("tests/new_layer/test_a.py") is None
 
 

@@ -104,7 +104,7 @@ async def test_gateways_serve_the_certificates_that_the_leader_ordered(tmp_path:
         await write(one, entry, "acme-certificate")
         gateway = ServiceInstance(node="client-1", id="edge", service="edge", kind="api-gateway")
         (await one.apply(CatalogRegister(Node(node="client-1", address="127.0.0.1"), gateway))).unwrap()
-        secrets = TokenSecrets(KeyRing(load_cluster_key(leader._files.cluster_key)))
+        secrets = TokenSecrets(KeyRing(load_cluster_key(leader.core.storage.files.cluster_key)))
         changed = asyncio.Event()
         views = Views(one)
         held = ViewSet(views, changed.set)

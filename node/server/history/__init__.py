@@ -1,0 +1,1 @@
+"""A server's history and audit log. Both are implemented in `node.observability`."""

@@ -1,0 +1,1 @@
+"""A server's links to other clusters. They are implemented in `node.multicluster`."""
