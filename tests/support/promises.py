@@ -1,4 +1,4 @@
-"""Checks the product's timing guarantees on a machine that may be under other load.
+"""Waits for conditions, and checks the product's timing guarantees on a machine that may be under other load.
 
 A guarantee such as "revocation takes less than a second" does not include time spent waiting for a CPU. The kernel
 reports that wait (pressure stall information, docs.kernel.org/accounting/psi.html), and it is added to the deadline,
@@ -9,16 +9,99 @@ long.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 PATIENCE_S = 60.0
 """How long a test awaits what has no promised time. It costs nothing where all is well."""
 STRETCH_MAX = 5
 """A crowded machine makes a promise at most so many times as long."""
 PRESSURE = Path("/proc/pressure/cpu")
+
+
+_TRUE: Any = object()
+
+
+class _Wait:
+    """The deadline, the last result and the pace of a wait."""
+
+    def __init__(self, clock: Callable[[], float], timeout_s: float, equals: Any, what: str) -> None:
+        self._clock = clock
+        self._timeout_s = timeout_s
+        self._equals = equals
+        self._what = what
+        self._began_at = clock()
+        self._polled_at = self._began_at
+        self.last: Any = None
+
+    def accepts(self, result: Any) -> bool:
+        self.last = result
+        return bool(result) if self._equals is _TRUE else result == self._equals
+
+    def pause_s(self) -> float:
+        """A long wait or an expensive condition polls less often, which leaves the CPU to what it waits for."""
+        now = self._clock()
+        if now - self._began_at >= self._timeout_s:
+            raise self.failure()
+        pause_s = min(max(0.002, (now - self._began_at) / 50, 2 * (now - self._polled_at)), 0.2)
+        self._polled_at = now + pause_s
+        return pause_s
+
+    def failure(self) -> AssertionError:
+        expected = "" if self._equals is _TRUE else f" to be {self._equals!r}"
+        return AssertionError(f"waited {self._timeout_s:g} s for {self._what}{expected}; last result: {self.last!r}")
+
+
+def wait_until(
+    condition: Callable[[], Any],
+    timeout_s: float = PATIENCE_S,
+    *,
+    equals: Any = _TRUE,
+    what: str = "the condition",
+    ignoring: tuple[type[Exception], ...] = (),
+) -> Any:
+    """Return the condition's first result that is true, or that ``equals`` a value. Fail with its last result.
+
+    An exception in ``ignoring`` means "not yet".
+    """
+    wait = _Wait(time.monotonic, timeout_s, equals, what)
+    while True:
+        try:
+            if wait.accepts(condition()):
+                return wait.last
+        except ignoring as error:
+            wait.last = error
+        time.sleep(wait.pause_s())
+
+
+async def eventually(
+    condition: Callable[[], Any],
+    timeout_s: float = PATIENCE_S,
+    *,
+    equals: Any = _TRUE,
+    what: str = "the condition",
+    ignoring: tuple[type[Exception], ...] = (),
+) -> Any:
+    """Like `wait_until`, while the event loop runs. The condition may return a coroutine."""
+    wait = _Wait(asyncio.get_running_loop().time, timeout_s, equals, what)
+    try:
+        async with asyncio.timeout(timeout_s) as deadline:
+            while True:
+                try:
+                    result = condition()
+                    if wait.accepts(await result if inspect.iscoroutine(result) else result):
+                        return wait.last
+                except ignoring as error:
+                    wait.last = error
+                await asyncio.sleep(wait.pause_s())
+    except TimeoutError:
+        if not deadline.expired():
+            raise
+        raise wait.failure() from None
 
 
 def waited_s() -> float:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from tests.support import promises
-from tests.support.promises import STRETCH_MAX, Since, promptly, waited_s
+from tests.support.promises import STRETCH_MAX, Since, eventually, promptly, wait_until, waited_s
 
 
 def told(seconds: float) -> str:
@@ -68,3 +69,23 @@ async def test_a_block_that_ends_late_or_never_fails_the_check(pressure: Path) -
     with pytest.raises(ConnectionError):
         async with promptly():
             await fails_late()
+
+
+def in_a_loop(*arguments, **options):
+    return asyncio.run(eventually(*arguments, **options))
+
+
+@pytest.mark.parametrize("wait", [wait_until, in_a_loop])
+def test_a_wait_returns_the_awaited_result_or_shows_the_last(wait):
+    assert wait(Mock(side_effect=[0, [], 7])) == 7
+    assert wait(Mock(side_effect=[7, OSError, 0]), equals=0, ignoring=(OSError,)) == 0
+    with pytest.raises(AssertionError, match="for the port to be 2; last result: 1"):
+        wait(lambda: 1, 0.01, equals=2, what="the port")
+    with pytest.raises(TimeoutError, match="its own"):
+        wait(Mock(side_effect=TimeoutError("its own")))
+
+
+async def test_a_wait_awaits_its_condition_but_not_for_ever():
+    assert await eventually(AsyncMock(side_effect=[False, "done"])) == "done"
+    with pytest.raises(AssertionError, match="waited"):
+        await eventually(asyncio.Event().wait, 0.01)
