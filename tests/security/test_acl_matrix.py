@@ -237,7 +237,13 @@ async def test_results_are_empty_without_the_required_rule(node: Node, name: str
             assert (status, text) == (404, "")
         else:
             assert status == 200, text
-            assert json.loads(text) in ([], {}, None, {"Node": None, "Services": None}), text
+            assert json.loads(text) in (
+                [],
+                {},
+                None,
+                {"Node": None, "Services": None},
+                {"Nodes": [], "Outage": ""},
+            ), text
         assert headers.get("X-Consul-Results-Filtered-By-ACLs") == ("true" if token else None)
         assert headers.get("X-Lictor-Results-Restricted") == (None if token else "all")
     for lacking, weaker in near_misses(name, rules).items():

@@ -116,7 +116,7 @@ OTHER_STATUSES: list[tuple[str, str, Any, int]] = [
 ]  # fmt: skip
 READS = [
     "/v1/agent/self", "/v1/agent/host", "/v1/agent/version", "/v1/agent/members", "/v1/agent/metrics",
-    "/v1/agent/jobs", "/v1/agent/settings",
+    "/v1/agent/jobs", "/v1/agent/settings", "/v1/mesh/nodes",
     "/v1/agent/metrics?format=prometheus", "/v1/agent/services", "/v1/agent/service/web-1",
     "/v1/agent/service/web-1-sidecar-proxy", "/v1/agent/checks", "/v1/agent/connect/ca/roots",
     "/v1/agent/connect/ca/roots?pem=true", "/v1/agent/connect/ca/leaf/web", "/v1/catalog/datacenters",
