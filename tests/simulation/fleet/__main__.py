@@ -8,7 +8,7 @@ import sys
 import time
 
 from tests.simulation.fleet import clock
-from tests.simulation.fleet.cases import Fleet, generate
+from tests.simulation.fleet.cases import MIXES, Fleet, generate
 from tests.simulation.fleet.scoreboard import HARMED_MAX, Scoreboard
 from tests.simulation.fleet.search import check, check_situation, confirmed, shrink, source, violation_in
 from tests.simulation.fleet.situations import SITUATIONS
@@ -21,7 +21,7 @@ def search(args: argparse.Namespace) -> int:
     failures = [f"{name}: {found}" for name, fleet in SITUATIONS.items() if (found := check_situation(fleet))]
     scoreboard = Scoreboard()
     for count, seed in enumerate(range(args.start, args.start + args.seeds), 1):
-        case = generate(seed)
+        case = generate(seed, MIXES[args.mix])
         if isinstance(case, Fleet):
             scoreboard.add(seed, confirmed(case, seed))
         elif violation := check(case, seed):
@@ -31,12 +31,12 @@ def search(args: argparse.Namespace) -> int:
     if not scoreboard.passes:
         failures.append(f"more than {HARMED_MAX:.0%} of the fleets are harmed")
     print(*scoreboard.lines(), *(f"Failed: {text}" for text in failures), sep="\n")
-    print(f"To examine a seed, run `{COMMAND} replay SEED`.")
+    print(f"To examine a seed, run `{COMMAND} replay SEED --mix {args.mix}`.")
     return 1 if failures else 0
 
 
 def replay(args: argparse.Namespace) -> int:
-    case = generate(args.seed)
+    case = generate(args.seed, MIXES[args.mix])
     print(source(case))
     measures = confirmed(case, args.seed)
     for (limit, where), value in measures.items():
@@ -62,6 +62,8 @@ def main() -> int:
     replaying.set_defaults(command=replay)
     replaying.add_argument("seed", type=int)
     replaying.add_argument("--shrink", action="store_true", help="simplify the case for as long as it fails")
+    for command in (searching, replaying):
+        command.add_argument("--mix", choices=MIXES, default="usual", help="the mix of fleets (default: usual)")
     args = parser.parse_args()
     clock.install()
     return args.command(args)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import random
 from dataclasses import dataclass, replace
+from functools import partial
 
 QUEUE = 0
 """Instead of a status: a call waits for a worker."""
@@ -112,12 +113,34 @@ class Rollout:
 
 
 Case = Fleet | Host | Rollout
-_FAULT_WEIGHTS = {"slow": 5, "cold": 2, "pausing": 2, "hung": 2, "starting": 2, "failing": 4, "wrong": 3}
 
 
-def generate(seed: int) -> Case:
+@dataclass(frozen=True)
+class Mix:
+    """How often each kind of fleet is generated."""
+
+    size_weights: dict[int, int]
+    fault_weights: dict[str, int]
+    distant: float
+    """The fraction of the HTTP instances that are distant."""
+
+
+USUAL = Mix(
+    size_weights={2: 42, 3: 32, 4: 10, 5: 10, 8: 4, 12: 2},
+    fault_weights={"slow": 5, "cold": 2, "pausing": 2, "hung": 2, "starting": 2, "failing": 4, "wrong": 3},
+    distant=0.1,
+)
+HARDER = Mix(
+    size_weights={2: 30, 3: 20, 4: 10, 5: 20, 8: 10, 12: 10},
+    fault_weights={"slow": 1, "hung": 1, "starting": 1, "failing": 2, "wrong": 2},
+    distant=0.15,
+)
+MIXES = {"usual": USUAL, "harder": HARDER}
+
+
+def generate(seed: int, mix: Mix = USUAL) -> Case:
     chance = random.Random(seed)
-    (kind,) = chance.choices((_fleet, _host, _rollout), (92, 3, 5))
+    (kind,) = chance.choices((partial(_fleet, mix=mix), _host, _rollout), (92, 3, 5))
     return kind(chance)
 
 
@@ -130,7 +153,7 @@ def _sometimes(chance: random.Random, probability: float, low: float, high: floa
     return _between(chance, low, high) if chance.random() < probability else 0.0
 
 
-def _fleet(chance: random.Random) -> Fleet:
+def _fleet(chance: random.Random, mix: Mix) -> Fleet:
     is_tcp = chance.random() < 0.2
     rate = _between(chance, 2, 100)
     work_s = _between(chance, 0.01, 30) if is_tcp else _between(chance, 0.002, 1)
@@ -156,12 +179,12 @@ def _fleet(chance: random.Random) -> Fleet:
         outage_s=_sometimes(chance, 0.15, 1, 5),
         recovers=chance.random() < 0.2,
     )
-    apps = _with_faults(chance, fleet, _healthy_apps(chance, fleet, work_s))
+    apps = _with_faults(chance, mix, fleet, _healthy_apps(chance, mix, fleet, work_s))
     return replace(fleet, apps=tuple(apps))
 
 
-def _healthy_apps(chance: random.Random, fleet: Fleet, work_s: float) -> list[App]:
-    (count,) = chance.choices((2, 3, 4, 5, 8, 12), (42, 32, 10, 10, 4, 2))
+def _healthy_apps(chance: random.Random, mix: Mix, fleet: Fleet, work_s: float) -> list[App]:
+    (count,) = chance.choices(tuple(mix.size_weights), tuple(mix.size_weights.values()))
     has_weights = chance.random() < 0.15
     weights = [chance.choice((1, 2, 5)) if has_weights else 1 for _ in range(count)]
     headroom = _sometimes(chance, 0.75, 1.1, 5)
@@ -171,21 +194,21 @@ def _healthy_apps(chance: random.Random, fleet: Fleet, work_s: float) -> list[Ap
     for weight in weights:
         busy_workers = fleet.rate * weight / sum(weights) * mean_work_s
         size = _between(chance, 0.5, 2) if is_unequal else 1
-        distance_s = 0.0 if fleet.is_tcp else _sometimes(chance, 0.1, 0.01, 0.8)
+        distance_s = 0.0 if fleet.is_tcp else _sometimes(chance, mix.distant, 0.01, 0.8)
         apps.append(App(work_s, distance_s, math.ceil(busy_workers * headroom * size), weight))
     return apps
 
 
-def _with_faults(chance: random.Random, fleet: Fleet, apps: list[App]) -> list[App]:
+def _with_faults(chance: random.Random, mix: Mix, fleet: Fleet, apps: list[App]) -> list[App]:
     """Give faults to at most half of the instances."""
     count = 0 if chance.random() < 0.2 else chance.randint(1, len(apps) // 2)
     for at in chance.sample(range(len(apps)), count):
-        apps[at] = _with_fault(chance, fleet, apps[at])
+        apps[at] = _with_fault(chance, mix, fleet, apps[at])
     return apps
 
 
-def _with_fault(chance: random.Random, fleet: Fleet, app: App) -> App:
-    (fault,) = chance.choices(tuple(_FAULT_WEIGHTS), tuple(_FAULT_WEIGHTS.values()))
+def _with_fault(chance: random.Random, mix: Mix, fleet: Fleet, app: App) -> App:
+    (fault,) = chance.choices(tuple(mix.fault_weights), tuple(mix.fault_weights.values()))
     if fault in ("slow", "cold"):
         return replace(app, fault=fault, degree=_between(chance, 2, 50))
     if fault == "pausing":

@@ -20,6 +20,7 @@ from tests.simulation.fleet.properties import (
 
 HARMED_MAX = 0.01
 """The fraction of the fleets that may be harmed."""
+_CALLS = {"Failed calls": FAILED, "Slow calls": SLOW}
 _HARMED = "Harmed"
 _LOSSES = {
     _HARMED: (HARM, RECOVERY_ERRORS),
@@ -48,11 +49,22 @@ class Scoreboard:
     def passes(self) -> bool:
         return len(self._losses[_HARMED]) <= HARMED_MAX * self.fleets
 
+    def figures(self) -> dict[str, float]:
+        """Return the scores, for publication."""
+        figures: dict[str, float] = {"Fleets": self.fleets}
+        for name, limit in _CALLS.items():
+            for policy in POLICIES:
+                figures[f"{name}, {policy}, %"] = 100 * self._totals[limit, policy] / self.fleets
+        for name, losses in self._losses.items():
+            figures[f"{name}, %"] = 100 * len(losses) / self.fleets
+            figures[f"{name}, worst"] = 100 * max((size for size, _ in losses), default=0)
+        return figures
+
     def lines(self) -> Iterator[str]:
         if not self.fleets:
             return
         yield f"{f'{self.fleets} fleets':30}" + "".join(f"{policy:>15}" for policy in POLICIES)
-        for name, limit in (("Failed calls", FAILED), ("Slow calls", SLOW)):
+        for name, limit in _CALLS.items():
             yield f"{name:30}" + "".join(f"{self._totals[limit, policy] / self.fleets:15.1%}" for policy in POLICIES)
         for name, losses in self._losses.items():
             worst = ", ".join(f"{size * 100:.1f} points (seed {seed})" for size, seed in sorted(losses)[:-4:-1])
