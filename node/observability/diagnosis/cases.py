@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import NamedTuple
 
 
 class Case(StrEnum):
@@ -114,3 +115,24 @@ class Case(StrEnum):
             return cls(reason)
         except ValueError:
             return cls.USUAL
+
+
+class Remedy(NamedTuple):
+    """A case, with the values that its template needs."""
+
+    case: Case = Case.USUAL
+    name: str | None = None
+    """The destination, without its cluster."""
+    peer: str | None = None
+    arguments: tuple[str, ...] | None = None
+    """Of ``lictor intentions create``."""
+    remote_name: str | None = None
+    place: str | None = None
+    id: str | None = None
+    dialed: int | None = None
+    registered: int | None = None
+    """An instance, the port that its sidecar dials, and the one that it has registered."""
+
+    def values(self) -> dict[str, object]:
+        """Return the values that are set, by placeholder."""
+        return {name: value for name, value in self._asdict().items() if name != "case" and value is not None}

@@ -11,7 +11,7 @@ from functools import cache
 from string import Formatter
 from typing import Any
 
-from node.observability.diagnosis.cases import Case
+from node.observability.diagnosis.cases import Case, Remedy
 from raftstate.model.proxy.observations import FailureStreak
 from raftstate.model.values.pod_identity import Account, with_display_names
 from raftstate.model.values.wording import join_names
@@ -137,7 +137,7 @@ class Code:
         self,
         severity: Severity | None = None,
         *,
-        case: Case = Case.USUAL,
+        case: Case | Remedy = Case.USUAL,
         cause: str = "",
         group: str = "",
         rate: float | None = None,
@@ -148,6 +148,9 @@ class Code:
 
         ``rate``: the calls per second that fail from its source to its service. See `Finding` for the others.
         """
+        if isinstance(case, Remedy):
+            args |= case.values()
+            case = case.case
         subject = Subject(**{name: args.pop(name) for name in Subject.__annotations__ if name in args})
         severity = self.severity if severity is None else severity
         failing = {} if rate is None else {(subject.source, subject.service): rate}

@@ -1,22 +1,24 @@
 """Reason codes for what is reported only as text. Pure.
 
 Releases before 0.4.0 send no codes, and 0.5.0 only some. This is the only diagnostic module that reads message text.
-Current releases need it only for the details of a denial in another cluster, which a mux frame carries as text,
-and for a health check's output.
+Current releases need it only for a health check's output, for a circuit breaker's limit, and for what a mux frame
+carries as text: an injected reset, and the details of a denial in another cluster.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from node.errors import NO_LINK, OTHER_CLUSTER, NoLink, OtherCluster
 from raftstate.entries.flat_plan import UPGRADE
 from raftstate.model.proxy.local_sidecars import CANNOT_START, LACKS_TOKEN, PORT_CONFLICT, SHARED_NOTE
-from raftstate.model.proxy.observations import ABANDONED
+from raftstate.model.proxy.observations import ABANDONED, ProxyObservations
+from raftstate.model.proxy.request_tests import RESET_MARKER
 from raftstate.model.proxy.sidecar_facts import DownReason, SidecarFacts, split_flags
 from raftstate.model.proxy.traffic import (
     CONNECT_FAILED,
@@ -24,6 +26,7 @@ from raftstate.model.proxy.traffic import (
     NO_CAUSE,
     NO_RESPONSE,
     SERVER_ERROR,
+    Refusal,
     RefusalCause,
     RefusalKind,
 )
@@ -114,7 +117,42 @@ def failure_text(text: str) -> str:
     return next((text.replace(old, new, 1) for old, new in _WORDING if old in text), text)
 
 
-def refusal(code: str, text: str) -> tuple[str, RefusalCause]:
+class Rejection(NamedTuple):
+    """What the diagnosis knows of a rejected call, whichever release has reported it."""
+
+    code: str
+    kind: str
+    """A `RefusalKind`; empty if none applies."""
+    detail: str
+    entry: tuple[str, ...]
+    is_injected: bool
+    limit: str
+    """For a circuit breaker: the limit that was reached."""
+
+
+def rejection(refusal: Refusal, reported: RefusalCause) -> Rejection:
+    """Complete a reported cause with the facts that only its text has."""
+    code = refusal.reason or "denied"
+    cause = reported
+    if reported == NO_CAUSE:
+        code, cause = _cause_in(code, refusal.text)
+    kind = reported.kind or refusal_kind(reported.detail or refusal.text)
+    detail = cause.detail.rstrip(".")
+    return Rejection(
+        code, kind, detail, cause.entry, detail.endswith(RESET_MARKER), cause.detail.removeprefix("has ")
+    )
+
+
+def with_refusal_kinds(observed: ProxyObservations) -> ProxyObservations:
+    """Give each failure its `RefusalKind`. For proxies up to 0.5.0."""
+    failures = (
+        replace(item, refusal_kind=item.refusal_kind or refusal_kind(item.sample) or UNSET)
+        for item in observed.failures
+    )
+    return replace(observed, failures=tuple(failures))
+
+
+def _cause_in(code: str, text: str) -> tuple[str, RefusalCause]:
     """Return the reason code and the cause for the description of a rejection."""
     text = text.rstrip(".")
     if code == "limited":

@@ -5,6 +5,8 @@ The reported rates cover the last ten seconds, so they stay above zero for a whi
 
 from __future__ import annotations
 
+from functools import cached_property
+
 from node.observability.traffic import older
 from raftstate.model.proxy.observations import ABANDONED
 from raftstate.model.proxy.traffic import NO_CAUSE, Refusal, RefusalCause
@@ -28,7 +30,7 @@ class Time(float):
 NEVER = Time()
 
 
-class Pair(Wire, frozen=True):
+class Pair(Wire, frozen=True, dict=True):
     """The calls from one service to another."""
 
     source: str
@@ -69,23 +71,15 @@ class Pair(Wire, frozen=True):
         """How the last failed call failed, and on which node if that is known."""
         return f"{self.failed_by} (on {self.failed_on})" if self.failed_on else self.failed_by
 
-    @property
+    @cached_property
     def failure(self) -> str:
         """The reason code of the last failure; empty if it is unknown."""
         return self.failure_reason or older.failure_reason(self.failed_by)
 
-    @property
-    def refusal(self) -> tuple[str, RefusalCause]:
-        """The reason code of the last rejection, and its cause."""
-        code = self.refused_by.reason or "denied"
-        if self.refusal_cause == NO_CAUSE:
-            return older.refusal(code, self.refused_by.text)
-        return code, self.refusal_cause
-
-    @property
-    def refusal_kind(self) -> str:
-        """The `RefusalKind` of the last rejection; empty if none applies."""
-        return self.refusal_cause.kind or older.refusal_kind(self.refusal_cause.detail or self.refused_by.text)
+    @cached_property
+    def rejection(self) -> older.Rejection:
+        """The facts of the last rejection."""
+        return older.rejection(self.refused_by, self.refusal_cause)
 
     @property
     def rejected_share(self) -> float:

@@ -8,8 +8,10 @@ from functools import cached_property
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from node.host.process_state.status import ProcessStatus
+from node.observability.traffic import older
 from node.observability.traffic.pairs import NEVER, Pair, Time
 from raftstate.model.proxy.jobs import JobStatus
 from raftstate.model.proxy.observations import Dependencies, FailureStreak, ProxyObservations
@@ -220,6 +222,16 @@ class Traffic(Wire, frozen=True, dict=True):
 
 def decode_traffic(body: Mapping[str, Any]) -> Traffic:
     """Decode the response of ``/v1/mesh/traffic``."""
-    return msgspec.convert(
+    traffic = msgspec.convert(
         body, Traffic, dec_hook=lambda _, text: Time(datetime.fromisoformat(text).timestamp()) if text else NEVER
     )
+    return replace(traffic, proxies=tuple(map(_with_facts, traffic.proxies)))
+
+
+def _with_facts(proxy: ProxyState) -> ProxyState:
+    """Add what an older proxy reports only as text."""
+    if proxy.active_tests and not proxy.tests_entry:
+        proxy = replace(proxy, tests_entry=older.tests_entry(proxy.active_tests))
+    if proxy.observed.failures:
+        proxy = replace(proxy, observations=older.with_refusal_kinds(proxy.observed))
+    return proxy

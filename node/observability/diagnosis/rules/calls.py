@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Any
 
-from node.observability.diagnosis.cases import Case
+from node.observability.diagnosis.cases import Case, Remedy
 from node.observability.diagnosis.catalog import calls as codes
 from node.observability.diagnosis.declared import SERVICE, object_id
 from node.observability.diagnosis.evidence import Decision, Evidence
 from node.observability.diagnosis.findings import DEGRADED, REFUSED, STOPPED, WARNING, Code, Finding, Severity
-from node.observability.diagnosis.instances import InstanceStatus
+from node.observability.diagnosis.remedies import how_to_allow, location_of, other_port, stated_cause
 from node.observability.diagnosis.rules import complete_rule, duration, percent, rule
 from node.observability.diagnosis.rules.configuration import external_gateways
 from node.observability.diagnosis.rules.instances import DEPENDS_ON_FAILOVER
-from node.observability.traffic import older
 from node.observability.traffic.egress import ExternalServices, destination_of
 from node.observability.traffic.pairs import Pair
 from node.observability.traffic.snapshot import Ejection
@@ -24,9 +24,7 @@ from raftstate.model.proxy.request_tests import RESET_MARKER, merged_mirror_coun
 from raftstate.model.proxy.traffic import RefusalKind
 from raftstate.model.proxy.transparent import BLOCK_REASONS, MESH_ONLY
 from raftstate.model.rows.catalog import GATEWAYS
-from raftstate.model.rows.intention import peer_reference
-from raftstate.model.values.clusters import describe_cluster, peer_of, split_qualified_name
-from raftstate.model.values.identity import Identity
+from raftstate.model.values.clusters import split_qualified_name
 from raftstate.model.values.wording import join_names
 
 ERRORS_MIN = 0.01
@@ -63,63 +61,6 @@ def with_gateways(evidence: Evidence, services: Sequence[str]) -> tuple[str, ...
     return tuple(dict.fromkeys((*services, *gateways)))
 
 
-def location_of(evidence: Evidence, service: str) -> dict[str, Any]:
-    """Return the case and the arguments for a service in another cluster or behind Envoy; nothing for others."""
-    name, cluster = split_qualified_name(service)
-    if cluster:
-        return {"case": Case.REMOTE, "remote_name": name, "place": describe_cluster(cluster)}
-    return {"case": Case.ENVOY} if evidence.traffic.uses_envoy(service) else {}
-
-
-def other_port(instances: Iterable[InstanceStatus]) -> dict[str, Any]:
-    """Return the case and the arguments for the first instance whose sidecar does not use its registered port."""
-    for item in instances:
-        if ports := item.differing_ports:
-            return {"case": Case.OTHER_PORT, "id": item.id, "dialed": ports[0], "registered": ports[1]}
-    return {}
-
-
-def how_to_allow(source: str, destination: str, decision: Decision | None, port: str = "") -> dict[str, Any]:
-    """Return the case and the arguments of the remedy that allows calls. The destination's cluster decides."""
-    name, cluster = split_qualified_name(destination)
-    caller = Identity.named(source)
-    is_exact = decision is Decision.DENIED_EXACTLY
-    flags = ["-replace"] if is_exact else []
-    if port:
-        flags += "-port", port
-    if decision is Decision.PER_INSTANCE:
-        return {"case": Case.INSTANCE}
-    if decision in (Decision.PER_REQUEST, Decision.PER_REQUEST_WITH_DENY):
-        return {"case": Case.PERMISSIONS}
-    if decision in (Decision.PER_PORT, Decision.OMITTED_PORT) and not peer_of(cluster):
-        return {"case": Case.PORTS, "name": name}
-    if peer := peer_of(cluster):
-        return {"case": Case.TO_PEER, "peer": peer, "name": name}
-    if cluster:
-        return {"case": Case.TO_DATACENTER, "arguments": (*flags, "-datacenter", cluster, source, name)}
-    if caller.peer:
-        arguments = (*flags, peer_reference(caller.peer, caller.service), destination)
-        return {"case": Case.FROM_PEER, "peer": caller.peer, "arguments": arguments}
-    if caller.cluster:
-        return {"case": Case.TO_DATACENTER, "arguments": (*flags, caller.service, destination)}
-    return {"case": Case.EXACT if is_exact else Case.USUAL}
-
-
-def stated_decision(source: str, service: str, error: str) -> Decision | None:
-    """Return the decision that a sidecar in another cluster states in a denial, if it affects the remedy."""
-    if older.is_denial_by_ports(error):
-        return Decision.PER_PORT
-    return Decision.DENIED_EXACTLY if older.is_exact_denial(error, source, service) else None
-
-
-def stated_cause(source: str, service: str, kind: str, error: str) -> dict[str, Any]:
-    """Return the case and the arguments for the `RefusalKind` that a caller's proxy reports with an error."""
-    if kind != RefusalKind.DENIED:
-        return {"case": Case.of(kind)}
-    decision = Decision.PER_PORT if older.is_denial_by_ports(error) else None
-    return how_to_allow(source, service, decision)
-
-
 def _is_gateway(evidence: Evidence, service: str) -> bool:
     is_running = any(proxy.kind in GATEWAYS for proxy in evidence.traffic.proxies_of(service))
     return is_running or any((kind, service) in evidence.entries for kind in GATEWAYS)
@@ -137,20 +78,29 @@ def denied_calls(evidence: Evidence) -> Iterator[Finding]:
         decision = evidence.decisions.get((source, service))
         if decision is Decision.ALLOWED or not (pair.last_refusal or pair.last_audited):
             continue
-        args = how_to_allow(source, service, decision) | {"source": source, "service": service}
+        remedy = how_to_allow(source, service, decision)
         if evidence.now - pair.last_audited < RECENT_S and pair.last_call - pair.last_audited < REPORTED_S:
-            yield codes.CALLS_AUDITED(reason=pair.audited_by.text, **args)
-        if pair.refusal[0] != "denied":
-            continue
-        args |= {"group": f"{service} {pair.refused_by.intention_id or source}", "reason": pair.refused_by.text}
-        if pair.refusal_kind == RefusalKind.DENY_PERMISSION:
-            args["case"] = Case.DENY_PERMISSION
-        age_s = evidence.now - pair.last_refusal
-        if pair.refusal_rate:
-            code = _denial_code(decision, is_from_gateway=_is_gateway(evidence, source))
-            yield code(rate=pair.refusal_rate, **args)
-        elif pair.last_refusal > pair.last_call and age_s < RECENT_S and _may_still_call(evidence, source, service):
-            yield codes.CALLS_WERE_DENIED(age=duration(age_s), **args)
+            yield codes.CALLS_AUDITED(case=remedy, source=source, service=service, reason=pair.audited_by.text)
+        if pair.rejection.code == "denied":
+            yield from _denial(evidence, pair, decision, remedy)
+
+
+def _denial(evidence: Evidence, pair: Pair, decision: Decision | None, remedy: Remedy) -> Iterator[Finding]:
+    source = pair.source
+    service = pair.destination
+    if pair.rejection.kind == RefusalKind.DENY_PERMISSION:
+        remedy = remedy._replace(case=Case.DENY_PERMISSION)
+    group = f"{service} {pair.refused_by.intention_id or source}"
+    report = partial(_about, pair, case=remedy, group=group, reason=pair.refused_by.text)
+    age_s = evidence.now - pair.last_refusal
+    if pair.refusal_rate:
+        yield report(_denial_code(decision, is_from_gateway=_is_gateway(evidence, source)), rate=pair.refusal_rate)
+    elif pair.last_refusal > pair.last_call and age_s < RECENT_S and _may_still_call(evidence, source, service):
+        yield report(codes.CALLS_WERE_DENIED, age=duration(age_s))
+
+
+def _about(pair: Pair, code: Code, severity: Severity | None = None, **args: Any) -> Finding:
+    return code(severity, source=pair.source, service=pair.destination, **args)
 
 
 def _denial_code(decision: Decision | None, *, is_from_gateway: bool) -> Code:
@@ -177,48 +127,55 @@ def rejected_calls(evidence: Evidence) -> Iterator[Finding]:
             continue
         # An occasional expired JWT is normal, and so is any number from the internet.
         is_normal = pair.refusal_rate <= pair.calls_per_second or _is_gateway(evidence, pair.source)
-        if not (pair.refusal[0] == "token" and is_normal) and (finding := rejection(evidence, pair)):
+        if not (pair.rejection.code == "token" and is_normal) and (finding := rejection(evidence, pair)):
             yield finding
 
 
 def rejection(evidence: Evidence, pair: Pair) -> Finding | None:
     """Describe a pair's last rejection, unless an intention caused it."""
-    (code, cause) = pair.refusal
+    facts = pair.rejection
     source = pair.source
     service = pair.destination
     text = pair.refused_by.text.rstrip(".")
-    detail = cause.detail.rstrip(".")
     rate = pair.refusal_rate
-    args: dict[str, Any] = {"source": source, "service": service}
-    if code == "denied":
+    report = partial(_about, pair, rate=rate)
+    if facts.code == "denied":
         return None
-    if code == "limited":
-        entry: dict[str, Any] = (
-            {"kind": cause.entry[0], "name": cause.entry[-1]} if cause.entry else {"case": Case.UNKNOWN}
-        )
-        return codes.RATE_LIMITED(rate=rate, reason=text, **entry, **args)
-    if code == "token":
-        return codes.JWT_REJECTED(rate=rate, case=Case.of(pair.refusal_kind), reason=text, **args)
-    if code == "revoked":
+    if facts.code == "limited" and facts.entry:
+        return report(codes.RATE_LIMITED, reason=text, kind=facts.entry[0], name=facts.entry[-1])
+    if facts.code == "limited":
+        return report(codes.RATE_LIMITED, reason=text, case=Case.UNKNOWN)
+    if facts.code == "token":
+        return report(codes.JWT_REJECTED, reason=text, case=Case.of(facts.kind))
+    if facts.code == "revoked":
         return codes.CALLER_REVOKED(
-            rate=rate, source=source, service=source, related=(service,), destination=service, reason=detail
+            rate=rate, source=source, service=source, related=(service,), destination=service, reason=facts.detail
         )
-    if detail.endswith(RESET_MARKER):
-        args |= {"which": f"calls from {source} to {service}", "last_error": f": {RESET_MARKER}", "name": service}
-        return codes.FAULT_INJECTED(rate=rate, share=percent(pair.rejected_share), **args)
-    if cause.entry:
-        share = rate / (rate + pair.calls_per_second)
-        return codes.CIRCUIT_BREAKER(severity_of(share), rate=rate, limit=cause.detail.removeprefix("has "), **args)
-    args |= {"reason": detail, "related": with_gateways(evidence, (service, *evidence.routing.targets(service)))}
-    args |= stated_cause(source, service, pair.refusal_kind, detail)
-    args["other_nodes"] = evidence.nodes_of(source, service, *args["related"])
-    if pair.refusal_kind == RefusalKind.DIALED_INSTANCE:
-        return codes.DIALED_INSTANCE_DOWN(rate=rate, **args)
+    if facts.is_injected:
+        which = f"calls from {source} to {service}"
+        share = percent(pair.rejected_share)
+        return report(codes.FAULT_INJECTED, share=share, which=which, last_error=f": {RESET_MARKER}", name=service)
+    if facts.entry:
+        return report(codes.CIRCUIT_BREAKER, severity_of(rate / (rate + pair.calls_per_second)), limit=facts.limit)
+    return _no_instance(evidence, pair)
+
+
+def _no_instance(evidence: Evidence, pair: Pair) -> Finding:
+    """Describe calls that no instance has accepted."""
+    facts = pair.rejection
+    service = pair.destination
+    rate = pair.refusal_rate
+    related = with_gateways(evidence, (service, *evidence.routing.targets(service)))
+    remedy = stated_cause(pair.source, service, facts.kind, facts.detail)
+    nodes = evidence.nodes_of(pair.source, service, *related)
+    report = partial(_about, pair, case=remedy, reason=facts.detail, related=related, other_nodes=nodes)
+    if facts.kind == RefusalKind.DIALED_INSTANCE:
+        return report(codes.DIALED_INSTANCE_DOWN, rate=rate)
     if (share := pair.rejected_share) < 1:
-        return codes.CALLS_NOT_ACCEPTED(severity_of(share), rate=rate, share=percent(share), **args)
+        return report(codes.CALLS_NOT_ACCEPTED, severity_of(share), rate=rate, share=percent(share))
     if outcome := _failover(evidence, pair):
-        return codes.CALLS_FAILED_OVER(outcome=outcome, **args)
-    return codes.NO_INSTANCE_REACHED(rate=rate, group=detail, **args)  # one cause may affect several upstreams
+        return report(codes.CALLS_FAILED_OVER, outcome=outcome)
+    return report(codes.NO_INSTANCE_REACHED, rate=rate, group=facts.detail)  # one cause may affect several upstreams
 
 
 def _failover(evidence: Evidence, pair: Pair) -> str:
@@ -268,7 +225,7 @@ def call_errors(evidence: Evidence, pair: Pair, last: Pair, share: float, which:
         name = service
     if code is codes.APP_NOT_LISTENING and _are_retried(evidence, pair):
         return codes.CONNECTIONS_RETRIED(source=pair.source, service=service, error=last.failure_text)
-    ports = other_port(evidence.statuses_of(service)) if code is codes.APP_NOT_LISTENING else {}
+    ports = other_port(evidence.statuses_of(service)) if code is codes.APP_NOT_LISTENING else None
     return code(
         WARNING if code.is_deliberate else severity_of(share),
         rate=pair.error_rate,
@@ -281,7 +238,7 @@ def call_errors(evidence: Evidence, pair: Pair, last: Pair, share: float, which:
         last_error=last.failed_by and f"; last error: {last.failure_text}",
         kind=kind,
         name=name,
-        **{"case": case} | location_of(evidence, service) | ports,
+        case=ports or location_of(evidence, service) or case,
     )
 
 
@@ -333,10 +290,10 @@ def ejected_instances(evidence: Evidence) -> Iterator[Finding]:
 
 def ejection(evidence: Evidence, source: str, item: Ejection) -> Finding:
     """Describe an ejection. If calls did not reach the instance, the remedy is about the path."""
-    args = location_of(evidence, item.service)
+    remedy = location_of(evidence, item.service) or Remedy()
     is_silent = item.cause == traffic.UNRESPONSIVE
     if is_silent or item.cause == traffic.UNREACHABLE:
-        args["case"] = Case.REMOTE_PATH if split_qualified_name(item.service)[1] else Case.PATH
+        remedy = remedy._replace(case=Case.REMOTE_PATH if split_qualified_name(item.service)[1] else Case.PATH)
     return (codes.INSTANCE_SILENT if is_silent else codes.INSTANCE_EJECTED)(
         group=f"{item.service} {item.node} {item.instance} {item.reason}",
         source=source,
@@ -344,7 +301,7 @@ def ejection(evidence: Evidence, source: str, item: Ejection) -> Finding:
         instance=item.instance,
         reason=f"{item.reason} (on {item.node})" if item.node else item.reason,
         processes="its sidecar" if is_silent else "its application and sidecar",
-        **args,
+        case=remedy,
     )
 
 
@@ -361,8 +318,7 @@ def request_tests(evidence: Evidence) -> Iterator[Finding]:
             ]:
                 yield codes.MIRROR_UNREACHABLE(service=service, description=description, mirror=silent[0])
             else:  # a gateway applies its services' entries
-                name = first.tests_entry or older.tests_entry(first.active_tests)
-                yield codes.REQUEST_TESTS(service=service, description=description, name=name)
+                yield codes.REQUEST_TESTS(service=service, description=description, name=first.tests_entry)
 
 
 @complete_rule

@@ -7,30 +7,22 @@ from dataclasses import replace
 from itertools import takewhile
 from typing import Any
 
-from node.observability.diagnosis.cases import Case
+from node.observability.diagnosis.cases import Case, Remedy
 from node.observability.diagnosis.catalog import configuration
 from node.observability.diagnosis.catalog import paths as codes
 from node.observability.diagnosis.evidence import Evidence
 from node.observability.diagnosis.findings import Code, Finding, first_of
 from node.observability.diagnosis.instances import InstanceStatus
 from node.observability.diagnosis.path import Path
+from node.observability.diagnosis.remedies import how_to_allow, other_port, stated_decision
 from node.observability.diagnosis.rules import duration, suggestion
-from node.observability.diagnosis.rules.calls import (
-    REPORTED_S,
-    call_errors,
-    has_errors,
-    how_to_allow,
-    other_port,
-    rejection,
-    stated_decision,
-)
+from node.observability.diagnosis.rules.calls import REPORTED_S, call_errors, has_errors, rejection
 from node.observability.diagnosis.rules.configuration import envoy_rejection, unusable_upstream
 from node.observability.diagnosis.rules.instances import cannot_call, exhaustion, unhealthy, wrong_redirection
 from node.observability.traffic.pairs import Pair
 from node.observability.traffic.snapshot import ProxyState
 from raftstate.model.proxy.observations import ANY_SERVICE
 from raftstate.model.proxy.redirection import LOOP
-from raftstate.model.proxy.request_tests import RESET_MARKER
 from raftstate.model.proxy.sidecar import CALLER_HUNG, NOT_RELAYED, RELAY_TIMEOUT, ProbeResult
 from raftstate.model.rows.intention import peer_reference
 from raftstate.model.values.clusters import describe_cluster, qualified_name, split_qualified_name
@@ -303,13 +295,13 @@ def _probe_finding(path: Path, callee: InstanceStatus, probe: ProbeResult, note:
     case = Case.REMOTE if callee.cluster else Case.USUAL
     if probe.cause in code.cases:
         case = Case(probe.cause)
-    args: dict[str, Any] = {"case": case, "kind": "service-defaults", "name": path.service}
+    remedy = Remedy(case)
     if code is codes.PROBE_APP_DOWN:
-        args |= other_port([callee])
+        remedy = other_port([callee]) or remedy
     if probe.cause == "denied" and callee.cluster:
         service = callee.service or split_qualified_name(path.service)[0]
         decision = stated_decision(path.source, service, probe.text)
-        args |= how_to_allow(path.source, qualified_name(service, callee.cluster), decision, path.requested_port)
+        remedy = how_to_allow(path.source, qualified_name(service, callee.cluster), decision, path.requested_port)
     return code(
         source=path.source,
         service=path.service,
@@ -319,7 +311,9 @@ def _probe_finding(path: Path, callee: InstanceStatus, probe: ProbeResult, note:
         error=probe.text + note,
         place=describe_cluster(callee.cluster),
         valid_from=path.root_valid_from,
-        **args,
+        case=remedy,
+        kind="service-defaults",
+        name=path.service,
     )
 
 
@@ -328,11 +322,11 @@ def current_failures(evidence: Evidence, path: Path) -> Iterator[Finding]:
     pairs = _pairs(evidence, path)
     limited: list[Finding] = []
     for pair in pairs:
-        code, cause = pair.refusal
+        code = pair.rejection.code
         was_just_rejected = pair.last_refusal > max(pair.last_call, evidence.now - 2 * REPORTED_S)
         lacks_jwt = code == "token" and path.includes_clients and (pair.refusal_rate or was_just_rejected)
-        trips_breaker = code == "unavailable" and cause.entry and pair.refusal_rate
-        is_injected = RESET_MARKER in cause.detail and pair.refusal_rate
+        trips_breaker = code == "unavailable" and pair.rejection.entry and pair.refusal_rate
+        is_injected = pair.rejection.is_injected and pair.refusal_rate
         if lacks_jwt or trips_breaker or is_injected:
             yield from filter(None, [rejection(evidence, pair)])
         elif code == "limited" and pair.refusal_rate:

@@ -21,19 +21,10 @@ from node.observability.diagnosis.catalog import calls as codes
 from node.observability.diagnosis.declared import LISTENER, SERVICE, UPSTREAM, needs_of, object_id
 from node.observability.diagnosis.evidence import APP_REJECTIONS, Decision, Evidence
 from node.observability.diagnosis.findings import STOPPED, Code, Finding
+from node.observability.diagnosis.remedies import how_to_allow, location_of, stated_cause, stated_decision
 from node.observability.diagnosis.rules import complete_rule, percent, rule
-from node.observability.diagnosis.rules.calls import (
-    ERRORS_MIN,
-    has_errors,
-    how_to_allow,
-    location_of,
-    severity_of,
-    stated_cause,
-    stated_decision,
-    upstreams_of,
-)
+from node.observability.diagnosis.rules.calls import ERRORS_MIN, has_errors, severity_of, upstreams_of
 from node.observability.diagnosis.rules.configuration import external_gateways
-from node.observability.traffic import older
 from node.observability.traffic.pairs import Pair
 from proxy.message import local_reply
 from raftstate.entries.kinds.http_route import HTTP_ROUTE
@@ -155,7 +146,7 @@ def _remote_denial(evidence: Evidence, streak: FailureStreak) -> Finding | None:
     service = streak.destination
     name, cluster = split_qualified_name(service)
     is_denied = streak.reason == local_reply.INTENTION_DENIED.code
-    if not cluster or not (is_denied or _refusal_kind(streak) == RefusalKind.DENIED):
+    if not cluster or not (is_denied or streak.refusal_kind == RefusalKind.DENIED):
         return None
     # Datacenters share their intentions, but peers do not.
     row = None if peer_of(cluster) else evidence.policy.decide(Identity(service=source), name, "").intention
@@ -169,12 +160,8 @@ def _remote_denial(evidence: Evidence, streak: FailureStreak) -> Finding | None:
         source=source,
         service=service,
         reason=streak.sample,
-        **how_to_allow(source, service, decision),
+        case=how_to_allow(source, service, decision),
     )
-
-
-def _refusal_kind(streak: FailureStreak) -> str:
-    return streak.refusal_kind or older.refusal_kind(streak.sample)
 
 
 def _is_problem(evidence: Evidence, streak: FailureStreak) -> bool:
@@ -307,7 +294,7 @@ def _explain(evidence: Evidence, streak: FailureStreak) -> Explained:
         return code, dict(zip(("kind", "name", "setting"), timeout, strict=True))
     if reason == ABANDONED and destination:
         code = codes.NO_REMOTE_RESPONSE if split_qualified_name(destination)[1] else codes.NO_RESPONSE
-        return code, location_of(evidence, destination)
+        return code, {"case": location_of(evidence, destination) or Case.USUAL}
     if reason == CLOSED_EARLY and evidence.traffic.uses_envoy(streak.source):
         return codes.NO_RESPONSE, {}  # Envoy does not report which side has ended the connection
     if reason in (CLOSED_EARLY, INTERRUPTED) and destination:
@@ -332,7 +319,8 @@ def _explain(evidence: Evidence, streak: FailureStreak) -> Explained:
     if is_malformed or streak.origin == HANDSHAKE:
         return codes.HANDSHAKES_FAIL, {"case": Case.of(reason)}
     if destination:
-        return codes.CALLS_FAIL, stated_cause(streak.source, destination, _refusal_kind(streak), streak.sample)
+        remedy = stated_cause(streak.source, destination, streak.refusal_kind or "", streak.sample)
+        return codes.CALLS_FAIL, {"case": remedy}
     return codes.UNROUTED_CALLS_FAIL, {}
 
 

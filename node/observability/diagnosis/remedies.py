@@ -1,0 +1,71 @@
+"""Chooses among the special remedies of calls that fail. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from node.observability.diagnosis.cases import Case, Remedy
+from node.observability.diagnosis.evidence import Decision, Evidence
+from node.observability.diagnosis.instances import InstanceStatus
+from node.observability.traffic import older
+from raftstate.model.proxy.traffic import RefusalKind
+from raftstate.model.rows.intention import peer_reference
+from raftstate.model.values.clusters import describe_cluster, peer_of, split_qualified_name
+from raftstate.model.values.identity import Identity
+
+
+def location_of(evidence: Evidence, service: str) -> Remedy | None:
+    """Return the remedy for a service in another cluster or behind Envoy; None for others."""
+    name, cluster = split_qualified_name(service)
+    if cluster:
+        return Remedy(Case.REMOTE, remote_name=name, place=describe_cluster(cluster))
+    return Remedy(Case.ENVOY) if evidence.traffic.uses_envoy(service) else None
+
+
+def other_port(instances: Iterable[InstanceStatus]) -> Remedy | None:
+    """Return the remedy for the first instance whose sidecar does not use its registered port."""
+    for item in instances:
+        if ports := item.differing_ports:
+            return Remedy(Case.OTHER_PORT, id=item.id, dialed=ports[0], registered=ports[1])
+    return None
+
+
+def how_to_allow(source: str, destination: str, decision: Decision | None, port: str = "") -> Remedy:
+    """Return the remedy that allows calls. The destination's cluster decides."""
+    name, cluster = split_qualified_name(destination)
+    caller = Identity.named(source)
+    is_exact = decision is Decision.DENIED_EXACTLY
+    flags = ["-replace"] if is_exact else []
+    if port:
+        flags += "-port", port
+    if decision is Decision.PER_INSTANCE:
+        return Remedy(Case.INSTANCE)
+    if decision in (Decision.PER_REQUEST, Decision.PER_REQUEST_WITH_DENY):
+        return Remedy(Case.PERMISSIONS)
+    if decision in (Decision.PER_PORT, Decision.OMITTED_PORT) and not peer_of(cluster):
+        return Remedy(Case.PORTS, name=name)
+    if peer := peer_of(cluster):
+        return Remedy(Case.TO_PEER, peer=peer, name=name)
+    if cluster:
+        return Remedy(Case.TO_DATACENTER, arguments=(*flags, "-datacenter", cluster, source, name))
+    if caller.peer:
+        arguments = (*flags, peer_reference(caller.peer, caller.service), destination)
+        return Remedy(Case.FROM_PEER, peer=caller.peer, arguments=arguments)
+    if caller.cluster:
+        return Remedy(Case.TO_DATACENTER, arguments=(*flags, caller.service, destination))
+    return Remedy(Case.EXACT if is_exact else Case.USUAL)
+
+
+def stated_decision(source: str, service: str, error: str) -> Decision | None:
+    """Return the decision that a sidecar in another cluster states in a denial, if it affects the remedy."""
+    if older.is_denial_by_ports(error):
+        return Decision.PER_PORT
+    return Decision.DENIED_EXACTLY if older.is_exact_denial(error, source, service) else None
+
+
+def stated_cause(source: str, service: str, kind: str, error: str) -> Remedy:
+    """Return the remedy for the `RefusalKind` that a caller's proxy reports with an error."""
+    if kind != RefusalKind.DENIED:
+        return Remedy(Case.of(kind))
+    decision = Decision.PER_PORT if older.is_denial_by_ports(error) else None
+    return how_to_allow(source, service, decision)
