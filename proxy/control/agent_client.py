@@ -7,12 +7,12 @@ Everything here raises OSError.
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import closing, suppress
 
-import httptools
 import msgspec
+
+from proxy.http_client.agent_messages import HttpError, ResponseParser, request_head
 
 CONNECT_TIMEOUT_S = 5.0
 IDLE_TIMEOUT_S = 30.0
@@ -46,27 +46,17 @@ class AgentEndpoint(msgspec.Struct, frozen=True):
     has_token: bool
 
 
-class Response:
+class Response(ResponseParser):
     """A response that is being received. It owns its connection."""
 
     def __init__(self, streams: Streams) -> None:
+        super().__init__(HEAD_BYTES_MAX)
         self.streams = streams
-        self.status = 0
-        self.headers: dict[str, str] = {}
-        """By their names in lower case."""
-        self.is_reusable = False
-        """Whether it is complete, and its connection can carry another request."""
-        self._is_complete = False
-        self._blocks: deque[bytes] = deque()
-        self._parser = httptools.HttpResponseParser(self)
 
     async def read_head(self) -> None:
         """Wait for the status and the headers."""
-        size = 0
         while not self.status:
-            if size > HEAD_BYTES_MAX:
-                raise ConnectionError("the response's headers are too large")
-            size += await self._receive()
+            await self._receive()
 
     async def blocks(self) -> AsyncIterator[bytes]:
         """Yield the body as it arrives."""
@@ -88,37 +78,15 @@ class Response:
         """Close the connection at once."""
         _close(self.streams)
 
-    async def _receive(self) -> int:
+    async def _receive(self) -> None:
         async with asyncio.timeout(IDLE_TIMEOUT_S):
             data = await self.streams[0].read(READ_BYTES)
-        if not data:
-            if not self.status or "content-length" in self.headers or "transfer-encoding" in self.headers:
-                raise ConnectionError(_CLOSED)
-            self._is_complete = True
         try:
-            self._parser.feed_data(data)
-        except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
-            raise ConnectionError(f"the response is not valid HTTP: {error}") from None
-        return len(data)
-
-    # The parser's callbacks
-
-    def on_header(self, name: bytes, value: bytes) -> None:
-        if not self.status:
-            self.headers.setdefault(name.decode("latin-1").lower(), value.decode("latin-1"))
-
-    def on_headers_complete(self) -> None:
-        if (status := self._parser.get_status_code()) >= 200:
-            self.status = status
-        else:
-            self.headers.clear()  # an interim response
-
-    def on_body(self, block: bytes) -> None:
-        self._blocks.append(block)
-
-    def on_message_complete(self) -> None:
-        self._is_complete = bool(self.status)
-        self.is_reusable = self._is_complete and self._parser.should_keep_alive()
+            self.feed(data)
+        except HttpError:
+            if data:
+                raise
+            raise ConnectionError(_CLOSED) from None
 
 
 class AgentClient:
@@ -185,10 +153,7 @@ class AgentClient:
     def _encode(self, method: str, path: str, headers: Mapping[str, str], body: bytes) -> bytes:
         endpoint = self._endpoint
         fields = {"Host": endpoint.host, **headers, **endpoint.credentials, "Content-Length": str(len(body))}
-        lines = [f"{method} {endpoint.prefix}{path} HTTP/1.1", *map(": ".join, fields.items())]
-        if not "".join(lines).isprintable():
-            raise ConnectionError("the address or a header contains a control character")
-        return "\r\n".join([*lines, "", ""]).encode() + body
+        return request_head(method, endpoint.prefix + path, fields).encode() + body
 
     def _release(self, response: Response) -> None:
         if response.is_reusable and len(self._idle) < IDLE_CONNECTIONS_MAX and not self._is_closed:

@@ -22,6 +22,10 @@ class TokenBucket:
         self._filled_at = now
         return True
 
+    def wait_s(self, now: float) -> float:
+        """Return the time until the next token; 0 if one is left."""
+        return max(0.0, self._filled_at + (1.0 - self.tokens) / self._per_s - now)
+
     def empty_until(self, time_s: float) -> None:
         """Discard all tokens. The next one arrives at a time."""
         self.tokens = 1.0

@@ -20,12 +20,12 @@ import msgspec.inspect as shapes
 
 from node.api.client import subject
 from node.api.client.client import ApiClient, Request
-from node.api.client.exchange import Headers
 from node.api.client.response import Response
 from node.api.client.subjects import Subjects
 from node.api.http.endpoints.table import all_routes
 from node.api.http.requests.context import Route
 from node.observability.traffic.pairs import Time
+from proxy.http_client.agent_messages import Headers
 from raftstate.model.proxy.traffic import TappedCall
 
 FILE = Path(subject.__file__).with_name("results.py")

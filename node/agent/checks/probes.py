@@ -8,11 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
-import signal
-from collections.abc import AsyncIterator
 from http import HTTPMethod
-from typing import BinaryIO
 
 from node.agent.checks.connections import SOCKET_FACTORY, open_connection, tls_context
 from node.agent.checks.http1 import request
@@ -22,6 +18,7 @@ from node.agent.checks.tail import Tail
 from node.config.definitions.check_targets import split_host_port
 from node.config.definitions.services_and_checks import CheckDefinition
 from node.host.datagrams import connect_udp
+from node.host.process_group import run_in_group
 from proxy.net.reachable import probe_port
 from raftstate.model.rows.catalog import CRITICAL, PASSING, WARNING
 from raftstate.model.values.durations import format_duration
@@ -103,55 +100,15 @@ def script_probe(definition: CheckDefinition) -> Probe:
     timeout_s = definition.timeout or SCRIPT_TIMEOUT_S
 
     async def probe() -> CheckResult:
-        async with _pipe() as (stdout, write_end):
-            process = await asyncio.create_subprocess_exec(
-                *definition.args,
-                stdin=asyncio.subprocess.DEVNULL,
-                stdout=write_end,
-                stderr=asyncio.subprocess.STDOUT,
-                start_new_session=True,
-            )
-            write_end.close()
-            return await result_of(process, stdout)
-
-    async def result_of(process: asyncio.subprocess.Process, stdout: asyncio.StreamReader) -> CheckResult:
         output = Tail(min(definition.output_max_size, OUTPUT_BYTES_MAX))
-        code = None
         try:
-            async with asyncio.timeout(timeout_s):
-                while chunk := await stdout.read(65536):
-                    output.add(chunk)
-                code = await process.wait()
+            code = await run_in_group(definition.args, timeout_s, on_output=output.add, with_stderr=True)
         except TimeoutError:
             text = f"Timed out ({format_duration(timeout_s)}) running check"
             return CheckResult(CRITICAL, f"{text}\n\n{output.text()}" if output.total else text)
-        finally:
-            if code is None:
-                with contextlib.suppress(ProcessLookupError):
-                    os.killpg(process.pid, signal.SIGKILL)
-                await asyncio.shield(process.wait())
         return CheckResult(_status_of_exit(code), output.text())
 
     return probe
-
-
-@contextlib.asynccontextmanager
-async def _pipe() -> AsyncIterator[tuple[asyncio.StreamReader, BinaryIO]]:
-    """Yield both ends of a pipe.
-
-    With asyncio's own subprocess pipes, waiting for the script would also wait for any background process that
-    inherited the pipe.
-    """
-    read_fd, write_fd = os.pipe()
-    with os.fdopen(write_fd, "wb") as write_end:
-        reader = asyncio.StreamReader()
-        transport, _ = await asyncio.get_running_loop().connect_read_pipe(
-            lambda: asyncio.StreamReaderProtocol(reader), os.fdopen(read_fd, "rb", buffering=0)
-        )
-        try:
-            yield reader, write_end
-        finally:
-            transport.close()
 
 
 def probe_for(definition: CheckDefinition, resolve: Resolve = all_addresses) -> Probe | None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
+import time
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from functools import partial
@@ -22,7 +23,7 @@ from node.backend.state_reads.observable import Observable
 from node.errors import Refused
 from node.host.files import file_name, write_public
 from node.jobs import AgentJob
-from node.security.login.fetch import TIMEOUT_S, RefetchLimiter, checked_url, fetch_json, tls_context_for
+from node.security.login.fetch import TIMEOUT_S, checked_url, fetch_json, refetch_limit, tls_context_for
 from node.security.login.outbound_proxy import proxy_variables
 from node.tasks import Tasks
 from proxy.authz.jwks import NoSigningKey, read_key_set
@@ -68,7 +69,7 @@ class KeySet(Observable):
         """The content of the cache file."""
         self._refetch_requested = asyncio.Event()
         """Set when a JWT is signed by a key that is not in the set."""
-        self._refetch_limit = RefetchLimiter()
+        self._refetch_limit = refetch_limit()
         self.load_error = ""
         """Why the last attempt to load the keys failed; empty if it succeeded."""
         self._task: asyncio.Task[None] | None = None
@@ -170,7 +171,8 @@ class KeySet(Observable):
         with suppress(TimeoutError):
             async with asyncio.timeout(delay_s):
                 await self._refetch_requested.wait()
-                await self._refetch_limit.wait()
+                while not self._refetch_limit.take(time.monotonic()):  # noqa: ASYNC110 - it refills over time
+                    await asyncio.sleep(self._refetch_limit.wait_s(time.monotonic()))
 
     async def _fetch(self, remote: RemoteKeys) -> bool:
         """Fetch the set, using the entry's retry policy, and return whether that succeeded."""

@@ -6,7 +6,7 @@ import json
 from typing import Generic, NamedTuple, TypeVar, cast
 
 from node.api.client.errors import ApiError
-from node.api.client.exchange import Headers
+from proxy.http_client.agent_messages import Headers
 
 FILTERED_HEADER = "X-Consul-Results-Filtered-By-ACLs"
 RESTRICTED_HEADER = "X-Lictor-Results-Restricted"

@@ -60,8 +60,6 @@ class Federation:
         self._link_methods = Methods()
         self._tasks = Tasks("federation")
         self._started_links: Links | None = None
-        self._on_linked: list[Callable[[], None]] = []
-        self._is_linked = False
         self._is_stopped = False
         self._unsubscribe: Callable[[], None] = lambda: None
         local.methods.add(wire.REMOTE, self._relay_call)
@@ -101,10 +99,6 @@ class Federation:
         self._links.sync()
         if "_joins" in vars(self):
             self._joins.on_links_changed()
-        if not self._is_linked and self.local.has_links():
-            self._is_linked = True
-            for callback in self._on_linked:
-                callback()
 
     # -- the parts that are loaded on first use ----------------------------------------------------------------------
 
@@ -168,13 +162,6 @@ class Federation:
         if self._started_links is None:
             raise NoPath.unknown(datacenter)
         return await self._started_links.connection(datacenter)
-
-    def on_linked(self, callback: Callable[[], None]) -> None:
-        """Call ``callback`` once, as soon as the cluster has a link."""
-        if self._is_linked:
-            callback()
-        else:
-            self._on_linked.append(callback)
 
     def endpoint(self, origin: str) -> LinkEndpoint:
         """See `Links.endpoint`."""

@@ -25,6 +25,7 @@ from proxy.http_client.errors import (
     TooLarge,
 )
 from proxy.http_client.policy import Policy
+from proxy.limits.token_bucket import TokenBucket
 from proxy.net.tls_client import context_without_cas, tls_client_context, trust_pem
 from raftstate.model.values.address import without_password
 
@@ -142,28 +143,9 @@ def json_object(url: URL, response: HttpResponse) -> dict[str, Any]:
         raise Refused(f"{url.with_query(None)} did not respond with a JSON object", http_status=502) from None
 
 
-class RefetchLimiter:
-    """Rate limiter for early refetches: a burst of `REFETCH_BURST`, then one per `REFETCH_INTERVAL_S`."""
-
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self._clock = clock
-        self._refilled_at = clock()
-        self._tokens = float(REFETCH_BURST)
-
-    def try_acquire(self) -> bool:
-        """Return whether a fetch is allowed now, and count it if so."""
-        now_s = self._clock()
-        self._tokens = min(self._tokens + (now_s - self._refilled_at) / REFETCH_INTERVAL_S, REFETCH_BURST)
-        self._refilled_at = now_s
-        if self._tokens < 1:
-            return False
-        self._tokens -= 1
-        return True
-
-    async def wait(self) -> None:
-        """Wait until a fetch is allowed, and count it."""
-        while not self.try_acquire():  # noqa: ASYNC110 - it refills over time
-            await asyncio.sleep((1 - self._tokens) * REFETCH_INTERVAL_S)
+def refetch_limit() -> TokenBucket:
+    """Return the limit of one document's early refetches."""
+    return TokenBucket(REFETCH_BURST, 1 / REFETCH_INTERVAL_S)
 
 
 class Document:
@@ -184,7 +166,7 @@ class Document:
         self._lock = asyncio.Lock()
         self._cached: dict[str, Any] | None = None
         self._expires_s = clock()
-        self._refetch_limit = RefetchLimiter(clock)
+        self._refetch_limit = refetch_limit()
 
     async def get(self, stale: dict[str, Any] | None = None) -> dict[str, Any]:
         """Return the document. Raises Refused.
@@ -206,4 +188,4 @@ class Document:
             return self._cached
 
     def _is_due(self, cached: dict[str, Any], stale: dict[str, Any] | None) -> bool:
-        return self._clock() >= self._expires_s or (cached is stale and self._refetch_limit.try_acquire())
+        return self._clock() >= self._expires_s or (cached is stale and self._refetch_limit.take(self._clock()))

@@ -10,8 +10,9 @@ import pytest
 from node.api.client import exchange
 from node.api.client.address import AgentAddress
 from node.api.client.errors import ApiError
-from node.api.client.exchange import HttpError, ResponseStream, send_request
+from node.api.client.exchange import ResponseStream, send_request
 from node.api.client.response import Response
+from proxy.http_client.agent_messages import HttpError
 from raftstate.user_errors import UsageError
 from tests.support.mutations import mutations
 

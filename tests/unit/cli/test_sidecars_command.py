@@ -9,8 +9,8 @@ import pytest
 
 from cli.api.client import Api
 from cli.main import main
-from node.api.client.exchange import Headers
 from node.api.client.response import Response
+from proxy.http_client.agent_messages import Headers
 from tests.ui import meshes
 
 

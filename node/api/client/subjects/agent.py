@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from node.api.client.exchange import Headers
 from node.api.client.subject import FEDERATION_CHANGE_S, Body, Params, Read, Subject, quote, switches
+from proxy.http_client.agent_messages import Headers
 
 if TYPE_CHECKING:
     from node.api.client.results import (

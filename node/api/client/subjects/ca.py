@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, cast
 
-from node.api.client.exchange import Headers
 from node.api.client.subject import IDENTITY_PROVIDER_S, Body, Params, Read, Subject, quote
+from proxy.http_client.agent_messages import Headers
 
 if TYPE_CHECKING:
     from node.api.client.results import (

@@ -8,8 +8,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-import os
-import signal
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
@@ -23,6 +21,7 @@ import dns.rdatatype
 import dns.tsig
 import dns.update
 
+from node.host.process_group import run_in_group
 from node.server.keys.acme.schedule import OrderError
 from node.server.keys.acme.transport import base64url
 from raftstate.entries.kinds.acme_dns import DynamicUpdate
@@ -65,23 +64,12 @@ async def run_hook(program: str, action: str, name: str, value: str) -> None:
     """Run the server's hook without a shell. Its output may hold credentials, so it is discarded."""
     if not program:
         raise OrderError("dns-01 needs DNS.RFC2136 in the entry, or acme_dns_hook on every server", rejected=False)
-    null = asyncio.subprocess.DEVNULL
     try:
-        process = await asyncio.create_subprocess_exec(
-            program, action, name, value, stdin=null, stdout=null, stderr=null, start_new_session=True
-        )
-    except OSError as error:
-        raise OrderError(f"cannot run acme_dns_hook: {error.strerror}", rejected=False) from None
-    try:
-        async with asyncio.timeout(HOOK_TIMEOUT_S):
-            code = await process.wait()
+        code = await run_in_group((program, action, name, value), HOOK_TIMEOUT_S)
     except TimeoutError:
         raise OrderError(f"acme_dns_hook did not finish within {HOOK_TIMEOUT_S:g} s", rejected=False) from None
-    finally:
-        if process.returncode is None:
-            with suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
-            await asyncio.shield(process.wait())
+    except OSError as error:
+        raise OrderError(f"cannot run acme_dns_hook: {error.strerror}", rejected=False) from None
     if code:
         raise OrderError(f"acme_dns_hook {action} {name} exited with {code}", rejected=False)
 

@@ -17,8 +17,8 @@ import pytest
 from cli.api.client import Api
 from cli.errors import EXIT_NO_AGENT, EXIT_UNKNOWN
 from cli.main import main
-from node.api.client.exchange import Headers
 from node.api.client.response import Response
+from proxy.http_client.agent_messages import Headers
 from raftstate.state.machine import StateMachine
 from raftstate.storage.snapshot_format import SnapshotEncoder, SnapshotHeader
 from tests.support.api.fake_agent import Server

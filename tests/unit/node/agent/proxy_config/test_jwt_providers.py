@@ -135,10 +135,11 @@ async def test_a_key_file_is_reloaded_and_a_damaged_one_is_ignored(tmp_path: Pat
 
 def test_key_refreshes_allow_a_burst_and_are_then_rate_limited() -> None:
     now = [0.0]
-    limiter = fetch.RefetchLimiter(lambda: now[0])
-    assert [limiter.try_acquire() for _ in range(fetch.REFETCH_BURST + 1)] == [True] * fetch.REFETCH_BURST + [False]
+    limiter = fetch.refetch_limit()
+    assert [limiter.take(now[0]) for _ in range(fetch.REFETCH_BURST + 1)] == [True] * fetch.REFETCH_BURST + [False]
+    assert limiter.wait_s(now[0]) == pytest.approx(fetch.REFETCH_INTERVAL_S)
     now[0] += fetch.REFETCH_INTERVAL_S
-    assert [limiter.try_acquire(), limiter.try_acquire()] == [True, False]
+    assert [limiter.take(now[0]), limiter.take(now[0])] == [True, False]
 
 
 @pytest.mark.slow

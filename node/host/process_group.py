@@ -1,0 +1,67 @@
+"""Runs a program from an event loop, with a deadline. For the commands of a terminal, see `process_tree`."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from subprocess import DEVNULL, STDOUT
+from typing import BinaryIO
+
+READ_BYTES = 64 * 1024
+
+
+async def run_in_group(
+    command: Sequence[str],
+    timeout_s: float,
+    *,
+    on_output: Callable[[bytes], None] | None = None,
+    with_stderr: bool = False,
+    environment: Mapping[str, str] | None = None,
+) -> int:
+    """Run a program without a shell, and return its exit status. Raises TimeoutError, or OSError if it cannot start.
+
+    A timeout, a cancellation or an exception in ``on_output`` kills its process group. After a normal exit, its
+    children keep running. Without ``on_output``, the output is discarded.
+    """
+    async with _pipe() as (output, write_end):
+        process = await asyncio.create_subprocess_exec(
+            *command,
+            stdin=DEVNULL,
+            stdout=DEVNULL if on_output is None else write_end,
+            stderr=STDOUT if with_stderr else DEVNULL,
+            env=None if environment is None else dict(environment),
+            start_new_session=True,
+        )
+        write_end.close()
+        try:
+            async with asyncio.timeout(timeout_s):
+                while on_output is not None and (chunk := await output.read(READ_BYTES)):
+                    on_output(chunk)
+                return await process.wait()
+        except BaseException:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            await asyncio.shield(process.wait())
+            raise
+
+
+@contextlib.asynccontextmanager
+async def _pipe() -> AsyncIterator[tuple[asyncio.StreamReader, BinaryIO]]:
+    """Yield both ends of a pipe.
+
+    With asyncio's own subprocess pipes, waiting for the program would also wait for any background process that
+    inherited the pipe.
+    """
+    read_fd, write_fd = os.pipe()
+    with os.fdopen(write_fd, "wb") as write_end:
+        reader = asyncio.StreamReader()
+        transport, _ = await asyncio.get_running_loop().connect_read_pipe(
+            lambda: asyncio.StreamReaderProtocol(reader), os.fdopen(read_fd, "rb", buffering=0)
+        )
+        try:
+            yield reader, write_end
+        finally:
+            transport.close()
