@@ -3,10 +3,13 @@ of getting "connection refused"."""
 
 from __future__ import annotations
 
+import asyncio
+import os
 import socket
 import time
+from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 from node.host.host_socket import socket_address
 from node.host.service_manager import inherited_sockets, remove_stored_socket, store_socket
@@ -96,7 +99,7 @@ def _name(kind: str, host: str, port: int) -> str:
 
 
 def _private_socket(path: Path) -> socket.socket:
-    """Bind under another name first: asyncio deletes that one when it stops, and the next process needs the file."""
+    """Bind under another name first: the file must not appear before its permissions are set."""
     temporary = path.with_suffix(".new")
     temporary.unlink(missing_ok=True)
     with socket.socket(socket.AF_UNIX) as sock:
@@ -134,6 +137,16 @@ LISTENERS = InheritedListeners()
 """This process's listeners."""
 
 
-def listen_args(kind: str, host: str, port: int) -> dict[str, Any]:
-    """Return the arguments for an asyncio server at this address, reusing an inherited socket. Raises OSError."""
-    return {"sock": LISTENERS.tcp(kind, host, port)} if is_plain_ip(host) else {"host": host, "port": port}
+async def listening_sockets(kind: str, host: str, port: int) -> list[socket.socket]:
+    """Return the TCP sockets for an address or a name, reusing an inherited socket. Raises OSError."""
+    return [LISTENERS.tcp(kind, host, port)] if is_plain_ip(host) else await new_listening_sockets(host, port)
+
+
+async def new_listening_sockets(hosts: str | Sequence[str], port: int) -> list[socket.socket]:
+    """Listen on all addresses of these hosts, except in families that this machine lacks. Raises OSError."""
+    loop = asyncio.get_running_loop()
+    with closing(await loop.create_server(asyncio.Protocol, hosts, port, start_serving=False)) as unstarted:
+        sockets = [socket.socket(fileno=os.dup(sock.fileno())) for sock in unstarted.sockets]
+    for sock in sockets:
+        sock.listen(BACKLOG)
+    return sockets

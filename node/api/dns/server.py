@@ -26,8 +26,9 @@ from node.backend.fairness.usage import Party, node_at
 from node.backend.interface import Backend
 from node.config.settings import DnsSettings
 from node.errors import NodeError
+from node.host.accepting import ProtocolServer, stream_protocol
 from node.host.draining import drain
-from node.host.inherited_listeners import LISTENERS, is_plain_ip, listen_args
+from node.host.inherited_listeners import LISTENERS, is_plain_ip, listening_sockets
 from node.tasks import Tasks
 from raftstate.acl import Authorizer
 from raftstate.loop_load import LOOP
@@ -86,7 +87,7 @@ class DnsServer:
         self.configure(settings or DnsSettings())
         self._tasks = Tasks("dns")
         self._udp: asyncio.DatagramTransport | None = None
-        self._tcp: asyncio.Server | None = None
+        self._tcp: ProtocolServer | None = None
         self._inflight = 0
         self._connections: set[asyncio.StreamWriter] = set()
         self._busy: set[asyncio.StreamWriter] = set()
@@ -125,14 +126,13 @@ class DnsServer:
     @property
     def port(self) -> int:
         """The listening port."""
-        return int(self._tcp.sockets[0].getsockname()[1]) if self._tcp is not None else 0
+        return self._tcp.port if self._tcp is not None else 0
 
     async def start(self, address: str, port: int) -> None:
         """Listen on UDP and TCP. Raises OSError."""
         self._directory.start()
-        self._tcp = await asyncio.start_server(
-            self._serve_tcp, **listen_args("dns", address, port), limit=REQUEST_MAX * 2
-        )
+        sockets = await listening_sockets("dns", address, port)
+        self._tcp = ProtocolServer("dns", sockets, stream_protocol(self._serve_tcp, REQUEST_MAX * 2))
         udp: dict[str, Any] = (
             {"sock": LISTENERS.udp("dns", address, self.port)}
             if is_plain_ip(address)

@@ -17,7 +17,8 @@ from typing import Protocol, cast
 
 from node.api.envoy.envoy_health_checks import HealthChecks
 from node.errors import NodeError
-from node.host.inherited_listeners import listen_args
+from node.host.accepting import ProtocolServer
+from node.host.inherited_listeners import listening_sockets
 from node.tasks import Tasks
 from proxy.channels.socket_channel import SocketChannel, as_protocol, dial
 from proxy.logs.limited_log import LimitedLog
@@ -54,7 +55,7 @@ class LazyXdsListener:
         self._server_port = 0
         self._is_stopped = False
         self._start_lock = asyncio.Lock()
-        self._listeners: list[asyncio.Server] = []
+        self._listeners: list[ProtocolServer] = []
         self._tasks = Tasks("xDS relays")
         self.channels: set[_RelayEnd] = set()
         self._log = LimitedLog(log)
@@ -62,15 +63,10 @@ class LazyXdsListener:
     async def start(self, address: str, port: int, tls: ssl.SSLContext | None = None) -> int:
         """Listen, with TLS if a context is given, and return the port. Raises OSError if it is in use."""
         kind = _TlsConnection if tls is not None else _PendingConnection
-        listener = await asyncio.get_running_loop().create_server(
-            lambda: as_protocol(kind(self)),
-            **listen_args("grpc", address, port),
-            ssl=tls,
-            ssl_handshake_timeout=FIRST_BYTES_TIMEOUT_S if tls is not None else None,
-        )
+        sockets = await listening_sockets("grpc", address, port)
+        listener = ProtocolServer("xds", sockets, lambda: as_protocol(kind(self)), tls, FIRST_BYTES_TIMEOUT_S)
         self._listeners.append(listener)
-        bound_port: int = listener.sockets[0].getsockname()[1]
-        return bound_port
+        return listener.port
 
     def adopt(self, tls: ssl.SSLContext, sock: socket.socket) -> None:
         """Serve a TLS connection that another listener has accepted, and has not read from."""

@@ -23,6 +23,7 @@ from node.backend.rpc.methods import Methods
 from node.backend.rpc.server import ServerConnection
 from node.config.settings import SERVER, Limits
 from node.errors import OlderRelease, PkiError
+from node.host.accepting import UNRATIONED, Acceptor
 from node.security.tls.contexts import (
     ALPN_JOIN,
     ALPN_PEER,
@@ -46,9 +47,7 @@ from raftstate.transport.notice_link import ALPN_NOTICES
 
 log = logging.getLogger("lictor.rpc")
 
-ACCEPT_PAUSE_S = 0.1
 BACKLOG = 1024
-ACCEPTS_PER_ITERATION = 64
 IDLE_MAX = 256
 """Maximum connections that have sent nothing yet; beyond it, the oldest is closed."""
 WAITING_MAX = 1024
@@ -179,15 +178,13 @@ class Listener:
         self._joins: set[ServerConnection] = set()
         self._tasks = Tasks("rpc listener")
         self._calls = Tasks("rpc calls")
-        self._sockets: list[socket.socket] = []
+        self._acceptor = Acceptor("rpc", self._on_accept, UNRATIONED)
         self._idle: dict[_PendingConnection, asyncio.TimerHandle] = {}
         """Connections that have sent nothing yet, the oldest first."""
         self._queue = HandshakeQueue[_PendingConnection](waiting_max=WAITING_MAX)
         self._handshakes = 0
         self._not_started: set[_PendingConnection] = set()
         """Connections whose handshake task has not run yet: if it never does, `close` must close their sockets."""
-        self._paused: asyncio.TimerHandle | None = None
-        """Set while accepting is paused after an error."""
         self._rejected_at = float("-inf")
         self._scheduled: asyncio.Handle | None = None
         self._connections: set[ServerConnection] = set()
@@ -226,7 +223,6 @@ class Listener:
                 await self._listen(second_host, port)
             except OSError as error:
                 log.warning("rpc: cannot also listen on port %d of %s: %s", port, second_host, error)
-        self._resume_accepting()
         return port
 
     async def _listen(self, host: str, port: int) -> int:
@@ -234,18 +230,12 @@ class Listener:
         addresses = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         family, _, _, _, address = addresses[0]
         listening = socket.create_server(address[:2], family=family, backlog=BACKLOG)
-        listening.setblocking(False)
-        self._sockets.append(listening)
+        self._acceptor.add(listening)
         return int(listening.getsockname()[1])
 
     async def close(self) -> None:
         """Stop accepting and close every connection."""
-        if self._paused is not None:
-            self._paused.cancel()
-        while self._sockets:
-            listening = self._sockets.pop()
-            asyncio.get_running_loop().remove_reader(listening)
-            listening.close()
+        self._acceptor.close()
         await self._tasks.close()
         for pending in self._not_started:
             pending.sock.close()
@@ -261,25 +251,6 @@ class Listener:
         await self._calls.close()
 
     # -- before the handshake --------------------------------------------------------------------------------
-
-    def _resume_accepting(self) -> None:
-        self._paused = None
-        for listening in self._sockets:
-            asyncio.get_running_loop().add_reader(listening, self._accept, listening)
-
-    def _accept(self, listening: socket.socket) -> None:
-        # Accept manually, because only `connect_accepted_socket` reports why a handshake failed. Do not use a task: a
-        # connection accepted by `sock_accept` is lost if its task is cancelled at that moment.
-        try:
-            for _ in range(ACCEPTS_PER_ITERATION):
-                self._on_accept(*listening.accept())
-        except BlockingIOError:
-            pass
-        except OSError as error:
-            log.error("rpc: cannot accept connections for now: %s", error)  # noqa: TRY400 - no traceback is needed
-            loop = asyncio.get_running_loop()
-            loop.remove_reader(listening)
-            self._paused = loop.call_later(ACCEPT_PAUSE_S, self._resume_accepting)
 
     def _on_accept(self, sock: socket.socket, where: Any) -> None:
         loop = asyncio.get_running_loop()

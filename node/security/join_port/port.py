@@ -21,7 +21,9 @@ import msgspec
 
 from node.config.settings import SERVER, is_loopback, other_wildcard
 from node.errors import NodeError
+from node.host.accepting import ProtocolServer, stream_protocol
 from node.host.addresses import split_address
+from node.host.inherited_listeners import new_listening_sockets
 from node.security.join_port.admission import JoinPolicy
 from node.security.join_port.discovery import (
     AgentInfo,
@@ -89,14 +91,14 @@ class JoinPort:
         """The servers of this agent's cluster, once it has one."""
         self.fetch_servers: Callable[[], Awaitable[tuple[AgentInfo, ...]]] | None = None
         """Returns the cluster's current servers; may raise NodeError."""
-        self._server: asyncio.Server | None = None
+        self._server: ProtocolServer | None = None
         self._open = 0
 
     async def start(self) -> None:
         """Listen. Raises OSError."""
-        # asyncio skips an address whose family the host does not support.
         addresses = filter(None, (self._bind, other_wildcard(self._bind, self.local.address)))
-        self._server = await asyncio.start_server(self._respond, list(addresses), self.local.join_port)
+        sockets = await new_listening_sockets(list(addresses), self.local.join_port)
+        self._server = ProtocolServer("join", sockets, stream_protocol(self._respond))
 
     async def serve_cluster(
         self, fetch_servers: Callable[[], Awaitable[tuple[AgentInfo, ...]]], is_secured: Callable[[], bool]
@@ -110,7 +112,6 @@ class JoinPort:
         """Stop listening."""
         if self._server is not None:
             self._server.close()
-            await self._server.wait_closed()
             self._server = None
 
     async def discover(self, addresses: Sequence[str], attempts_max: int, interval_s: float) -> DiscoveredCluster:

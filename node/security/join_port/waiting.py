@@ -10,6 +10,7 @@ from aiohttp import web
 
 from node.config.settings import NodeConfig, is_loopback
 from node.config.trusted_network import ADVICE
+from node.host.http_site import HttpSite
 from node.host.inherited_listeners import LISTENERS
 from node.security.join_port.discovery import DiscoveredCluster
 from node.security.join_port.port import JoinPort
@@ -52,7 +53,7 @@ class WaitingApi:
         for address in [item for item in configured if is_loopback(item)] or ["127.0.0.1"]:
             sock = LISTENERS.tcp("http", address, self._node.http_port)
             self._sockets[address] = sock
-            await web.SockSite(self._runner, sock).start()
+            await HttpSite(self._runner, [sock]).start()
         log.warning("join: %s knows no server and is waiting for: lictor join ADDRESS", self._node.name)
 
     async def cluster(self) -> DiscoveredCluster:

@@ -16,7 +16,8 @@ from node.api.http.server.front.listener import Network
 from node.config.settings import NodeConfig
 from node.errors import PkiError
 from node.host.directory import HostDirectory
-from node.host.inherited_listeners import BACKLOG, LISTENERS, is_plain_ip
+from node.host.http_site import HttpSite
+from node.host.inherited_listeners import BACKLOG, LISTENERS, listening_sockets
 
 log = logging.getLogger("lictor.http")
 
@@ -32,29 +33,26 @@ def open_host_socket(directory: Path) -> socket.socket | None:
 
 async def serve_host_socket(runner: web.AppRunner, sock: socket.socket) -> None:
     """Serve the API on the result of `open_host_socket`."""
-    await web.SockSite(runner, sock, backlog=BACKLOG).start()
+    await HttpSite(runner, [sock]).start()
 
 
 async def start_sites(runner: web.AppRunner, node: NodeConfig, https: ssl.SSLContext | None) -> None:
     """Listen on all configured addresses except the container address. Raises OSError, PkiError."""
     if node.http_port:
         for address in (node.http_address, *node.http_more_addresses):
-            await _site(runner, "http", address, node.http_port).start()
+            await _listen(runner, "http", address, node.http_port)
     if node.https_port:
-        await _site(runner, "https", node.https_address, node.https_port, https).start()
+        await _listen(runner, "https", node.https_address, node.https_port, https)
     if node.http_socket:
         _remove_old_socket(node.http_socket)
         await web.UnixSite(runner, node.http_socket, backlog=BACKLOG).start()
         os.chmod(node.http_socket, SOCKET_MODE)
 
 
-def _site(
+async def _listen(
     runner: web.AppRunner, kind: str, address: str, port: int, tls: ssl.SSLContext | None = None
-) -> web.BaseSite:
-    """Return the site for an address, reusing any socket inherited from the previous agent. Raises OSError."""
-    if is_plain_ip(address):
-        return web.SockSite(runner, LISTENERS.tcp(kind, address, port), ssl_context=tls, backlog=BACKLOG)
-    return web.TCPSite(runner, address, port, ssl_context=tls, backlog=BACKLOG)  # a name may have several addresses
+) -> None:
+    await HttpSite(runner, await listening_sockets(kind, address, port), tls).start()
 
 
 def _remove_old_socket(name: str) -> None:
@@ -77,7 +75,7 @@ async def serve_containers(runner: web.AppRunner, node: NodeConfig, networks: di
         network = network_of(address)
         if network is not None:
             networks[address] = network
-            await _site(runner, "http", address, node.http_port).start()
+            await _listen(runner, "http", address, node.http_port)
             log.info("http: serving the API to containers in %s at %s:%d", network, address, node.http_port)
             return
         if not warned:

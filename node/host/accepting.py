@@ -1,0 +1,130 @@
+"""Accepts connections for all listeners of a node.
+
+uvloop's own servers accept one connection in each iteration of the event loop. A busy node has long iterations, so
+the last client of a burst would wait for seconds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import ssl
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from node.tasks import Tasks
+from proxy.limits.token_bucket import TokenBucket
+from proxy.logs.limited_log import LimitedLog
+
+log = logging.getLogger("lictor.node")
+
+ACCEPT_PAUSE_S = 0.1
+ACCEPTS_PER_ITERATION = 64
+BURST = 128
+
+
+class Pace(NamedTuple):
+    """How quickly a listener accepts.
+
+    After `BURST` connections, it accepts one in each iteration and ``per_s`` more in each second. So a flood cannot
+    keep the iterations long, which would delay Raft and established clients.
+    """
+
+    per_iteration: int
+    per_s: float | None
+    """None if the listener rations the work for its connections itself."""
+
+
+UNRATIONED = Pace(ACCEPTS_PER_ITERATION, None)
+PLAIN = Pace(ACCEPTS_PER_ITERATION, 200)
+TLS = Pace(4, 30)
+
+
+class Acceptor:
+    """Owns listening sockets, and passes each new connection and its address to ``on_accept``."""
+
+    def __init__(self, name: str, on_accept: Callable[[socket.socket, Any], None], pace: Pace) -> None:
+        self.sockets: list[socket.socket] = []
+        self._name = name
+        self._on_accept = on_accept
+        self._per_iteration = pace.per_iteration
+        self._ration = None if pace.per_s is None else TokenBucket(BURST, pace.per_s)
+        self._log = LimitedLog(log)
+
+    def add(self, listening: socket.socket) -> None:
+        """Start accepting on a socket."""
+        listening.setblocking(False)
+        self.sockets.append(listening)
+        self._resume(listening)
+
+    def close(self) -> None:
+        """Close the listening sockets. Connections stay open."""
+        while self.sockets:
+            listening = self.sockets.pop()
+            asyncio.get_running_loop().remove_reader(listening)
+            listening.close()
+
+    def _resume(self, listening: socket.socket) -> None:
+        if listening in self.sockets:
+            asyncio.get_running_loop().add_reader(listening, self._accept, listening)
+
+    def _accept(self, listening: socket.socket) -> None:
+        # Do not use a task: a connection accepted by `sock_accept` is lost if its task is cancelled at that moment.
+        try:
+            for _ in range(self._per_iteration):
+                self._on_accept(*listening.accept())
+                if self._ration is not None and not self._ration.take(time.monotonic()):
+                    return
+        except (BlockingIOError, ConnectionAbortedError):
+            pass
+        except OSError as error:
+            self._log.warning("accept", f"{self._name}: cannot accept connections for now: {error}")
+            loop = asyncio.get_running_loop()
+            loop.remove_reader(listening)
+            loop.call_later(ACCEPT_PAUSE_S, self._resume, listening)
+
+
+class ProtocolServer(Acceptor):
+    """Serves each connection with a new protocol, like ``loop.create_server``."""
+
+    def __init__(
+        self,
+        name: str,
+        sockets: Sequence[socket.socket],
+        create_protocol: Callable[[], asyncio.BaseProtocol],
+        tls: ssl.SSLContext | None = None,
+        handshake_timeout_s: float | None = None,
+    ) -> None:
+        super().__init__(name, self._start_serving, PLAIN if tls is None else TLS)
+        self._create_protocol = create_protocol
+        self._tls = tls
+        self._handshake_timeout_s = None if tls is None else handshake_timeout_s
+        self._tasks = Tasks(f"{name} connections")
+        for sock in sockets:
+            self.add(sock)
+
+    @property
+    def port(self) -> int:
+        """The port of the first socket."""
+        return int(self.sockets[0].getsockname()[1])
+
+    def _start_serving(self, sock: socket.socket, address: Any) -> None:
+        self._tasks.spawn(self._serve(sock))
+
+    async def _serve(self, sock: socket.socket) -> None:
+        with suppress(OSError):  # a failed handshake; the transport closes the socket
+            if sock.family != socket.AF_UNIX:
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            await asyncio.get_running_loop().connect_accepted_socket(
+                self._create_protocol, sock, ssl=self._tls, ssl_handshake_timeout=self._handshake_timeout_s
+            )
+
+
+def stream_protocol(
+    serve: Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]], limit: int = 64 * 1024
+) -> Callable[[], asyncio.BaseProtocol]:
+    """Return a factory of protocols that call ``serve``, like those of ``asyncio.start_server``."""
+    return lambda: asyncio.StreamReaderProtocol(asyncio.StreamReader(limit), serve)
