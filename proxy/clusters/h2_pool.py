@@ -93,10 +93,15 @@ class Http2Pool(Http2Source):
         session = self.cluster.ready_session(instance)
         if session is None:
             return connection
-        for candidate in self._connections.get(key, ()):
-            if is_on(candidate.endpoint.channel, session) and candidate.accepts_requests:
-                return candidate
+        if (candidate := self._connection_on(session, key)) is not None:
+            return candidate
         return connection if self.allows_no_streams(key) or self._at_limit(key) else self.open(session, instance)
+
+    def _connection_on(self, session: MuxSession, key: Key) -> Http2UpstreamConnection | None:
+        for connection in self._connections.get(key, ()):
+            if is_on(connection.endpoint.channel, session) and connection.accepts_requests:
+                return connection
+        return None
 
     def _at_limit(self, key: Key) -> bool:
         """Whether ``MaxConnections`` forbids another connection to an instance. It may always have one that works."""
@@ -177,7 +182,8 @@ class Http2Pool(Http2Source):
         try:
             result = await self.cluster.connect(instance, http2=True)
             if isinstance(result, MuxSession):
-                self.open(result, instance)
+                if self._connection_on(result, instance.key) is None and not self._at_limit(instance.key):
+                    self.open(result, instance)  # otherwise, the session has only paused
                 return None
             connection = self._new(instance.key)
             connection.endpoint.channel = result

@@ -13,6 +13,7 @@ from time import monotonic
 
 from proxy.channels.peer_channel import NonMuxChannel
 from proxy.clusters.gateway_dialer import Via
+from proxy.clusters.segment_size import SegmentSize
 from proxy.clusters.session_policy import SessionPolicy
 from proxy.errors import ConnectFailed
 from proxy.mux import frames
@@ -36,7 +37,7 @@ class SessionGroup:
         self.has_queued_dial = False
         """Whether the next dial after that is still waiting for the peer."""
         self.no_mux_until = 0.0
-        self.small_segments_until = 0.0
+        self.segment_size = SegmentSize()
         self.connect_timeout_s = CONNECT_TIMEOUT_S
         self.via: Via | None = None
         """The mesh gateways through which it is dialed."""
@@ -45,16 +46,27 @@ class SessionGroup:
         """The sessions that were given a call since the last :meth:`retire_unused`."""
         self._changed: asyncio.Future[None] | None = None
 
-    def add(self, session: MuxSession) -> None:
+    def add(self, session: MuxSession, *, has_small_segments: bool = False) -> None:
         """Start using a new session."""
         self.sessions[session] = PathMonitor(monotonic())
         self._picked.add(session)
+        if has_small_segments:
+            self.segment_size.small_sessions.add(session)
+        session.on_pong = self._on_pong
         self.review(session)
+
+    def _on_pong(self, session: MuxSession) -> None:
+        self.segment_size.record_pong(session)
+        needless = self.segment_size.needless_sessions()
+        if needless and any(item.takes_calls() for item in self.sessions if item not in needless):
+            self.retire(needless, "small segments are not needed")
+        self.wake_calls()
 
     def remove(self, session: MuxSession) -> None:
         """Stop using a session. Idempotent."""
         self.sessions.pop(session, None)
         self._picked.discard(session)
+        self.segment_size.forget(session)
         self.wake_calls()
 
     def retire(self, sessions: list[MuxSession], reason: str) -> None:
@@ -106,10 +118,15 @@ class SessionGroup:
         """Return the sessions that currently do not respond."""
         return [session for session in self.sessions if not session.is_responsive()]
 
+    def overdue_session(self) -> MuxSession | None:
+        """Return a session that would take calls, except that a ping is overdue."""
+        usable = (item for item in self.unresponsive() if item.core.can_open and not item.closed)
+        return next((item for item in usable if not item.is_stuck()), None)
+
     def silent_peer_sessions(self) -> list[MuxSession]:
-        """Return the stalled sessions, unless the kernel blames the path: then a handshake needs no ration."""
-        stalled = [session for session in self.sessions if session.is_stalled]
-        return [] if any(parse_tcp_info(session.tcp_info()).has_timed_out for session in stalled) else stalled
+        """Return the silent sessions, unless the kernel blames the path: then a handshake needs no ration."""
+        silent = self.unresponsive()
+        return [] if any(parse_tcp_info(session.tcp_info()).has_timed_out for session in silent) else silent
 
     def next_change(self) -> asyncio.Future[None]:
         """Return a shared future that completes when calls that found no session should look again."""

@@ -58,8 +58,8 @@ MAX_PENDING_DIALS = 1024
 EXTRA_SESSIONS_MAX = 512
 """The sessions to all endpoints together that are opened only to spread calls."""
 PENDING_EXTRA_MAX = 32
-SMALL_SEGMENTS_S = 600.0
-"""How long new connections use small packets after an endpoint was silent, in case its path drops large ones."""
+HOLD_S = 0.2
+"""How long a call waits for an overdue ping before it dials. A peer's short pause then costs no handshake."""
 SLOW_FAILURE_S = 2.0
 """After a dial has taken this long to fail, the endpoint is retried in the background instead of by calls."""
 RECENTLY_USED_S = 60.0
@@ -285,10 +285,23 @@ class SessionPool:
         ``http2``: offer HTTP/2 to a peer without mux. ``via``: dial through these mesh gateways. Raises
         :class:`ConnectFailed`.
         """
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + timeout_s
+        deadline = asyncio.get_running_loop().time() + timeout_s
         peer = self._group(key)
         peer.via, peer.connect_timeout_s = via, timeout_s
+        if peer.dialing is None and peer.overdue_session() is not None and peer.pick() is None:
+            await asyncio.wait([peer.next_change()], timeout=min(HOLD_S, timeout_s))
+        try:
+            return await self._connect(key, peer, deadline, timeout_s, http2=http2)
+        except ConnectFailed as error:
+            session = peer.overdue_session()
+            if session is None or error.cause == "refused":
+                raise
+            return session  # an overdue ping alone must not fail a call
+
+    async def _connect(
+        self, key: Key, peer: SessionGroup, deadline: float, timeout_s: float, *, http2: bool
+    ) -> MuxSession | NonMuxChannel:
+        loop = asyncio.get_running_loop()
         while True:
             if (session := self.ready(key)) is not None:
                 return session
@@ -488,7 +501,8 @@ class SessionPool:
             session=cached.session if cached is not None else None,
         )
         started = time.monotonic()
-        transport.connect(addresses, small_segment_socket if self._may_drop_large_packets(key) else None)
+        has_small_segments = self._may_drop_large_packets(key)
+        transport.connect(addresses, small_segment_socket if has_small_segments else None)
         await self._await_handshake(dial, transport)
         try:
             ssl_object = transport.get_extra_info("ssl_object")
@@ -541,7 +555,7 @@ class SessionPool:
         self._watchdogs[session] = watchdog
         channel.hand_over_to(session)
         if not session.closed:
-            peer.add(session)
+            peer.add(session, has_small_segments=has_small_segments)
         self._metrics.count("lictor_sessions_opened_total", direction="outbound")
         return session
 
@@ -562,9 +576,10 @@ class SessionPool:
         peer = self._peers.get(key)
         if peer is None:
             return False
-        if key in self.reconnector.keys or 0 < len(peer.sessions) == len(peer.unresponsive()):
-            peer.small_segments_until = time.monotonic() + SMALL_SEGMENTS_S
-        return time.monotonic() < peer.small_segments_until
+        silent = peer.unresponsive()
+        if key in self.reconnector.keys or 0 < len(peer.sessions) == len(silent):
+            peer.segment_size.record_silence(silent)
+        return peer.segment_size.is_small
 
     def _verify_peer(self, handshake: HandshakeResult, hop: NextHop) -> Validity:
         """Verify the peer, and return the validity period of its chain.

@@ -30,6 +30,8 @@ KEEPALIVE_S: Final = 15.0
 """A session is pinged this often. It is considered lost when it has been silent for the peer timeout."""
 OVERDUE_S: Final = 0.2
 """After this long without a response, a new call first checks the state of TCP. Linux retransmits no sooner."""
+LATE_S: Final = 0.03
+"""A response or a pong is late after this long, plus two of the shortest round trips."""
 RESIZE_INTERVAL_S: Final = 0.02
 """How often the send queue is fitted to the path's rate while there is bulk data."""
 JOIN_BYTES: Final = 64 * 1024
@@ -121,6 +123,7 @@ class MuxSession(TransportProtocol):
         """Whether a keepalive, or anything on behalf of a stream, was sent since data was last received."""
         self.on_next_send: Callable[[], None] | None = None
         """Called once, when ``awaits_response`` is next set."""
+        self.on_pong: Callable[[MuxSession], None] | None = None
         self._ping_sent_at: float | None = None
         """When the unacknowledged ping was sent."""
         self._last_round_trip_s = 0.0
@@ -193,6 +196,7 @@ class MuxSession(TransportProtocol):
         # Breaks reference cycles, so that the session's buffers are freed now and not by the garbage collector, which
         # runs rarely.
         self._transport = None
+        self.on_pong = None
         self.core.release()
 
     # Called by the sidecar
@@ -213,12 +217,27 @@ class MuxSession(TransportProtocol):
         return self.core.can_open and not self.closed and self.is_responsive()
 
     def is_responsive(self) -> bool:
-        """Whether the session has not stalled, and TCP is not stuck on a lost segment."""
+        """Whether the session is not stuck, and no ping is overdue.
+
+        If a response is late, this sends a ping, which tells a slow application from a silent session.
+        """
+        if not self.awaits_response:
+            return not self.is_stalled
+        late_before = _monotonic() - LATE_S - 2 * self.round_trip_s
+        if self._awaiting_since < late_before:
+            if self._ping_sent_at is None:
+                self._ping()
+            elif self._ping_sent_at < late_before:
+                return False
+        return not self.is_stuck()
+
+    def is_stuck(self) -> bool:
+        """Whether the session has stalled, or TCP is waiting for a lost segment."""
         if self.is_stalled:
-            return False
-        if not self.awaits_response or _monotonic() - self._awaiting_since < OVERDUE_S:
             return True
-        return not parse_tcp_info(self.tcp_info()).has_timed_out
+        if not self.awaits_response or _monotonic() - self._awaiting_since < OVERDUE_S:
+            return False
+        return parse_tcp_info(self.tcp_info()).has_timed_out
 
     def probe(self) -> None:
         """Measure the round-trip time, unless a measurement is in progress or very recent."""
@@ -351,6 +370,8 @@ class MuxSession(TransportProtocol):
             self.core.widens_windows = False
         if self.core.pongs < INITIAL_PINGS:
             self._ping()
+        if self.on_pong is not None:
+            self.on_pong(self)
 
     @property
     def _timeout_s(self) -> float:

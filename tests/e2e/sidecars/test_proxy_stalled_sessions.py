@@ -12,10 +12,11 @@ from proxy.clusters import reconnector, session_pool
 from proxy.clusters.gateway_dialer import Via
 from proxy.errors import ConnectFailed
 from proxy.mux import watchdog
-from proxy.mux.session import KEEPALIVE_S
+from proxy.mux.session import KEEPALIVE_S, MuxSession
 from proxy.net.small_segments import has_small_segments
 from raftstate.model.proxy.sidecar import key_of
 from raftstate.model.rows.mesh_gateway import REMOTE, GatewayPath, RoutedName
+from tests.support.promises import eventually
 from tests.support.sidecars.agentless import Member, Mesh, hang_up, naming, until
 from tests.support.sidecars.stalls import Path
 from tests.support.timing.loops import with_mesh
@@ -218,3 +219,64 @@ async def test_a_call_during_a_stall_waits_for_a_new_session_with_small_packets(
     near.passing.set()
     assert await call == b"near\n"
     assert has_small_segments(list(pool._live)[-1]._transport._tcp._fd)
+
+
+async def with_overdue_ping(
+    mesh: Mesh, monkeypatch: pytest.MonkeyPatch
+) -> tuple[Path, Member, MuxSession, asyncio.Future[bytes]]:
+    """Silence a session that has one call in flight. The watchdog does not notice that."""
+    monkeypatch.setattr(watchdog, "CHECK_INTERVAL_S", 600)
+    near = await backend(mesh, "near")
+    client = await caller(mesh, near)
+    assert await client.ask() == b"near\n"
+    (session,) = client.sidecar.context.pool._live
+    near.passing.clear()
+    in_flight = asyncio.ensure_future(client.ask())
+    await eventually(lambda: session.core.newest_stream > 1 and not session.takes_calls())
+    return near, client, session, in_flight
+
+
+@with_mesh
+async def test_a_short_pause_holds_calls_without_a_handshake(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(session_pool, "HOLD_S", 600)
+    near, client, session, in_flight = await with_overdue_ping(mesh, monkeypatch)
+    newest = session.core.newest_stream
+    held = asyncio.ensure_future(client.ask())
+    await eventually(lambda: client.sidecar.context.pool._peers[key_of(near.endpoint)]._changed is not None)
+    assert session.core.newest_stream == newest
+    near.passing.set()
+    assert await asyncio.gather(in_flight, held) == [b"near\n"] * 2
+    assert near.connections == 1
+
+
+@with_mesh
+async def test_a_held_call_uses_a_new_session(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
+    near, client, _, in_flight = await with_overdue_ping(mesh, monkeypatch)
+    near.first_passing = near.connections
+    near.passing.set()
+    assert await client.ask() == b"near\n"
+    assert near.connections == 2
+    assert not in_flight.done(), "it may have arrived, so it is not sent again"
+    in_flight.cancel()
+
+
+@with_mesh
+async def test_a_longer_pause_leaves_no_small_segments(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
+    near, client, session, in_flight = await with_overdue_ping(mesh, monkeypatch)
+    pool = client.sidecar.context.pool
+    peer = pool._peers[key_of(near.endpoint)]
+    held = asyncio.ensure_future(client.ask())
+    await eventually(lambda: near.connections == 2)
+    assert peer.segment_size.is_small
+    near.passing.set()
+    assert await asyncio.gather(in_flight, held) == [b"near\n"] * 2
+    await eventually(lambda: peer.dialing is None and list(pool._live) == [session])
+    assert not peer.segment_size.is_small
+
+
+@with_mesh
+async def test_an_overdue_ping_alone_fails_no_call(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
+    near, client, session, in_flight = await with_overdue_ping(mesh, monkeypatch)
+    assert await client.sidecar.context.pool.connect(key_of(near.endpoint), 0.05) is session
+    near.passing.set()
+    assert await in_flight == b"near\n"
