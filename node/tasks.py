@@ -15,6 +15,7 @@ from typing import Any, ParamSpec, TypeVar
 from proxy.net import tasks
 from proxy.net.jobs import Supervisor
 
+StreamServer = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Coroutine[Any, Any, None]]
 _SUPERVISORS = weakref.WeakValueDictionary[weakref.ref[asyncio.AbstractEventLoop], Supervisor]()
 
 
@@ -58,6 +59,20 @@ class Tasks(tasks.Tasks):
         """Cancel all running tasks and wait for them, and start no more."""
         self._closed = True
         await self.cancel_all()
+
+
+def stream_handler(serve: StreamServer) -> Callable[[asyncio.StreamReader, asyncio.StreamWriter], None]:
+    """Return a callback for `asyncio.start_server` that serves each connection in a task, and then closes it.
+
+    If asyncio starts the task itself, Python 3.11.7 and some later versions report its cancellation as an error.
+    """
+    connections = Tasks("connections")
+
+    def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        task = connections.spawn(serve(reader, writer))
+        task.add_done_callback(lambda _: writer.close())
+
+    return accept
 
 
 async def wait_for_event(event: asyncio.Event, timeout_s: float | None) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
@@ -20,6 +21,11 @@ _ALIVE = 1
 def display_version(reported: str | None) -> str:
     """Return a reported version as it is shown to users."""
     return EARLY_RELEASES if reported == "0.1.0" else reported or UNKNOWN
+
+
+def version_numbers(version: str) -> tuple[int, ...]:
+    """Return the numbers of a version; those of the first one for a range, and zeros if it is unknown."""
+    return (*map(int, re.findall(r"\d+", version)), 0, 0, 0)[:3]
 
 
 def version_of(member: MemberRow) -> str:
@@ -41,5 +47,6 @@ def mixed_versions(members: Iterable[MemberRow]) -> str:
     groups = by_version(members)
     if len(groups) < 2:
         return ""
-    parts = [f"{version} on {name_list(sorted(names))}" for version, names in sorted(groups.items())]
+    versions = sorted(groups, key=lambda version: (version == UNKNOWN, version_numbers(version)))
+    parts = [f"{version} on {name_list(sorted(groups[version]))}" for version in versions]
     return f"agents run mixed versions: {'; '.join(parts)}"

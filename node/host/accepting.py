@@ -11,11 +11,11 @@ import logging
 import socket
 import ssl
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from node.tasks import Tasks
+from node.tasks import StreamServer, Tasks, stream_handler
 from proxy.limits.token_bucket import TokenBucket
 from proxy.logs.limited_log import LimitedLog
 
@@ -123,8 +123,7 @@ class ProtocolServer(Acceptor):
             )
 
 
-def stream_protocol(
-    serve: Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]], limit: int = 64 * 1024
-) -> Callable[[], asyncio.BaseProtocol]:
+def stream_protocol(serve: StreamServer, limit: int = 64 * 1024) -> Callable[[], asyncio.BaseProtocol]:
     """Return a factory of protocols that call ``serve``, like those of ``asyncio.start_server``."""
-    return lambda: asyncio.StreamReaderProtocol(asyncio.StreamReader(limit), serve)
+    accept = stream_handler(serve)
+    return lambda: asyncio.StreamReaderProtocol(asyncio.StreamReader(limit), accept)

@@ -81,18 +81,17 @@ def _signing_key(member: Any) -> SigningKey | None:
         jwk = jwt.PyJWK(public_fields)
     except (jwt.PyJWTError, TypeError, AttributeError, ValueError, KeyError):
         return None
-    algorithms = _algorithms(jwk)
+    algorithms = _algorithms(jwk, public_fields.get("alg"))
     return SigningKey(jwk.key_id or "", algorithms, jwk.key, public_fields) if algorithms else None
 
 
-def _algorithms(jwk: Any) -> tuple[str, ...]:
+def _algorithms(jwk: Any, declared: object) -> tuple[str, ...]:
     if jwk.key_type == "RSA":
         supported: tuple[str, ...] = RSA_ALGORITHMS
     elif jwk.key_type == "EC":
         supported = (EC_ALGORITHMS.get(jwk.key.curve.name, ""),)
     else:
         supported = (OKP_ALGORITHMS,) if jwk.key_type == "OKP" else ()
-    declared = getattr(jwk, "_jwk_data", {}).get("alg")
     return tuple(item for item in supported if item and declared in (None, item))
 
 

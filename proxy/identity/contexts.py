@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import hashlib
 import ssl
-from _ssl import ENCODING_DER
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -29,6 +28,7 @@ from proxy.identity.resumption import ServerContext
 from proxy.identity.trust_domains import TrustDomains
 from proxy.mux import ALPN_RENEWAL, ALPN_SMALL_WINDOWS, ALPN_VERSIONS
 from proxy.net.memory_file import memory_file
+from proxy.net.peer_chains import sent_chain
 from raftstate.model.rows.certificates import Leaf
 from raftstate.model.rows.linked_trust import LinkedTrust
 from raftstate.model.values.clusters import describe_cluster
@@ -205,21 +205,14 @@ def _context(
         context.num_tickets = 1  # each resumed connection gets a new ticket
     _prefer_aes_128(context)
     if groups:
-        _restrict_groups(context, groups)
+        from proxy.identity.key_exchange import restrict_groups  # imported late: few sidecars need ctypes
+
+        restrict_groups(context, groups)
     context.load_verify_locations(cadata="\n".join(roots_pem))
     context.load_cert_chain(path)
     if alpn:
         context.set_alpn_protocols(list(alpn))
     return context
-
-
-def _restrict_groups(context: ssl.SSLContext, groups: Sequence[str]) -> None:
-    from proxy.identity.openssl import set_groups  # imported late: few sidecars need ctypes
-
-    if not set_groups(context, groups):
-        raise BadConfiguration(
-            f"{ssl.OPENSSL_VERSION} supports none of the mesh entry's ECDHCurves ({', '.join(groups)}): add X25519"
-        )
 
 
 def _prefer_aes_128(context: Any) -> None:
@@ -249,15 +242,8 @@ def handshake_result(
             raise BadCertificate("wrong-identity", "the resumed session is not the one that was offered")
         chain = tuple(original_chain)
     else:
-        chain = (der, *_sent_chain(ssl_object)[1:])
+        chain = (der, *sent_chain(ssl_object)[1:])
     return HandshakeResult(identity_of(der), chain, ssl_object.selected_alpn_protocol() or "", resumed)
-
-
-def _sent_chain(ssl_object: Any) -> list[bytes]:
-    if hasattr(ssl_object, "get_unverified_chain"):  # Python 3.13
-        return [bytes(der) for der in ssl_object.get_unverified_chain()]
-    chain = ssl_object._sslobj.get_unverified_chain() or ()
-    return [certificate.public_bytes(ENCODING_DER) for certificate in chain]
 
 
 _CAUSES_BY_OPENSSL_REASON = (

@@ -6,11 +6,12 @@ import ctypes
 import functools
 import ssl
 import sys
-from collections.abc import Sequence
 from typing import Any
 
-_SET_GROUPS_LIST = 92
-"""From <openssl/ssl.h>."""
+
+def is_callable() -> bool:
+    """Return whether OpenSSL can be called directly. It cannot if it is linked into Python, as in uv's builds."""
+    return _library() is not None
 
 
 def control(context: ssl.SSLContext, command: int, size: int = 0, data: bytes | None = None) -> int:
@@ -25,31 +26,11 @@ def control(context: ssl.SSLContext, command: int, size: int = 0, data: bytes | 
     return result
 
 
-def set_groups(context: ssl.SSLContext, groups: Sequence[str]) -> bool:
-    """Restrict the key exchange to those of the groups that OpenSSL has. Return False if it has none of them."""
-    available = supported_groups(groups)
-    return bool(available) and _set_list(context, ":".join(available))
-
-
-def supported_groups(groups: Sequence[str]) -> list[str]:
-    """Return those of the key exchange groups that OpenSSL has."""
-    return [group for group in groups if _is_supported(group)]
-
-
-@functools.cache
-def _is_supported(group: str) -> bool:
-    return _set_list(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), group)
-
-
-def _set_list(context: ssl.SSLContext, groups: str) -> bool:
-    return control(context, _SET_GROUPS_LIST, data=groups.encode()) == 1
-
-
 @functools.cache
 def _library() -> Any:
     """Return the OpenSSL library that Python's ssl module uses, or None."""
-    if sys.implementation.name != "cpython" or sys.version_info >= (3, 15):
-        return None  # the object layout is only known up to Python 3.14
+    if sys.implementation.name != "cpython" or sys.version_info >= (3, 16):
+        return None  # the object layout is only known up to Python 3.15
     try:
         import _ssl
 

@@ -6,13 +6,18 @@ each context has its own keys and clients fall back to a full handshake.
 
 from __future__ import annotations
 
+import functools
 import hashlib
+import logging
+import platform
 import secrets
 import ssl
 import time
 from dataclasses import dataclass, field
 
 from proxy.identity.openssl import control
+
+log = logging.getLogger("lictor.proxy")
 
 # From <openssl/ssl.h>.
 _GET_KEYS, _SET_KEYS = 58, 59
@@ -49,6 +54,18 @@ class TicketSecret:
 
 def share_tickets(context: ssl.SSLContext, keys: bytes) -> bool:
     """Make a context encrypt its tickets with these keys; return False if that is not supported."""
-    if len(keys) != KEYS_BYTES or control(context, _GET_KEYS) != KEYS_BYTES:
+    if len(keys) != KEYS_BYTES:
+        return False
+    if control(context, _GET_KEYS) != KEYS_BYTES:
+        _warn_once()
         return False
     return control(context, _SET_KEYS, KEYS_BYTES, keys) == 1
+
+
+@functools.cache
+def _warn_once() -> None:
+    log.warning(
+        "this build of Python %s can neither share nor rotate TLS ticket keys, so clients resume fewer sessions: "
+        "run the gateway from Lictor's packages",
+        platform.python_version(),
+    )

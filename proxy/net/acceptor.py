@@ -82,8 +82,7 @@ class Acceptor(Handler):
             if not self._accepting:
                 break
             try:
-                # Like socket.accept(), but creates no socket object, which would double the cost.
-                fd, address = self._sock._accept()  # type: ignore[attr-defined]
+                accepted, address = self._sock.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 break
             except OSError as error:
@@ -92,7 +91,7 @@ class Acceptor(Handler):
                 self._retry_later(error)
                 break
             try:
-                self._on_accept(fd, address)
+                self._on_accept(accepted.detach(), address)
             except OSError as error:
                 self._log.warning(f"a connection from {address[0]} was lost immediately: {error.strerror}")
 

@@ -24,10 +24,10 @@ from typing import NoReturn
 from proxy.logs.console import print_status
 from proxy.net import namespace
 from proxy.net.signals import APP_SIGNALS, CONTROL_SIGNALS, survive
-from proxy.net.syscalls import pidfd_open
 from proxy.redirect import nft
 from proxy.transparent import linux, network, private, targets
 from proxy.transparent.errors import NamespaceError
+from proxy.transparent.processes import watch_exit
 from proxy.transparent.settings import NamespaceSettings
 from proxy.transparent.socket_server import SocketServer
 from raftstate.backoff import Backoff
@@ -54,7 +54,7 @@ def _listen(control: socket.socket, settings: NamespaceSettings, intercepted: ne
 
 def keep_private(control: socket.socket, settings: NamespaceSettings) -> None:
     """Create namespaces for an app. When the process that starts the app exits, kill everything in them."""
-    parent = pidfd_open(os.getppid())
+    parent = watch_exit(os.getppid())
     server = _listen(control, settings, private.create(settings.pass_tcp, settings.address))
     try:
         namespace.send(control, [""])

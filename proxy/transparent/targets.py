@@ -11,9 +11,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
-from proxy.net.syscalls import pidfd_open
 from proxy.transparent import linux
 from proxy.transparent.errors import NamespaceError
+from proxy.transparent.processes import watch_exit
 
 ENGINES = ("podman", "docker")
 INSPECT_TIMEOUT_S = 30.0
@@ -94,7 +94,7 @@ class Container:
         if not pid:
             return None
         try:
-            self._process = pidfd_open(pid)
+            self._process = watch_exit(pid)
             # An engine in a VM or on another host reports a process ID that means something else here.
             if not any(container_id in Path(f"/proc/{pid}/{name}").read_text() for name in ("cgroup", "mountinfo")):
                 raise NamespaceError(f"process {pid} is not in {self.name}: the container must run on this host")

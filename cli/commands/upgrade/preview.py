@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
+from cli.api.member_versions import version_numbers
 from cli.commands.upgrade import (
     changes_0_4,
     changes_0_5,
@@ -59,20 +60,20 @@ class Preview(Wire, frozen=True):
 
 def preview(inventory: Inventory, agent_versions: Iterable[str], since: str = "") -> Preview:
     """Apply the rules of every release after ``since``, or else after that of the oldest agent."""
-    oldest = min(map(_numbers, [since] if since else agent_versions))
+    oldest = min(map(version_numbers, [since] if since else agent_versions))
     changes: list[Change] = []
     unchecked: dict[str, None] = {}
-    if not since and oldest >= max(map(_numbers, RULES)):
+    if not since and oldest >= max(map(version_numbers, RULES)):
         unchecked["all agents are upgraded. If proxies still run an older release, name it with -from VERSION"] = None
     for version, rules in RULES.items():
-        for rule in rules if oldest < _numbers(version) else ():
+        for rule in rules if oldest < version_numbers(version) else ():
             try:
                 changes += (Change(version, *affected) for affected in rule(inventory))
             except NoAgent:
                 raise
             except UserFacingError as error:
                 unchecked[str(error)] = None
-    notes = [text for version, texts in NOTES.items() if oldest < _numbers(version) for text in texts]
+    notes = [text for version, texts in NOTES.items() if oldest < version_numbers(version) for text in texts]
     try:
         for item in inventory.undecided_defaults:
             notes.append(f"Unlike in a new cluster, {item.former_behavior}. After the upgrade, {item.remedy}.")
@@ -85,11 +86,6 @@ def preview(inventory: Inventory, agent_versions: Iterable[str], since: str = ""
 
 def release(text: str) -> str:
     """Parse the value of ``-from``. Raises ValueError."""
-    if not re.fullmatch(r"v?\d+\.\d+(\.\d+)?", text) or _numbers(text) > _numbers(LICTOR_VERSION):
+    if not re.fullmatch(r"v?\d+\.\d+(\.\d+)?", text) or version_numbers(text) > version_numbers(LICTOR_VERSION):
         raise ValueError(f"a version such as 0.4.0, up to {LICTOR_VERSION}")
     return text
-
-
-def _numbers(version: str) -> tuple[int, ...]:
-    """Return the numbers of a version; those of the first one for a range, and zeros if it is unknown."""
-    return (*map(int, re.findall(r"\d+", version)), 0, 0, 0)[:3]

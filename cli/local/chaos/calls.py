@@ -104,9 +104,16 @@ class Caller:
             self.calls.append(MeshCall(route.name, begin_s, self._now_s(), error, is_timed=not is_tcp))
 
 
+async def _send_once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
+    """Keep aiohttp from hiding a dropped connection. It retries only after some subclasses of this error."""
+    try:
+        return await send(request)
+    except aiohttp.ClientConnectionError as error:
+        raise aiohttp.ClientConnectionError(str(error)) from error
+
+
 async def _get(url: str, error_status: int) -> str:
-    async with aiohttp.ClientSession() as session:
-        session._retry_connection = False  # aiohttp would hide a dropped connection, and has no setting for it
+    async with aiohttp.ClientSession(middlewares=[_send_once]) as session:
         async with session.get(url, allow_redirects=False) as response:
             async for _ in response.content.iter_any():
                 pass

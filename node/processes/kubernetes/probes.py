@@ -13,6 +13,7 @@ from node.agent.checks.probes import probe_for
 from node.agent.checks.runner import run_probe
 from node.config.definitions.services_and_checks import CheckDefinition
 from node.processes.kubernetes.pod_settings import PROBE_PORT, AppProbe, pod_variable
+from node.tasks import stream_handler
 from raftstate.model.rows.catalog import PASSING
 from raftstate.model.values.address import host_port
 
@@ -78,5 +79,6 @@ async def _respond(checks: Mapping[str, Check], reader: asyncio.StreamReader, wr
 @asynccontextmanager
 async def probe_server(checks: Mapping[str, Check]) -> AsyncIterator[None]:
     """Serve checks by their paths, at the pod's address."""
-    with closing(await asyncio.start_server(partial(_respond, checks), pod_variable("POD_IP"), PROBE_PORT)):
+    accept = stream_handler(partial(_respond, checks))
+    with closing(await asyncio.start_server(accept, pod_variable("POD_IP"), PROBE_PORT)):
         yield

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import ssl
 from contextlib import suppress
-from typing import Any
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -17,6 +16,7 @@ from node.errors import Refused
 from node.host.x509 import key_pem
 from node.security.ca.bundles import Chain, to_pem
 from proxy.net.memory_file import memory_file
+from proxy.net.peer_chains import verified_chain
 
 
 class InvalidPath(Refused):
@@ -42,7 +42,7 @@ def build_path(
         server_context = _context(ssl.PROTOCOL_TLS_SERVER, identity, anchor)
         server_context.verify_mode = ssl.CERT_REQUIRED if mutual else ssl.CERT_NONE
         server = server_context.wrap_bio(to_server, to_client, server_side=True)
-        client: Any = _context(ssl.PROTOCOL_TLS_CLIENT, identity, anchor).wrap_bio(to_client, to_server)
+        client = _context(ssl.PROTOCOL_TLS_CLIENT, identity, anchor).wrap_bio(to_client, to_server)
         for side in (client, server):
             with suppress(ssl.SSLWantReadError):
                 side.do_handshake()
@@ -50,8 +50,7 @@ def build_path(
             side.do_handshake()
     except ssl.SSLError as error:
         raise InvalidPath(getattr(error, "verify_message", None) or error.reason or str(error)) from None
-    path = client._sslobj.get_verified_chain()  # the public method needs Python 3.13
-    return [x509.load_pem_x509_certificate(item.public_bytes().encode()) for item in path[1:]]
+    return [x509.load_der_x509_certificate(der) for der in verified_chain(client)[1:]]
 
 
 def _context(protocol: int, identity: bytes, anchor: x509.Certificate) -> ssl.SSLContext:

@@ -28,12 +28,23 @@ class Identity:
     pod: BoundPod | None = None
     subject: str = field(default="", compare=False)
     """The ``sub`` claim, for the audit log. Binding rules see it only if it is mapped."""
+    referenced: tuple[str, ...] = ()
+    """The mapped claims that the provider has replaced by a reference (OpenID Connect Core, section 5.6.2)."""
 
     @property
     def claims(self) -> dict[str, str]:
         """The subject and the values, for the audit log."""
         is_mapped = self.subject in ("", *self.values.values())
         return self.values if is_mapped else {"sub": self.subject} | self.values
+
+    def describe_references(self) -> str:
+        """Explain why binding rules do not see some claims; empty if they see all."""
+        if not self.referenced:
+            return ""
+        return (
+            f"the provider sent only a reference for {', '.join(map(repr, self.referenced))}, as Entra ID does above "
+            "200 groups: have it send only the groups that are assigned to the application"
+        )
 
     def selectable(self) -> dict[str, Any]:
         """Return the row that selectors are evaluated against; ``"team" in value`` tests whether the claim exists."""
@@ -70,7 +81,19 @@ def identity_of(claims: dict[str, Any], config: MethodConfig) -> Identity:
             items = value if isinstance(value, list) else [value]  # some providers unwrap single-item lists
             identity.lists[name] = [text for text in (_text(item, claim) for item in items) if text]
     subject = sub if isinstance(sub := claims.get("sub"), str) else ""
-    return Identity(identity.values, identity.lists, frozenset(identity.values.keys() - present), subject=subject)
+    missing = frozenset(identity.values.keys() - present)
+    mapped = dict.fromkeys([*config.claim_mappings, *config.list_claim_mappings])
+    referenced = tuple(claim for claim in mapped if _is_referenced(claims, claim))
+    return Identity(identity.values, identity.lists, missing, subject=subject, referenced=referenced)
+
+
+def _is_referenced(claims: dict[str, Any], name: str) -> bool:
+    if _claim(claims, name) is not None:
+        return False
+    if name in ("groups", "/groups") and claims.get("hasgroups"):  # Entra ID's form for tokens in a URL
+        return True
+    references = claims.get("_claim_names")
+    return isinstance(references, dict) and _claim(references, name) is not None
 
 
 def _claim(claims: Any, name: str) -> Any:

@@ -14,6 +14,7 @@ import time
 from typing import Any
 
 from node.errors import PkiError
+from proxy.net.peer_chains import verified_chain
 
 EXPIRED = "its certificate has expired"
 _X509_V_FLAG_NO_CHECK_TIME = 0x200000
@@ -30,16 +31,20 @@ def defer_date_checks(context: ssl.SSLContext) -> None:
 
 def require_unexpired(ssl_object: Any) -> None:
     """Raise CertificateExpired unless the peer's certificate and its intermediates are unexpired."""
-    chain = _chain(ssl_object)
-    ends = (ssl.cert_time_to_seconds(item.get_info()["notAfter"]) for item in chain[:-1] or chain)
-    if min(ends, default=0) < time.time():
+    chain = verified_chain(ssl_object)
+    if not chain:
+        raise CertificateExpired(EXPIRED)
+    leaf_end_s = ssl.cert_time_to_seconds(ssl_object.getpeercert()["notAfter"])
+    if min([leaf_end_s, *map(_end_s, chain[1:-1])]) < time.time():
         raise CertificateExpired(EXPIRED)
 
 
 def trust_anchor(ssl_object: Any) -> str:
     """Return the CA that has verified the peer, in PEM format."""
-    return str(_chain(ssl_object)[-1].public_bytes())
+    return ssl.DER_cert_to_PEM_cert(verified_chain(ssl_object)[-1])
 
 
-def _chain(ssl_object: Any) -> list[Any]:
-    return ssl_object._sslobj.get_verified_chain() or []  # the public method needs Python 3.13
+def _end_s(der: bytes) -> float:
+    from cryptography import x509  # imported late: it is large, and few chains have an intermediate
+
+    return x509.load_der_x509_certificate(der).not_valid_after_utc.timestamp()

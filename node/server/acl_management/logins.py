@@ -237,9 +237,12 @@ class Logins:
     ) -> NewToken:
         self._check_locality(method)
         bindings = await self._bindings(method, identity)
+        if references := identity.describe_references():
+            log.warning("acl: a login with auth method %s lacks claims: %s", method.name, references)
         if not bindings:
             log.info("acl: rejected a login with auth method %s: no binding rule matches", method.name)
-            raise Refused("Permission denied: no binding rule of the auth method matches", http_status=403)
+            hint = f"; {references}" if references else ""
+            raise Refused(f"Permission denied: no binding rule of the auth method matches{hint}", http_status=403)
         accessor_id = str(uuid.uuid4())
         secret = str(uuid.uuid4())
         expires = ""

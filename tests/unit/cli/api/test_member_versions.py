@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from cli.api.member_versions import mixed_versions
 from cli.commands.check import cluster
 from cli.commands.check.finding import OK, WARNING
 from cli.main import main
@@ -42,3 +43,7 @@ def test_check_reports_versions(rows: list[dict[str, Any]], status: str, text: s
     *_, finding = cluster.members(rows)
     assert finding.status == status
     assert text in finding.text
+
+
+def test_versions_are_ordered_by_their_numbers() -> None:
+    assert mixed_versions([member("a", "0.10.0"), member("b", "0.9.0")]).endswith("0.9.0 on b; 0.10.0 on a")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+import sys
 
 import pytest
 
@@ -10,6 +11,8 @@ from proxy.identity.ingress_tls import IngressCertificates
 from proxy.identity.ticket_keys import ROTATION_S, TicketSecret, new_keys
 from raftstate.model.proxy.sidecar import ListenerTls
 from tests.support.gateways.ingress import certificate_for
+
+pytestmark = pytest.mark.skipif("_ssl" in sys.builtin_module_names, reason="this Python hides its OpenSSL")
 
 
 def resumed(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import subprocess
 from pathlib import Path
@@ -45,3 +46,14 @@ def test_a_reused_process_id_is_not_followed(monkeypatch: pytest.MonkeyPatch, tm
     monkeypatch.setattr(targets, "_start_time", lambda pid: b"later")
     with pytest.raises(UserFacingError, match="another process has its ID"):
         target.open()
+
+
+@pytest.mark.parametrize("code", [errno.ENOSYS, errno.EPERM])
+def test_a_missing_system_call_is_not_a_stopped_container(monkeypatch: pytest.MonkeyPatch, code: int) -> None:
+    def fail(pid: int) -> int:
+        raise OSError(code, os.strerror(code))
+
+    engines(monkeypatch, podman=f"{ID} {os.getpid()} web\n")
+    monkeypatch.setattr(os, "pidfd_open", fail, raising=False)
+    with pytest.raises(UserFacingError, match=r"Linux 5\.3 or later"):
+        targets.Container("web").open()

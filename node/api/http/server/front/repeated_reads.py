@@ -15,13 +15,12 @@ from contextvars import copy_context
 from typing import Any
 
 from aiohttp import web
-from aiohttp.helpers import rfc822_formatted_time
-from aiohttp.http import SERVER_SOFTWARE
 
 from node.api.http.acl.anonymous import RESTRICTED_HEADER
 from node.api.http.requests.body import Body
 from node.api.http.responses.respond import FILTERED_HEADER, JSON_TYPE, query_headers
 from node.api.http.server.front.heads import Head
+from node.api.http.server.front.responses import SERVER_SOFTWARE, current_date
 from node.api.http.server.request_metrics import response_counter
 from node.backend.interface import QueryResult
 from node.errors import NodeError
@@ -104,4 +103,4 @@ def cached_response(cached: CachedResponse, stale_read: StaleRead) -> bytes | No
     cached.counter.add()
     headers = query_headers(result.index, result.known_leader, result.last_contact_ms, "stale")
     lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
-    return f"HTTP/1.1 200 OK\r\n{lines}{cached.tail}{rfc822_formatted_time()}{_SERVER}".encode() + cached.body
+    return f"HTTP/1.1 200 OK\r\n{lines}{cached.tail}{current_date()}{_SERVER}".encode() + cached.body

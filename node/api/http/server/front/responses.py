@@ -2,16 +2,30 @@
 
 from __future__ import annotations
 
+import functools
+import sys
+import time
 from collections.abc import Mapping
+from email.utils import formatdate
 
+import aiohttp
 from aiohttp import hdrs, web
-from aiohttp.helpers import rfc822_formatted_time
-from aiohttp.http import SERVER_SOFTWARE
 
 from node.api.http.reads.lists import StreamedList
 from raftstate.model.reason_codes import INTERNAL, REASON_HEADER, TIMEOUT
 
 _BODILESS = frozenset({204, 304})
+SERVER_SOFTWARE = f"Python/{sys.version_info.major}.{sys.version_info.minor} aiohttp/{aiohttp.__version__}"
+
+
+def current_date() -> str:
+    """Return the value of the Date header."""
+    return _date_at(int(time.time()))
+
+
+@functools.lru_cache(maxsize=1)
+def _date_at(time_s: int) -> str:
+    return formatdate(time_s, usegmt=True)
 
 
 def head_bytes(status: int, reason: str, headers: Mapping[str, str]) -> bytes:
@@ -47,7 +61,7 @@ def encode(response: web.StreamResponse, *, closing: bool) -> tuple[bytes, bool]
         headers[hdrs.CONTENT_LENGTH] = str(len(body) if body else 0)
     if body:
         headers.setdefault(hdrs.CONTENT_TYPE, "application/octet-stream")
-    headers.setdefault(hdrs.DATE, rfc822_formatted_time())
+    headers.setdefault(hdrs.DATE, current_date())
     headers.setdefault(hdrs.SERVER, SERVER_SOFTWARE)
     if closing:
         headers.setdefault(hdrs.CONNECTION, "close")
@@ -65,7 +79,7 @@ def closing_response(status: int, reason: str, text: str) -> bytes:
     headers = {
         "Content-Type": "text/plain; charset=utf-8",
         "Content-Length": str(len(body)),
-        "Date": rfc822_formatted_time(),
+        "Date": current_date(),
         "Server": SERVER_SOFTWARE,
         "Connection": "close",
     }

@@ -10,11 +10,22 @@ from __future__ import annotations
 import re
 
 from aiohttp import web
-from aiohttp.web_urldispatcher import PlainResource, UrlMappingMatchInfo
+from aiohttp.web import PlainResource, UrlMappingMatchInfo
 
 from node.api.http.server.front.heads import Head
 
 PrefixRoutes = dict[tuple[str, str], tuple[web.AbstractRoute, str]]
+
+
+class PrefixMatch(dict[str, str]):
+    """The part of ``UrlMappingMatchInfo`` that the API uses. That class has no public constructor."""
+
+    __slots__ = ("route",)
+    http_exception = None
+
+    def __init__(self, route: web.AbstractRoute, parameter: str, value: str) -> None:
+        self.route = route
+        self[parameter] = value
 
 
 class Router:
@@ -26,13 +37,13 @@ class Router:
         self._prefix_routes = _prefix_routes(app)
         self._prefixes = re.compile("|".join({re.escape(prefix) for _, prefix in self._prefix_routes}))
 
-    def known_match(self, head: Head) -> UrlMappingMatchInfo | None:
+    def known_match(self, head: Head) -> UrlMappingMatchInfo | PrefixMatch | None:
         """Return a request's route with its parameters; None if it takes aiohttp's router to find it."""
         path = head.target.partition("?")[0]
         prefix = self._prefixes.match(path)
         if prefix and "%" not in path and (found := self._prefix_routes.get((head.method, prefix[0]))):
             route, parameter = found
-            return UrlMappingMatchInfo({parameter: path[prefix.end() :]}, route)
+            return PrefixMatch(route, parameter, path[prefix.end() :])
         return self._static_routes.get((head.method, path))
 
     async def resolve(self, head: Head, request: web.Request) -> UrlMappingMatchInfo:

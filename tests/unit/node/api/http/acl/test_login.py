@@ -75,6 +75,8 @@ async def test_a_login_with_no_bindings_or_an_invalid_jwt_is_rejected(tmp_path: 
         await with_method(node, JWTValidationPubKeys=[signer.pem()])
         for name, bearer, reason in (
             ("ci", signer.token(), "no binding rule"),
+            ("ci", signer.token(_claim_names={"groups": "src1"}), "only a reference for 'groups'"),
+            ("ci", signer.token(hasgroups=True), "only a reference for 'groups'"),
             ("ci", signer.token(team="Web"), "lower-case"),
             ("ci", Signer().token(team="web"), "not signed by a known key"),
             ("ci", signer.token(team="web", exp=int(time.time()) - 300), "expired"),
