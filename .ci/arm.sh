@@ -11,7 +11,7 @@ main() {
     install_arm_python
     install_arm_wheels
     mkdir "$work/source"
-    git ls-files -z --cached --others --exclude-standard | tar -c --null -T- | tar -xC "$work/source"
+    copy_sources "$work/source"
     cd "$work/source"
     cross_compile
     python -m compileall -q cli node proxy raftstate  # far quicker than under emulation

@@ -5,7 +5,6 @@ export LICTOR_PURE=0           # the build fails if the data plane cannot be com
 export DEBIAN_FRONTEND=noninteractive
 unset PYTHONDONTWRITEBYTECODE  # containers often set it, which doubles the start time of a node
 CACHE=${LICTOR_CI_CACHE:-/var/cache/lictor-ci}  # builds that the next run can reuse; deleting it is safe
-NEWEST_PYTHON=$(grep -o 'Python :: 3\.[0-9]*' pyproject.toml | cut -d' ' -f3 | sort -V | tail -n1)
 
 # Compiled code is stored under a digest of its sources and tools, so it is reused only if neither has changed.
 link_build_caches() {
@@ -96,7 +95,6 @@ install_conda_programs() {
     conda_install /opt/beside consul traefik
     conda_install /opt/kubernetes/env kubernetes-{server,node,client}=1.34 kubernetes-helm cni-plugins coredns etcd
     [ "$tier" = full ] || return 0
-    conda_install /opt/newest "python=$NEWEST_PYTHON"
     conda_install /opt/users terraform vault
     conda_install /opt/nomad nomad
     conda_install /opt/opa opa
@@ -133,6 +131,21 @@ with open("pyproject.toml", "rb") as file:
 test_tools = [name for name in project["optional-dependencies"]["test"] if name.startswith(("pytest", "hypothesis"))]
 print(*project["dependencies"], *test_tools, sep="\n")
 END
+}
+
+# Usage: run_readme_command 1|2 DIRECTORY
+# Runs a command exactly as the README has it, with the Python in that directory.
+run_readme_command() {
+    local commands
+    mapfile -t commands < <(sed -nE 's/^    (packaging\/install.* && .*)/\1/p' README.md)
+    [ "${#commands[@]}" = 2 ] || fail "README.md no longer has its two commands"
+    echo "\$ ${commands[$1 - 1]}"
+    PATH=$2:$PATH bash -euo pipefail -c "${commands[$1 - 1]}"
+}
+
+# Usage: copy_sources DIRECTORY
+copy_sources() {
+    git ls-files -z --cached --others --exclude-standard | tar -c --null -T- | tar -xC "$1"
 }
 
 can_use_apt() {

@@ -58,6 +58,8 @@ def pytest_cmdline_main(config: pytest.Config) -> None:
     eleven port ranges. Each file stays on one worker so that its tests share a cluster.
     """
     options = config.option
+    if options.help:
+        return  # pytest has not parsed the other arguments
     worker = "PYTEST_XDIST_WORKER" in os.environ
     if options.numprocesses is None and not (worker or options.file_or_dir or options.usepdb):
         options.numprocesses = min(2 * len(os.sched_getaffinity(0)), 4)

@@ -20,6 +20,7 @@ jobs:
       fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
+        python: ["3.11", "3.x"] # the oldest and the newest
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 40
     env:
@@ -31,7 +32,8 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version: ${{ matrix.python }}
+          check-latest: true
       - run: packaging/install && .venv/bin/lictor demo
       - run: packaging/install --tests && .venv/bin/pytest
 

@@ -30,6 +30,8 @@ CACHE = (ROOT / "build" / "bundle").resolve()
 
 HOME = Path("/opt/lictor")
 PYTHON_VERSION = "3.13"
+OPENSSL_VERSION = "3.5"
+"""It has long-term support and ML-KEM."""
 GLIBC_MINOR = 28
 GLIBC_VERSION = f"2.{GLIBC_MINOR}"
 """The oldest glibc on which the bundle runs."""

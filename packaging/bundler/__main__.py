@@ -5,7 +5,7 @@ import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from bundler import report, run, system_files, tree
+from bundler import bill_of_materials, report, run, system_files, tree
 from bundler.formats import FORMATS
 
 
@@ -15,6 +15,7 @@ def main(sdist: str, output: str, *formats: str) -> None:
         root = work / "root"
         tree.build(Path(sdist), root / "opt/lictor", work)
         system_files.build(root / "opt/lictor", root / "usr", work)
+        bill_of_materials.write(root / "opt/lictor", root / "usr/share/lictor/sbom.cdx.json")
         run("chmod", "-R", "u=rwX,go=rX", root)
         report(", ".join(formats))
         built = work / "built"  # a failure leaves no incomplete package in the output

@@ -7,29 +7,42 @@ from pathlib import Path
 
 import rattler
 
-from bundler import CACHE, GLIBC_VERSION, PACKAGING, PYTHON_VERSION, report
+from bundler import CACHE, GLIBC_VERSION, OPENSSL_VERSION, PACKAGING, PYTHON_VERSION, report
 
 CHANNEL = rattler.Channel("conda-forge")
 PLATFORM = rattler.Subdir.current()
-LOCK_FILE = PACKAGING / "bundle" / f"conda-{PLATFORM}.lock"
 DOWNLOADS = CACHE / "downloads"
-REQUIREMENTS = (
-    f"python {PYTHON_VERSION}.*",
-    "openssl >=3.5,<4",  # the first with ML-KEM
-    "libstdcxx",
-    f"gcc_impl_{PLATFORM} >=14,<16",
-    f"sysroot_{PLATFORM} {GLIBC_VERSION}.*",
-)
 
 
 def locked_packages() -> list[rattler.RepoDataRecord]:
-    """Return the packages of the lock file. If there is none, write it with the newest versions."""
-    if not LOCK_FILE.exists():
-        report(f"writing {LOCK_FILE}")
-        solving = rattler.solve([CHANNEL], REQUIREMENTS, virtual_packages=rattler.VirtualPackage.detect())
-        lines = [f"{item.subdir}/{item.file_name} {item.sha256.hex()}\n" for item in asyncio.run(solving)]
-        LOCK_FILE.write_text("".join(sorted(lines)))
-    return [_record(*line.split()) for line in LOCK_FILE.read_text().splitlines()]
+    """Return the packages of this platform's lock file. If there is none, write it."""
+    file = _lock_file(str(PLATFORM))
+    if not file.exists():
+        renew_lock(str(PLATFORM))
+    return [_record(*line.split()) for line in file.read_text().splitlines()]
+
+
+def renew_lock(platform: str) -> None:
+    """Lock the newest versions for a platform, such as ``linux-64``. Raises SolverError."""
+    report(f"locking Python, OpenSSL and the C compiler for {platform}")
+    requirements = (
+        f"python {PYTHON_VERSION}.*",
+        f"openssl {OPENSSL_VERSION}.*",
+        "libstdcxx",
+        f"gcc_impl_{platform} >=14,<16",
+        f"sysroot_{platform} {GLIBC_VERSION}.*",
+    )
+    oldest_host = [
+        rattler.GenericVirtualPackage(rattler.PackageName(name), rattler.Version(version), rattler.BuildString("0"))
+        for name, version in {"__unix": "0", "__linux": "4.18", "__glibc": GLIBC_VERSION}.items()
+    ]
+    solving = rattler.solve([CHANNEL], requirements, platforms=[platform, "noarch"], virtual_packages=oldest_host)
+    lines = [f"{item.subdir}/{item.file_name} {item.sha256.hex()}\n" for item in asyncio.run(solving)]
+    _lock_file(platform).write_text("".join(sorted(lines)))
+
+
+def _lock_file(platform: str) -> Path:
+    return PACKAGING / "bundle" / f"conda-{platform}.lock"
 
 
 def _record(path: str, sha256: str) -> rattler.RepoDataRecord:

@@ -9,6 +9,8 @@ import shutil
 import zipfile
 from pathlib import Path
 
+import rattler
+
 from bundler import (
     CACHE,
     GLIBC_MINOR,
@@ -64,10 +66,14 @@ def build(sdist: Path, tree: Path, work: Path) -> None:
     _add_bytecode(tree)
 
 
+def runtime_packages() -> list[rattler.RepoDataRecord]:
+    """Return the conda packages from which the bundle has files."""
+    return [item for item in conda.locked_packages() if item.name.normalized in ("python", *LIBRARIES)]
+
+
 def _add_runtime(runtime: Path, tree: Path) -> None:
-    packages = [item for item in conda.locked_packages() if item.name.normalized in ("python", *LIBRARIES)]
     # OpenSSL looks for its configuration and modules under this prefix, so only root may be able to create it.
-    conda.install(packages, runtime, prefix=HOME)
+    conda.install(runtime_packages(), runtime, prefix=HOME)
     shutil.copytree(
         runtime / STANDARD_LIBRARY, tree / STANDARD_LIBRARY, ignore=shutil.ignore_patterns(*UNUSED_MODULES)
     )
@@ -82,7 +88,7 @@ def _add_runtime(runtime: Path, tree: Path) -> None:
 def _add_python_packages(sdist: Path, tree: Path, work: Path) -> None:
     run(toolchain.PYTHON, "-m", "venv", work / "pip")
     pip = (work / "pip/bin/python", "-m", "pip")
-    locked = ("--constraint", ROOT / "requirements.lock")
+    locked = ("--constraint", ROOT / "requirements.lock", "--build-constraint", ROOT / "requirements.lock")
     compiler = shlex.quote(str(toolchain.program("gcc")))
     run(
         *(*pip, "wheel", *locked, "--no-deps", "--wheel-dir", work / "wheels", sdist, "pysyncobj"),

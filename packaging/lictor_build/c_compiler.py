@@ -20,8 +20,8 @@ from lictor_build import report
 PRECOMPILED_USES_MIN = 20
 
 
-def problem() -> str | None:
-    """Compile a file that needs Python's headers; return why that fails, or None."""
+def is_available() -> bool:
+    """Return whether a file that needs Python's headers compiles."""
     with tempfile.TemporaryDirectory() as directory:
         source = Path(directory) / "probe.c"
         source.write_text("#include <Python.h>\nPyMODINIT_FUNC PyInit_probe(void) { return NULL; }\n")
@@ -32,9 +32,9 @@ def problem() -> str | None:
         try:
             probe.ensure_finalized()
             probe.run()
-        except (BaseError, CCompilerError, OSError) as error:
-            return f"no C compiler that finds Python.h: {str(error)[:80]}"
-    return None
+        except (BaseError, CCompilerError, OSError):
+            return False
+    return True
 
 
 class Compiler:

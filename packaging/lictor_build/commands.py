@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import platform
 import runpy
 import shutil
 import tempfile
@@ -16,8 +17,9 @@ from setuptools.command.build_ext import build_ext
 from setuptools.command.build_py import build_py
 from setuptools.command.install_lib import install_lib
 from setuptools.command.sdist import sdist
+from setuptools.errors import CCompilerError
 
-from lictor_build import EXTENSION_SUFFIX, ROOT, cache, compiled_modules
+from lictor_build import EXTENSION_SUFFIX, ROOT, cache, compiled_modules, plain_python
 from lictor_build.c_compiler import Compiler
 
 LAUNCHER = ROOT / "packaging" / "launcher"
@@ -62,7 +64,13 @@ class BuildExt(build_ext):
         remove_libraries(ROOT / self.build_lib, built)
         if self.inplace:
             remove_libraries(ROOT, set())
-        super().run()
+        try:
+            super().run()
+        except CCompilerError:
+            plain_python.fall_back(f"the C compiler fails on its code for Python {platform.python_version()}")
+            remove_libraries(ROOT / self.build_lib, set())  # none of them works without the others
+            self.extensions = []
+            return
         if built and not cache.is_current():
             cache.store(ROOT / self.build_lib, built)
         if self.inplace:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import runpy
+from datetime import date
 from pathlib import Path
 
 import pytest
@@ -28,3 +30,19 @@ def test_the_workflow_runs_the_readmes_commands() -> None:
     commands = re.findall(r"^    (packaging/install.* && .*)", (ROOT / "README.md").read_text(), re.MULTILINE)
     workflow = yaml.safe_load((ROOT / ".github/workflows/tests.yml").read_text())
     assert [step["run"] for step in workflow["jobs"]["readme"]["steps"] if "run" in step] == commands
+
+
+@pytest.mark.parametrize(
+    ("openssl", "today", "refused"),
+    [
+        ("3.6.5", "2026-04-30", []),
+        ("3.6.5", "2026-05-01", ["OpenSSL 3.6"]),
+        ("3.5.9", "2029-04-01", ["Python 3.13"]),
+        ("3.5.9", "2031-01-01", ["Python 3.13", "OpenSSL 3.5"]),
+        ("3.50.0", "2027-01-01", ["OpenSSL 3.50"]),
+    ],
+)
+def test_a_release_needs_six_months_of_support(openssl: str, today: str, refused: list[str]) -> None:
+    problems = runpy.run_path(str(ROOT / "packaging/check-release"))["problems"]
+    lock = f"linux-64/libpython-3.13.1-0.conda\nlinux-64/openssl-{openssl}-0.conda\nlinux-64/python-3.13.1-0.conda\n"
+    assert re.findall(r"life of (\w+ \S+)", str(problems(lock, date.fromisoformat(today)))) == refused

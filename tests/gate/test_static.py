@@ -9,13 +9,17 @@ import subprocess
 import sys
 import tomllib
 from collections.abc import Iterator
+from importlib.metadata import packages_distributions
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = ("raftstate", "proxy", "node", "cli")
 BIN = Path(sys.executable).parent
+PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 
 PURE = (
     "raftstate/model",
@@ -194,10 +198,29 @@ def test_the_lock_file_has_only_version_pins() -> None:
         assert not line.startswith("-"), line
 
 
+def _declared(*extras: str) -> list[str]:
+    project = PYPROJECT["project"]
+    return project["dependencies"] + [line for extra in extras for line in project["optional-dependencies"][extra]]
+
+
 def test_the_lock_file_covers_all_declared_dependencies() -> None:
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    extras = project["optional-dependencies"]
-    wanted = [*project["dependencies"], *extras["test"], *extras["test-all"]]
-    locked = {line.partition("==")[0].lower() for line in (ROOT / "requirements.lock").read_text().splitlines()}
-    names = {re.split(r"[^A-Za-z0-9._-]", line)[0].lower() for line in wanted}
-    assert names <= locked, f"{sorted(names - locked)} not locked; see CONTRIBUTING.md"
+    locked = dict(re.findall(r"(?m)^(\S+)==(\S+)", (ROOT / "requirements.lock").read_text()))
+    build = PYPROJECT["build-system"]["requires"]
+    wanted = [*_declared("envoy", "test", "test-all", "docs"), *build, *PYPROJECT["dependency-groups"]["tools"]]
+    for requirement in map(Requirement, wanted):
+        version = locked.get(canonicalize_name(requirement.name))
+        assert version, f"{requirement} is not locked: run packaging/lock"
+        assert version in requirement.specifier, f"{requirement} is locked at {version}: run packaging/lock"
+    newest = re.findall(r"Python :: (3\.\d+)", str(PYPROJECT["project"]["classifiers"]))[-1]
+    for name in {Requirement(line).name for line in build}:
+        assert f"{name}=={locked[name]}; python_version <= '{newest}'" in build, "run packaging/lock"
+
+
+def test_every_imported_package_is_declared_and_public(parsed: None) -> None:
+    declared = {canonicalize_name(Requirement(line).name) for line in _declared("envoy")}
+    providers = packages_distributions()
+    for path in _sources(*PACKAGES):
+        for root in {name.partition(".")[0] for name in _imports(path)} - {*PACKAGES, "__future__"}:
+            assert not root.startswith("_") or path == ROOT / "proxy/identity/openssl.py", f"{path} imports {root}"
+            if root not in sys.stdlib_module_names:
+                assert declared & set(map(canonicalize_name, providers[root])), f"declare {root} for {path}"

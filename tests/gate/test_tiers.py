@@ -74,3 +74,8 @@ def test_the_table_of_costs_is_current(inventory: Inventory) -> None:
     assert sorted(required - COSTS.keys()) == [], advice
     possible = map(costs.function_of, in_tier(inventory, Tier.QUICK) + in_tier(inventory, Tier.MERGE))
     assert sorted(COSTS.keys() - set(possible)) == [], advice
+
+
+@pytest.mark.slow
+def test_pytest_prints_its_help() -> None:
+    assert "--tier" in subprocess.check_output([sys.executable, "-m", "pytest", "--help"], cwd=ROOT, text=True)

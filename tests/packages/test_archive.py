@@ -83,6 +83,8 @@ def test_the_components_are_listed_with_their_licenses(root: Path) -> None:
     assert (version["Python"], version["OpenSSL"]) == (listed["python"], listed["openssl"])
     assert {"libstdcxx", "cryptography", "grpcio"} < listed.keys()
     assert all((root / BUNDLE / "licenses" / name).stat().st_size > 100 for name in listed)
+    bom = json.loads((root / BUNDLE / "usr/share/lictor/sbom.cdx.json").read_text())
+    assert {item["name"]: item["version"] for item in [bom["metadata"]["component"], *bom["components"]]} == listed
 
 
 def test_the_manual_is_included(root: Path) -> None:
