@@ -168,12 +168,14 @@ class ApiClient(Subjects):
 
     def copy_with(self, **changes: Unpack[ClientSettings]) -> Self:
         """Return a client with the same settings, except for ``changes``."""
-        return type(self)(**self._settings() | dict(changes))
+        settings: dict[str, Any] = {**self._settings(), **changes}
+        return type(self)(**settings)
 
     @classmethod
     def like(cls, other: ApiClient, **changes: Unpack[ClientSettings]) -> Self:
         """Return a client of this class with the settings of one of any class, except for ``changes``."""
-        return cls(**ApiClient._settings(other) | dict(changes))
+        settings: dict[str, Any] = {**ApiClient._settings(other), **changes}
+        return cls(**settings)
 
     @cached_property
     def endpoint(self) -> AgentAddress:

@@ -89,7 +89,9 @@ def with_ip_addresses(upstream: SidecarUpstream, lookups: Lookups) -> tuple[Side
                 continue
             elif lookup.addresses:
                 first, *others = lookup.addresses
-                result.append(ResolvedEndpoint(**asdict(item) | {"address": first}, other_addresses=tuple(others)))
+                fields = asdict(item)
+                fields["address"] = first
+                result.append(ResolvedEndpoint(**fields, other_addresses=tuple(others)))
                 continue
             elif _is_hostname(item.address):
                 error = lookup.error or "the hostname is not resolved yet"

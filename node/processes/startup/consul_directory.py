@@ -59,7 +59,8 @@ class GeneratedFiles:
             update_private(StateDirectory(configuration.node.data_dir).node_id, agent.node_id.encode())
         if agent.initial_token:
             update_private(self._files.initial_token, agent.initial_token.encode())
-        tables = tables_of(configuration.sources, agent.node) | {"log": {}, "join": {}}  # 0.6.0 rejects these
+        tables = tables_of(configuration.sources, agent.node)
+        tables |= {"log": {}, "join": {}}  # 0.6.0 rejects these
         update_private(self._files.config, f"{Author.TRANSLATION}\n\n{toml_of(tables)}".encode())
 
     def write_initial_servers(self, servers: Sequence[AgentInfo], own_name: str) -> None:

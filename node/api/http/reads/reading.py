@@ -52,7 +52,8 @@ class ReadResult(msgspec.Struct):
         """Return the value as a new list of model values."""
         if self.raw and type(self.raw[0]) is kind:
             return list(self.raw)
-        return self.decode(cast(Any, list)[kind])
+        rows: list[T] = self.decode(cast(Any, list)[kind])
+        return rows
 
     def optional(self, kind: type[T]) -> T | None:
         """Return the value as a model type, or None."""

@@ -77,7 +77,7 @@ def _listener_faults(evidence: Evidence, listener: DeclaredListener) -> Iterator
     ready = [proxy for proxy in evidence.traffic.proxies_of(gateway) if proxy.ready]
     args: dict[str, Any] = {"service": gateway, "object": listener.id, "listener": name, "port": listener.spec.port}
     for proxy in ready:
-        at_proxy = args | {"node": proxy.node, "gateway": proxy.display_name}
+        at_proxy: dict[str, Any] = args | {"node": proxy.node, "gateway": proxy.display_name}
         if error := proxy.observed.unbound.get(name):
             yield codes.LISTENER_NOT_LISTENING(error=error, **at_proxy)
         for error in (item.error for item in proxy.needs.upstreams if item.name == name and item.error):
@@ -180,7 +180,7 @@ def certificates(evidence: Evidence) -> Iterator[Finding]:
     for item in evidence.declared.certificates.values():
         if (file := item.file) is None or item.order is not None:
             continue
-        args = about((item.kind, item.name)) | {
+        args: dict[str, Any] = about((item.kind, item.name)) | {
             "case": Case.FILE if item.node else Case.USUAL,
             "node": item.node,
             "path": file.path,
@@ -198,7 +198,7 @@ def certificates(evidence: Evidence) -> Iterator[Finding]:
 def certificate_orders(evidence: Evidence) -> Iterator[Finding]:
     """The ACME orders that have not succeeded. One that has not failed either is only a warning."""
     for order in evidence.orders:
-        args = about((ACME_CERTIFICATE.name, order.name)) | {
+        args: dict[str, Any] = about((ACME_CERTIFICATE.name, order.name)) | {
             "status": order.text,
             "fix": order.problem and order.remedy,
         }

@@ -69,7 +69,10 @@ def cannot_call(instance: InstanceStatus, service: str, *, is_gateway: bool = Fa
 
 
 def _sidecar_down(instance: InstanceStatus, service: str, *, is_gateway: bool) -> Finding:
-    args = _about(instance, service) | {"output": instance.sidecar_error, "restart": instance.restart_command}
+    args: dict[str, Any] = _about(instance, service) | {
+        "output": instance.sidecar_error,
+        "restart": instance.restart_command,
+    }
     if instance.down_reason is DownReason.DETACHED:
         case = Case.NETNS if instance.namespace_flags[:1] == ("-netns",) else Case.USUAL
         return codes.APP_DETACHED(case=case, **args)
@@ -97,7 +100,7 @@ def _restart_case(instance: InstanceStatus) -> Case:
 
 def unhealthy(instance: InstanceStatus, service: str) -> Finding | None:
     """Return why an instance whose sidecar runs does not serve calls well."""
-    args = _about(instance, service) | {"place": describe_cluster(instance.cluster)}
+    args: dict[str, Any] = _about(instance, service) | {"place": describe_cluster(instance.cluster)}
     if instance.hang_evidence:
         return codes.APP_HUNG(evidence=instance.hang_evidence, **args)
     if (check := instance.maintenance_check) is not None:
@@ -355,7 +358,7 @@ def wrong_redirection(proxy: ProxyState) -> Finding | None:
 def proxy_errors(evidence: Evidence) -> Iterator[Finding]:
     """The errors that proxies report, and the settings that those of an older release ignore without one."""
     for proxy in evidence.traffic.proxies:
-        args = _of(proxy) | {"object": ""}
+        args: dict[str, Any] = _of(proxy) | {"object": ""}
         service = proxy.service
         if proxy.error or not proxy.ready:
             yield configuration.PROXY_ERROR(error=one_line(proxy.error) or "it is not ready", **args)

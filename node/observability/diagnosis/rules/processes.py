@@ -85,7 +85,7 @@ def invalid_configuration(node: str, status: ProcessStatus, error: str) -> Findi
 
 def failure(node: str, status: ProcessStatus) -> Finding | None:
     """Return why a process is not running, or not reliably."""
-    args = _about(node, status) | {"error": status.error or status.exit or "it was stopped"}
+    args: dict[str, Any] = _about(node, status) | {"error": status.error or status.exit or "it was stopped"}
     if status.start_failed:
         return codes.START_FAILED(**args)
     if status.crashes >= CRASHES_MIN:
