@@ -24,8 +24,9 @@ from typing import NamedTuple
 from lictor_build import ROOT, report
 
 LOCK_FILE = ROOT / "requirements.lock"
-ONLY_WHEELS = ("--only-binary=:all:", "--no-binary=pysyncobj")
-"""pysyncobj is plain Python, and publishes no wheel."""
+SOURCE_ONLY = ("pysyncobj", "ydiff")
+"""These are plain Python, and their locked versions have no wheels."""
+ONLY_WHEELS = ("--only-binary=:all:", *(f"--no-binary={name}" for name in SOURCE_ONLY))
 PIN = re.compile(r"^([\w-]+)==(\S+)", re.MULTILINE)
 PYTHON = f"Python {platform.python_version()} on {platform.machine()}"
 
@@ -69,7 +70,7 @@ def _usable_lock(requirements: list[str], lock: str) -> str:
     for name, choice in chosen.items():
         if name in replaced:
             report(f"{name} {pins[name]} has no wheel for {PYTHON}, so {choice.version} is installed instead")
-        elif not choice.is_wheel and name != "pysyncobj":
+        elif not choice.is_wheel and name not in SOURCE_ONLY:
             report(f"{name} has no wheel for {PYTHON}, so it is built from source")
     return usable
 

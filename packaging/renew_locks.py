@@ -29,7 +29,8 @@ class Unresolvable(Exception):
 
 def resolve(*arguments: str, requirements: list[str] | None = None, python: str = PYTHONS[0]) -> str:
     """Return the newest versions that satisfy the arguments and requirements, as a lock. Raises Unresolvable."""
-    command = [sys.executable, "-m", "uv", "pip", "compile", "--no-header", f"--python-version={python}", *arguments]
+    command = [sys.executable, "-m", "uv", "pip", "compile", "--no-header", "--no-python-downloads"]
+    command += [f"--python={sys.executable}", f"--python-version={python}", *arguments]
     if requirements:
         command += ["--no-annotate", "-"]
     text = "\n".join(requirements or ())
