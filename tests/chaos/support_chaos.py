@@ -14,9 +14,9 @@ from typing import Any
 from cli.local.chaos.history import CAS, FOREVER, READ, WRITE, Operation
 from cli.local.chaos.linearizability import check
 from cli.local.cluster.layout import Layout, Plan, write_plan
-from cli.local.cluster.processes import DEAD
 from cli.local.cluster.supervisor import Supervisor
 from node.host.installation import LICTOR
+from tests.support.nodes.supervised import supervised
 from tests.support.ports import cluster_offset
 
 SETTLE_S = 60.0
@@ -45,13 +45,8 @@ def server_processes(
     supervisor = Supervisor(layout, program)
     if prepare is not None:
         prepare(supervisor)
-    try:
-        for name in supervisor.names:
-            supervisor.start([name], (prefixes or {}).get(name, ()))
-        supervisor.wait_ready(supervisor.names, lambda _text: None)
+    with supervised(supervisor, supervisor.names, prefixes):
         yield supervisor
-    finally:
-        supervisor.kill(*(name for name in supervisor.names if supervisor.state(name) != DEAD))
 
 
 def until(condition: Callable[[], Any], what: str, timeout_s: float = SETTLE_S) -> Any:

@@ -30,6 +30,12 @@ def environment() -> dict[str, str]:
     return {**kept, "PYTHONUNBUFFERED": "1", "PATH": f"{Path(sys.executable).parent}:{kept.get('PATH', '')}"}
 
 
+def start_agent(host: Host, *flags: str, program: Sequence[str] = LICTOR) -> subprocess.Popen[Any]:
+    """Start an agent in a host's directory, with its output in ``agent.log`` there."""
+    with (host.directory / "agent.log").open("ab") as log:
+        return host.start(*program, "agent", *flags, cwd=host.directory, env=environment(), stdout=log, stderr=log)
+
+
 class HostCluster:
     """Nodes by name, each on the host of that name with its own copy of the files."""
 
@@ -64,12 +70,7 @@ class HostCluster:
     def start(self, *names: str) -> None:
         """Start the agents of these hosts, or of all."""
         for name in names or self.hosts:
-            host = self.hosts[name]
-            with self.log(name).open("ab") as log:
-                command = (*LICTOR, "agent", "-config", "cluster.toml", "-node", name)
-                self._agents[name] = host.start(
-                    *command, cwd=host.directory, env=environment(), stdout=log, stderr=log
-                )
+            self._agents[name] = start_agent(self.hosts[name], "-config", "cluster.toml", "-node", name)
 
     def send_signal(self, name: str, number: signal.Signals) -> None:
         """Send a signal to a host's agent."""

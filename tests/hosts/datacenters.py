@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from tests.hosts.cluster import LICTOR, STARTS_S, environment, wait_until
+from tests.hosts.cluster import LICTOR, STARTS_S, environment, start_agent, wait_until
 from tests.support.system.hosts import Network
 
 ROOT_TOKEN = "6a1253d2-1785-24fd-91c2-f8e78c745511"
@@ -80,9 +80,7 @@ class Datacenter:
         wait_until(lambda: self.request("GET", "catalog/nodes", port=AGENT_PORT)[0] == 200)
 
     def _start(self, file: str) -> int:
-        with self.log.open("ab") as log:
-            command = (*self._program, "agent", "-config-file", file)
-            return self.host.start(*command, cwd=self.host.directory, env=environment(), stdout=log, stderr=log).pid
+        return start_agent(self.host, "-config-file", file, program=self._program).pid
 
     def print_log(self) -> None:
         print(f"--- {self.name}\n{self.log.read_text()[-3000:]}")

@@ -50,7 +50,7 @@ except OSError:
 
 
 @dataclass
-class Mesh:
+class PermissiveHost:
     """A host with an agent, and a host outside the mesh."""
 
     host: Host
@@ -108,9 +108,9 @@ def connect(host: Host, address: str, port: int, uid: int = 0) -> subprocess.Pop
 
 
 @pytest.fixture(scope="module")
-def mesh() -> Iterator[Mesh]:
+def mesh() -> Iterator[PermissiveHost]:
     with Network() as network:
-        mesh = Mesh(network.add("mesh"), network.add("legacy"))
+        mesh = PermissiveHost(network.add("mesh"), network.add("legacy"))
         for number, host in enumerate((mesh.host, mesh.legacy), 1):
             host.ip(f"address add 2001:db8::{number}/64 dev eth0 nodad")
         with (mesh.host.directory / "log").open("a") as log:
@@ -122,7 +122,7 @@ def mesh() -> Iterator[Mesh]:
         print((mesh.host.directory / "log").read_text()[-8000:])
 
 
-def test_the_mesh_entry_must_allow_permissive_mode(mesh: Mesh) -> None:
+def test_the_mesh_entry_must_allow_permissive_mode(mesh: PermissiveHost) -> None:
     mesh.allow(False)
     assert "AllowEnablingPermissiveMutualTLS=false" in mesh.mode("old", "permissive")
     mesh.allow(True)
@@ -131,7 +131,7 @@ def test_the_mesh_entry_must_allow_permissive_mode(mesh: Mesh) -> None:
     assert mesh.mode("old", "permissive", "http").strip() == "true"  # it may stay permissive
 
 
-def test_the_first_example_of_the_manual_applies(mesh: Mesh) -> None:
+def test_the_first_example_of_the_manual_applies(mesh: PermissiveHost) -> None:
     page = (Path(__file__).parents[2] / "docs/tasks/permissive-mtls.md").read_text()
     (example,) = re.findall(r"<<'END'\n(.*?)END\n", page, re.S)
     mesh.allow(False)
@@ -139,7 +139,7 @@ def test_the_first_example_of_the_manual_applies(mesh: Mesh) -> None:
 
 
 @pytest.mark.parametrize(("kind", "port"), [("lictor", 7000), ("envoy", 7100)])
-def test_plaintext_callers_are_listed_until_strict_mode_cuts_them(mesh: Mesh, kind: str, port: int) -> None:
+def test_plaintext_callers_are_listed_until_strict_mode_cuts_them(mesh: PermissiveHost, kind: str, port: int) -> None:
     if kind == "envoy":
         need_envoy()
     host, legacy, db, web = mesh.host, mesh.legacy, f"db-{kind}", f"web-{kind}"
@@ -195,7 +195,7 @@ def test_plaintext_callers_are_listed_until_strict_mode_cuts_them(mesh: Mesh, ki
 
 
 @pytest.mark.parametrize("kind", ["lictor", pytest.param("envoy", marks=pytest.mark.external)])
-def test_a_port_that_the_rules_do_not_cover_is_reported(mesh: Mesh, kind: str) -> None:
+def test_a_port_that_the_rules_do_not_cover_is_reported(mesh: PermissiveHost, kind: str) -> None:
     if kind == "envoy":
         need_envoy()
     name, first = f"grown-{kind}", 7300 + 10 * (kind == "envoy")

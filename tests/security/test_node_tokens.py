@@ -13,11 +13,11 @@ import pytest
 from node.backend.acl.tokens import load_secret
 from node.config.file import parse_config
 from node.errors import PkiError
-from node.processes.startup.process import NodeProcess
 from node.security.tls import certificates as pki
 from raftstate.model.rows.acl import MANAGEMENT_ID, Token
 from raftstate.state.commands import DeleteToken, UpsertToken
 from tests.support.api.rpc import eventually
+from tests.support.nodes.in_process import whole_node
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
@@ -35,7 +35,7 @@ async def test_requests_need_a_token_with_the_required_permission(tmp_path: Path
         tmp_path / "cluster.toml",
     )
     pki.ensure_local_pki(config)
-    node = NodeProcess(config, config.node("server-1"), on_stop=lambda why: None)
+    node = whole_node(config, "server-1")
     await node.start()
     try:
         assert node.member is not None

@@ -15,8 +15,8 @@ import pytest
 from node.api.envoy import messages, types
 from node.api.envoy.server import ADS_SERVICE
 from node.config.file import parse_config
-from node.processes.startup.process import NodeProcess
 from node.security.tls import certificates as pki
+from tests.support.nodes.in_process import whole_node
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
@@ -38,7 +38,7 @@ async def node(directory: Path) -> AsyncIterator[int]:
         directory / "cluster.toml",
     )
     pki.ensure_local_pki(config)
-    process = NodeProcess(config, config.node("server-1"), on_stop=lambda why: None)
+    process = whole_node(config, "server-1")
     await process.start()
     try:
         async with aiohttp.ClientSession(headers={"X-Consul-Token": SECRET}) as session:

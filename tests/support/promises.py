@@ -29,11 +29,14 @@ _TRUE: Any = object()
 class _Wait:
     """The deadline, the last result and the pace of a wait."""
 
-    def __init__(self, clock: Callable[[], float], timeout_s: float, equals: Any, what: str) -> None:
+    def __init__(
+        self, clock: Callable[[], float], timeout_s: float, equals: Any, what: str, explain: Callable[[], object]
+    ) -> None:
         self._clock = clock
         self._timeout_s = timeout_s
         self._equals = equals
         self._what = what
+        self._explain = explain
         self._began_at = clock()
         self._polled_at = self._began_at
         self.last: Any = None
@@ -53,7 +56,8 @@ class _Wait:
 
     def failure(self) -> AssertionError:
         expected = "" if self._equals is _TRUE else f" to be {self._equals!r}"
-        return AssertionError(f"waited {self._timeout_s:g} s for {self._what}{expected}; last result: {self.last!r}")
+        text = f"waited {self._timeout_s:g} s for {self._what}{expected}; last result: {self.last!r}"
+        return AssertionError(f"{text}\n{self._explain()}".strip())
 
 
 def wait_until(
@@ -62,13 +66,14 @@ def wait_until(
     *,
     equals: Any = _TRUE,
     what: str = "the condition",
+    explain: Callable[[], object] = str,
     ignoring: tuple[type[Exception], ...] = (),
 ) -> Any:
     """Return the condition's first result that is true, or that ``equals`` a value. Fail with its last result.
 
-    An exception in ``ignoring`` means "not yet".
+    An exception in ``ignoring`` means "not yet". ``explain`` returns more for the failure's message, such as a log.
     """
-    wait = _Wait(time.monotonic, timeout_s, equals, what)
+    wait = _Wait(time.monotonic, timeout_s, equals, what, explain)
     while True:
         try:
             if wait.accepts(condition()):
@@ -84,10 +89,11 @@ async def eventually(
     *,
     equals: Any = _TRUE,
     what: str = "the condition",
+    explain: Callable[[], object] = str,
     ignoring: tuple[type[Exception], ...] = (),
 ) -> Any:
     """Like `wait_until`, while the event loop runs. The condition may return a coroutine."""
-    wait = _Wait(asyncio.get_running_loop().time, timeout_s, equals, what)
+    wait = _Wait(asyncio.get_running_loop().time, timeout_s, equals, what, explain)
     try:
         async with asyncio.timeout(timeout_s) as deadline:
             while True:

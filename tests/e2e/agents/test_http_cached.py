@@ -10,16 +10,16 @@ import aiohttp
 
 from node.backend.interface import Contact, QueryResult
 from node.errors import NoLeader
-from node.processes.startup.process import NodeProcess
 from tests.support.api.http_api import SigningBackend, TestCa, serving
 from tests.support.api.rpc import eventually
 from tests.support.nodes.cluster_steps import config_of
+from tests.support.nodes.in_process import whole_node
 from tests.support.promises import PATIENCE_S
 
 
 async def test_a_disconnected_agent_reports_stale_cached_responses(tmp_path: Path) -> None:
     config = config_of(tmp_path)
-    server, client = (NodeProcess(config, node, on_stop=lambda why: None) for node in config.nodes.values())
+    server, client = (whole_node(config, node.name) for node in config.nodes.values())
     await server.start()
     await client.start()
     url = f"http://127.0.0.1:{client.node.http_port}/v1/health/service/web"

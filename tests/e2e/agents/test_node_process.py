@@ -12,11 +12,11 @@ import aiohttp
 import pytest
 
 from node.config.settings import ClusterConfig
-from node.processes.startup.process import NodeProcess
 from node.security.tls.contexts import TlsFiles
 from raftstate.errors import RaftError
 from raftstate.replica.replica import Replica
 from tests.support.nodes.cluster_steps import config_of
+from tests.support.nodes.in_process import whole_node
 from tests.support.promises import PATIENCE_S
 
 pytestmark = pytest.mark.slow
@@ -36,7 +36,7 @@ async def leader_of(port: int) -> str:
 async def test_a_server_and_a_client_start_and_stop(tmp_path: Path) -> None:
     config = config_of(tmp_path)
     stops: list[str] = []
-    nodes = [NodeProcess(config, node, on_stop=stops.append) for node in config.nodes.values()]
+    nodes = [whole_node(config, node.name, on_stop=stops.append) for node in config.nodes.values()]
     for node in nodes:
         await node.start()
     try:
@@ -56,9 +56,9 @@ async def test_a_failed_start_leaves_nothing_open(tmp_path: Path) -> None:
     server = config.node("server-1")
     taken = await asyncio.start_server(lambda reader, writer: None, "127.0.0.1", server.http_port)
     with pytest.raises(OSError, match="in use"):
-        await NodeProcess(config, server, on_stop=lambda why: None).start()
+        await whole_node(config, server.name).start()
     taken.close()
-    again = NodeProcess(config, server, on_stop=lambda why: None)
+    again = whole_node(config, server.name)
     await again.start()
     await again.stop()
 
@@ -71,10 +71,10 @@ async def test_a_server_whose_raft_fails_to_start_releases_its_port(
     with monkeypatch.context() as patched:
         patched.setattr(Replica, "start", AsyncMock(side_effect=RaftError("what is on disk is damaged")))
         with pytest.raises(RaftError, match="damaged"):
-            await NodeProcess(config, server, on_stop=lambda why: None).start()
+            await whole_node(config, server.name).start()
     with pytest.raises(ConnectionRefusedError):
         await asyncio.open_connection("127.0.0.1", server.rpc_port)
-    again = NodeProcess(config, server, on_stop=lambda why: None)
+    again = whole_node(config, server.name)
     await again.start()
     await again.stop()
 

@@ -26,7 +26,7 @@ from cli.main import main
 from node.security.tls.contexts import ALPN_JOIN
 from node.version import CONSUL_VERSION
 from node.waiting import wait_until
-from tests.support.nodes.dev_agent import LICTOR, running
+from tests.support.nodes.agent_process import AgentProcess
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
@@ -111,7 +111,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     found = Server(ports["http"], directory / "config.json")
     found.config.write_text(json.dumps(config))
     log = directory / "agent.log"
-    with running(*LICTOR, "agent", "-config-file", str(found.config), log=log):
+    with AgentProcess(log, "-config-file", str(found.config)):
         assert wait_until(found.is_ready, 2 * PATIENCE_S), log.read_text()
         yield found
 

@@ -17,13 +17,13 @@ from msgspec.structs import replace
 from node.agent.servers.rediscovery import rejoin_replaced_cluster
 from node.api.envoy.hostnames import Hostnames
 from node.jobs import AgentJob, ClientJob
-from node.processes.startup.process import NodeProcess
 from node.tasks import Tasks
 from proxy.net import jobs
 from proxy.net.jobs import Job, OnFailure, ProxyJob, Supervisor, Work
 from tests.support.api.rpc import eventually
 from tests.support.gateways.mesh_gateways import Gateway
 from tests.support.nodes.federation import Datacenter, Federation, federation
+from tests.support.nodes.in_process import whole_node
 from tests.support.nodes.peering import export, peer, wait_until
 from tests.support.nodes.small_mesh import poll
 from tests.support.sidecars.linked_mesh import Workload, allow
@@ -179,7 +179,7 @@ async def test_an_essential_job_ends_the_process(
     faults.once.add(job)
     config = fed.add("dc1").config
     reasons: list[str] = []
-    node = NodeProcess(config, config.node("server-1"), on_stop=reasons.append)
+    node = whole_node(config, "server-1", on_stop=reasons.append)
     await node.start()
     stack.push_async_callback(node.stop)
     node.extend(AsyncMock())

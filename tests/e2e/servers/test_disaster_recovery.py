@@ -19,6 +19,7 @@ from node.config.trusted_network import VARIABLE
 from node.host.installation import LICTOR
 from node.security.tls import certificates
 from node.waiting import wait_until
+from tests.support.nodes.agent_process import AgentProcess
 from tests.support.nodes.released import V0_5, released
 from tests.support.nodes.set_up_hosts import SetUpHost, set_up_hosts
 from tests.support.ports import free_ports
@@ -55,11 +56,9 @@ class Agents:
 
     def start(self, names=NODES):
         for name in names:
-            command = [*LICTOR, "agent", "-config", self.write_config(name), "-node", name]
-            with (self.home / f"{name}.log").open("a") as log:
-                self.processes[name] = subprocess.Popen(
-                    command, cwd=self.home, env=os.environ | self.variables, stdout=log, stderr=log
-                )
+            flags = "-config", self.write_config(name), "-node", name
+            agent = AgentProcess(self.home / f"{name}.log", *flags, cwd=self.home, env=os.environ | self.variables)
+            self.processes[name] = agent.process
         for name in names:
             succeeds(self, lambda name=name: self.api(name).get("/v1/agent/connect/ca/leaf/started"))
 

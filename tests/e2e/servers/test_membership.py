@@ -32,6 +32,7 @@ from raftstate.raft.messages import AppendEntries, decode_message
 from raftstate.state.commands import KVSet
 from raftstate.state.hosts import Hosts as HostRecords
 from tests.support.api.rpc import eventually
+from tests.support.nodes.in_process import leader_among, whole_node
 from tests.support.nodes.teardown import skip_leadership_transfer
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
@@ -63,9 +64,9 @@ class Hosts:
 
     async def start(self, *hosts: str) -> None:
         for host in hosts:
-            self.running[host] = NodeProcess(
+            self.running[host] = whole_node(
                 self.config(host),
-                self.node(host),
+                self.node(host).name,
                 on_stop=lambda reason, host=host: self.exits.update({host: reason}),
             )
             await self.running[host].start()
@@ -95,8 +96,7 @@ class Hosts:
         await self.converge()
 
     async def leader(self) -> ServerNode:
-        await eventually(lambda: any(server.duties.leading for server in self.servers()))
-        return next(server for server in self.servers() if server.duties.leading)
+        return await leader_among(self.servers)
 
     async def followers(self) -> list[str]:
         leader = await self.leader()

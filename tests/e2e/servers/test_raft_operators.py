@@ -18,6 +18,7 @@ from cli.local.cluster.layout import Layout, Plan, write_plan
 from cli.local.cluster.processes import DEAD
 from cli.local.cluster.supervisor import Supervisor
 from node.waiting import wait_until
+from tests.support.nodes.supervised import supervised
 from tests.support.ports import cluster_offset
 from tests.support.promises import PATIENCE_S
 
@@ -36,16 +37,8 @@ def five(directory: Path) -> Iterator[Supervisor]:
         text = text.replace(f"[nodes.{late}]", f"[nodes.{late}]\njoin = true")
     layout.config.write_text(text + LIVENESS)
     supervisor = Supervisor(layout)
-    try:
-        supervisor.start(supervisor.names[:3])
-        supervisor.wait_ready(supervisor.names[:3], print)
+    with supervised(supervisor, supervisor.names[:3]):
         yield supervisor
-    except BaseException:
-        for name in supervisor.names:
-            print(f"--- {name}\n{supervisor.log_tail(name, 40)}")
-        raise
-    finally:
-        supervisor.stop(supervisor.names)
 
 
 def lictor(supervisor: Supervisor, at: str, *words: str) -> str:

@@ -67,7 +67,7 @@ async def until(condition: Callable[[], object]) -> None:
     assert await asyncio.to_thread(wait_until, condition, 2 * PATIENCE_S)
 
 
-class Mesh:
+class SharedHost:
     """A server, and a host whose shared proxy runs under a service manager."""
 
     def __init__(self, server: SetUpHost, host: SetUpHost, app_port: int) -> None:
@@ -150,7 +150,7 @@ class Mesh:
 
 
 @pytest.fixture(scope="module")
-def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
+def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SharedHost]:
     with (
         set_up_hosts(tmp_path_factory.mktemp("shared"), "server-1", "apps") as (server, host),
         serving(EchoServer(("127.0.0.1", 0), Echo)) as app_port,
@@ -158,7 +158,7 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
         server.set_up_server()
         server.shell(f"lictor join-token create -name apps -services {','.join((*RING, *EXTRAS))} >join.token")
         host.join(server.home / "join.token")
-        made = Mesh(server, host, app_port)
+        made = SharedHost(server, host, app_port)
         for name in (*RING, "excluded"):
             made.register(name)
 
@@ -174,7 +174,7 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
             made.proxy.stop()
 
 
-async def test_one_process_serves_each_service_under_its_own_identity(mesh: Mesh) -> None:
+async def test_one_process_serves_each_service_under_its_own_identity(mesh: SharedHost) -> None:
     pid = str(mesh.proxy.mains[-1])
     assert mesh.pids() == {**dict.fromkeys(RING, pid), "excluded": ""}
     assert re.findall(r"-exclude (\w+) matches no sidecar", mesh.log()) == ["typo"]
@@ -186,7 +186,7 @@ async def test_one_process_serves_each_service_under_its_own_identity(mesh: Mesh
         assert re.search(rf"^\[{name}\]   identity .*/svc/{name}$", mesh.log(), re.MULTILINE)
 
 
-async def test_metrics_logs_and_diagnostics_are_per_service(mesh: Mesh) -> None:
+async def test_metrics_logs_and_diagnostics_are_per_service(mesh: SharedHost) -> None:
     assert not await works(mesh.ports["s3"][2])
     metrics = mesh.metrics()
     assert re.findall(r'lictor_ready\{sidecar="(\w+)"\} 1', metrics) == sorted(RING)
@@ -200,7 +200,7 @@ async def test_metrics_logs_and_diagnostics_are_per_service(mesh: Mesh) -> None:
     assert "lictor intentions create -from s3 -to s5" in mesh.server.shell("lictor why s3 s5 || true")
 
 
-async def test_adding_changing_and_removing_a_service_loses_no_call_of_another(mesh: Mesh) -> None:
+async def test_adding_changing_and_removing_a_service_loses_no_call_of_another(mesh: SharedHost) -> None:
     async with mesh.undisturbed():
         await asyncio.to_thread(mesh.register, "late")
         await until_works(mesh.upstream("late"))
@@ -218,7 +218,7 @@ async def test_adding_changing_and_removing_a_service_loses_no_call_of_another(m
 
 @pytest.mark.parametrize("deletes_token", [False, True])
 async def test_a_deregistered_sidecar_serves_until_its_calls_or_its_token_end(
-    mesh: Mesh, deletes_token: bool
+    mesh: SharedHost, deletes_token: bool
 ) -> None:
     inbound = Calls(mesh.upstream("s6"))
     try:
@@ -241,7 +241,7 @@ async def test_a_deregistered_sidecar_serves_until_its_calls_or_its_token_end(
     await until_works(mesh.upstream("s7"))
 
 
-async def test_a_service_that_cannot_start_stops_no_other_and_is_retried(mesh: Mesh) -> None:
+async def test_a_service_that_cannot_start_stops_no_other_and_is_retried(mesh: SharedHost) -> None:
     async with mesh.undisturbed():
         with socket.create_server(("127.0.0.1", mesh.upstream("blocked"))):
             await asyncio.to_thread(mesh.register, "blocked")
@@ -254,7 +254,7 @@ async def test_a_service_that_cannot_start_stops_no_other_and_is_retried(mesh: M
         await asyncio.to_thread(mesh.deregister, "blocked")
 
 
-async def test_revoking_a_token_stops_only_that_service_until_it_has_a_new_one(mesh: Mesh) -> None:
+async def test_revoking_a_token_stops_only_that_service_until_it_has_a_new_one(mesh: SharedHost) -> None:
     accessor = mesh.host.api(mesh.host.token("service/s7")).get("/v1/acl/token/self").json()["AccessorID"]
     inbound, outbound = Calls(mesh.upstream("s6")), Calls(mesh.upstream("s7"))
     async with mesh.undisturbed("s6", "s7") as whole_round:
@@ -279,7 +279,7 @@ async def test_revoking_a_token_stops_only_that_service_until_it_has_a_new_one(m
         await until_works(inbound.port)
 
 
-async def test_a_reload_loses_no_call(mesh: Mesh) -> None:
+async def test_a_reload_loses_no_call(mesh: SharedHost) -> None:
     old = mesh.proxy.mains[-1]
     async with mesh.undisturbed():
         await mesh.proxy.reload()
@@ -288,7 +288,7 @@ async def test_a_reload_loses_no_call(mesh: Mesh) -> None:
     assert mesh.metrics().count("lictor_ready{") == len(RING)
 
 
-async def test_a_reload_that_would_lose_a_service_is_aborted(mesh: Mesh) -> None:
+async def test_a_reload_that_would_lose_a_service_is_aborted(mesh: SharedHost) -> None:
     file, mains = mesh.host.directory / "tokens/service/s11", mesh.proxy.mains
     secret, token_of_another = file.read_text(), mesh.host.token("service/s12")
     async with mesh.undisturbed():
@@ -303,7 +303,7 @@ async def test_a_reload_that_would_lose_a_service_is_aborted(mesh: Mesh) -> None
     assert mesh.proxy.mains == mains
 
 
-async def test_a_saturated_service_fails_no_call_of_another(mesh: Mesh) -> None:
+async def test_a_saturated_service_fails_no_call_of_another(mesh: SharedHost) -> None:
     received = 0
 
     async def flood() -> None:
@@ -328,7 +328,7 @@ async def test_a_saturated_service_fails_no_call_of_another(mesh: Mesh) -> None:
             await asyncio.gather(*floods, return_exceptions=True)
 
 
-async def test_a_service_with_its_own_sidecar_is_left_alone(mesh: Mesh) -> None:
+async def test_a_service_with_its_own_sidecar_is_left_alone(mesh: SharedHost) -> None:
     public, upstream, _ = mesh.ports["own"]
     mesh.root.put("/v1/connect/intentions/exact?source=own&destination=s0", {"Action": "allow"})
     add = f"lictor services add own -upstream s0:{upstream} -sidecar-port {public}"
@@ -340,7 +340,7 @@ async def test_a_service_with_its_own_sidecar_is_left_alone(mesh: Mesh) -> None:
     mesh.host.shell("lictor services remove own")
 
 
-async def test_after_a_restart_every_service_has_its_sockets_again(mesh: Mesh) -> None:
+async def test_after_a_restart_every_service_has_its_sockets_again(mesh: SharedHost) -> None:
     restart = asyncio.create_task(mesh.proxy.restart())
     while not restart.done():
         assert is_listening(mesh.upstream("s2"))
@@ -350,7 +350,7 @@ async def test_after_a_restart_every_service_has_its_sockets_again(mesh: Mesh) -
         await until_works(mesh.upstream(name))
 
 
-async def test_a_restart_of_the_agent_stops_no_sidecar(mesh: Mesh) -> None:
+async def test_a_restart_of_the_agent_stops_no_sidecar(mesh: SharedHost) -> None:
     starts = mesh.log().count("Sidecar of")
     async with mesh.undisturbed():
         await asyncio.to_thread(Background(mesh.host.directory).stop, Unit(AGENT_UNIT))
@@ -358,7 +358,7 @@ async def test_a_restart_of_the_agent_stops_no_sidecar(mesh: Mesh) -> None:
     assert mesh.log().count("Sidecar of") == starts
 
 
-async def test_it_starts_from_the_agents_cache_while_no_server_is_reachable(mesh: Mesh) -> None:
+async def test_it_starts_from_the_agents_cache_while_no_server_is_reachable(mesh: SharedHost) -> None:
     host, agent = mesh.host, Unit(AGENT_UNIT)
     Background(mesh.server.directory).stop(agent)
     try:
@@ -373,7 +373,7 @@ async def test_it_starts_from_the_agents_cache_while_no_server_is_reachable(mesh
         mesh.start_agent()
 
 
-def test_services_add_uses_the_shared_proxy_and_never_the_management_token(mesh: Mesh) -> None:
+def test_services_add_uses_the_shared_proxy_and_never_the_management_token(mesh: SharedHost) -> None:
     server = mesh.server
     public, upstream, second = free_ports(3)
     server.shell(f"""
@@ -408,7 +408,7 @@ def test_services_add_uses_the_shared_proxy_and_never_the_management_token(mesh:
     assert (server.directory / "tokens/service/job").exists()
 
 
-def test_a_port_stays_with_its_first_sidecar_while_that_is_down(mesh: Mesh) -> None:
+def test_a_port_stays_with_its_first_sidecar_while_that_is_down(mesh: SharedHost) -> None:
     host, port = mesh.host, mesh.upstream("excluded")
     conflict = f"port {port} belongs to the upstream s0 of excluded"
     assert conflict in host.shell(f"lictor services add late -shared -upstream s5:{port}", status=1)
@@ -437,7 +437,7 @@ def test_a_port_stays_with_its_first_sidecar_while_that_is_down(mesh: Mesh) -> N
         mesh.deregister("late")
 
 
-def test_repeated_sidecar_for_serves_only_those_instances(mesh: Mesh, tmp_path: Path) -> None:
+def test_repeated_sidecar_for_serves_only_those_instances(mesh: SharedHost, tmp_path: Path) -> None:
     host, log = mesh.host, tmp_path / "log"
     flags = ("-http-addr", f"127.0.0.1:{host.http_port}", "-token-dir", str(host.directory / "tokens"))
     selected = ("-sidecar-for", "excluded", "-sidecar-for", "s1", "-sidecar-for", "unknown")

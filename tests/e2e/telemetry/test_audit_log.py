@@ -19,8 +19,8 @@ import pytest
 import pytest_asyncio
 
 from cli.main import main
-from node.processes.startup.process import NodeProcess
 from tests.support.nodes.federation import Datacenter, Federation
+from tests.support.nodes.in_process import whole_node
 from tests.support.nodes.released import V0_4, Agent, agents, released
 from tests.support.telemetry.audited_cluster import LOG, SECRET, SERVERS, World, until
 from tests.support.trust.provider import Signer
@@ -55,7 +55,7 @@ async def world(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[World
             try:
                 for name in SERVERS:
                     made.start(name)
-                client = NodeProcess(primary.config, primary.config.node("client-1"), on_stop=lambda reason: None)
+                client = whole_node(primary.config, "client-1")
                 primary.nodes["client-1"] = client
                 await client.start()
                 await made.leader()
@@ -417,7 +417,7 @@ async def test_beside_a_server_and_an_agent_of_the_last_release(tmp_path: Path) 
         with agents() as processes:
             try:
                 processes |= {name: Agent(released(V0_4), older, name) for name in ("server-2", "client-1")}
-                node = NodeProcess(mixed.config, mixed.config.node("server-1"), on_stop=lambda reason: None)
+                node = whole_node(mixed.config, "server-1")
                 mixed.nodes["server-1"] = node
                 await node.start()
                 for name in mixed.config.nodes:  # the same write, retried through each node

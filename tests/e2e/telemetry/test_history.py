@@ -21,10 +21,10 @@ import pytest
 
 from cli.main import main
 from node.observability.history.archive import Archive
-from node.processes.startup.process import NodeProcess
 from tests.support.diagnosis.stand import PATIENT
 from tests.support.nodes.cluster import cluster
 from tests.support.nodes.federation import Federation, federation
+from tests.support.nodes.in_process import whole_node
 from tests.support.nodes.released import agents
 from tests.support.nodes.small_mesh import poll, small_mesh
 from tests.support.telemetry.audited_cluster import SERVERS, World, until
@@ -204,7 +204,7 @@ async def world(tmp_path):
             try:
                 for name in SERVERS:
                     made.start(name)
-                dc.nodes["client-1"] = NodeProcess(dc.config, dc.config.node("client-1"), on_stop=lambda reason: None)
+                dc.nodes["client-1"] = whole_node(dc.config, "client-1")
                 await dc.nodes["client-1"].start()
                 yield made
             finally:

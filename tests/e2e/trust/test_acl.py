@@ -7,6 +7,7 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import threading
@@ -26,6 +27,7 @@ from node.config.file import parse_config
 from node.security.tls import certificates as pki
 from node.waiting import wait_until
 from tests.support.consul.foreign_clients import npm_home
+from tests.support.nodes.agent_process import AgentProcess
 from tests.support.nodes.processes import ROOT, need, running
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, Since
@@ -84,9 +86,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Guarded]:
     made = Guarded(tmp_path_factory.mktemp("acl"))
     with ExitStack() as stack:
         for name in made.hosts:
-            command = [sys.executable, "-m", "cli", "agent", "-config", str(made.file), "-node", name]
-            log = stack.enter_context((made.directory / f"{name}.log").open("w"))
-            stack.enter_context(running(command, cwd=ROOT, stdout=log, stderr=log))
+            agent = AgentProcess(made.directory / f"{name}.log", "-config", str(made.file), "-node", name)
+            stack.callback(agent.end, signal.SIGKILL)
 
         def up() -> bool:
             try:

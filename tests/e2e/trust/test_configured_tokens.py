@@ -11,7 +11,7 @@ import pytest
 from cli.api.client import Api
 from cli.errors import Rejected, UserFacingError
 from node.waiting import wait_until
-from tests.support.nodes.dev_agent import LICTOR, running
+from tests.support.nodes.agent_process import AgentProcess
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
@@ -36,7 +36,7 @@ def test_a_token_that_is_removed_from_the_file_stops_applying(tmp_path):
         acl = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": ROOT, **tokens}}
         config = {"server": True, "bootstrap_expect": 1, "bind_addr": "127.0.0.1", "ports": ports, "acl": acl}
         (file := tmp_path / "agent.json").write_text(json.dumps(config | {"data_dir": str(tmp_path / "data")}))
-        with running(*LICTOR, "agent", f"-config-file={file}", log=tmp_path / "log"):
+        with AgentProcess(tmp_path / "log", f"-config-file={file}"):
             assert wait_until(lambda: _writes(root), PATIENCE_S)
             yield
 

@@ -62,7 +62,7 @@ def gateway_entry(port: int, *hosts: str) -> dict[str, Any]:
 
 
 @dataclass
-class Mesh:
+class SignedMesh:
     cluster: Datacenter
     gateway_port: int
     envoy: Workload
@@ -105,7 +105,7 @@ async def until_reply(context: ssl.SSLContext, port: int, request: bytes, expect
 
 
 @asynccontextmanager
-async def busy_mesh(directory: Path) -> AsyncIterator[Mesh]:
+async def busy_mesh(directory: Path) -> AsyncIterator[SignedMesh]:
     """Run a mesh in which no call between the sidecar and Envoy may fail."""
     need_envoy()
     options = {"settings": 'default_intention_policy = "allow"\n[audit_log]\nenabled = true', "xds": True}
@@ -121,7 +121,7 @@ async def busy_mesh(directory: Path) -> AsyncIterator[Mesh]:
             Workload(stack, us, "edge").start(gateway="ingress-gateway"),
         )
         async with load((envoy, "web"), (sidecar, "envoy")) as outcomes:
-            yield Mesh(us, port, envoy, sidecar, directory / "identity.pem")
+            yield SignedMesh(us, port, envoy, sidecar, directory / "identity.pem")
         assert all(outcomes)
 
 

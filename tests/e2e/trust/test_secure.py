@@ -37,6 +37,7 @@ from raftstate.model.rows.cluster_keys import DONE, SECURE_STEPS
 from raftstate.state.machine import StateMachine
 from tests.support.api.rpc import eventually
 from tests.support.apps.threads import QuietHandler, serving_http
+from tests.support.nodes.agent_process import AgentProcess
 from tests.support.nodes.processes import Writer, running
 from tests.support.nodes.released import V0_4, command, released
 from tests.support.ports import free_ports
@@ -82,7 +83,9 @@ class Hosts:
             config |= {"server": True, "bootstrap_expect": len(SERVERS)}
             config["acl"]["tokens"]["initial_management"] = TOKEN
         (file := self.directory / f"{node}.json").write_text(json.dumps(config | settings))
-        self.run(node, [*program, "agent", "-config-file", str(file)])
+        agent = AgentProcess(self.directory / f"{node}.log", "-config-file", str(file), program=program)
+        self._stack.callback(agent.end, signal.SIGKILL)
+        self.processes[node] = agent.process
 
     def restart(self, node: str, number: signal.Signals) -> None:
         """Stop a server, and start it with the current release."""

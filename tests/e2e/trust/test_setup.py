@@ -19,11 +19,10 @@ from cli.commands.check.finding import OK, SKIPPED
 from cli.errors import Rejected, UserFacingError
 from node.host.directory import HostDirectory
 from node.host.host_socket import socket_address
-from node.host.installation import LICTOR
 from node.waiting import wait_until
 from tests.support.apps.threads import serving
 from tests.support.diagnosis.advice import commands_in
-from tests.support.nodes.dev_agent import running
+from tests.support.nodes.agent_process import AgentProcess
 from tests.support.nodes.set_up_hosts import SetUpHost, set_up_hosts
 from tests.support.nodes.setup_calls import Echo, call, echoes, is_allowed, is_listening, resolves
 from tests.support.ports import free_ports
@@ -35,7 +34,7 @@ SECURITY = Path(__file__).resolve().parents[3] / "docs" / "concepts" / "security
 
 
 @dataclass
-class Mesh:
+class SetUpHosts:
     """`api` runs on the server, and `web` on two hosts, which call it at their ports."""
 
     server: SetUpHost
@@ -45,7 +44,7 @@ class Mesh:
 
 
 @pytest.fixture(scope="module")
-def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
+def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SetUpHosts]:
     with (
         set_up_hosts(tmp_path_factory.mktemp("setup"), "server-1", "web-1", "web-2", "spare") as hosts,
         serving(socketserver.ThreadingTCPServer(("127.0.0.1", 0), Echo)) as app_port,
@@ -62,20 +61,20 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
             assert "This host may run web" in host.join(server.home / "join.token")
             host.shell(f"lictor services add web -upstream api:{port} -sidecar-port {sidecar_ports.pop()}")
             assert wait_until(partial(is_allowed, port), PATIENCE_S)
-        yield Mesh(server, webs, ports, spare)
+        yield SetUpHosts(server, webs, ports, spare)
 
 
-def test_dns_works_on_every_host(mesh: Mesh) -> None:
+def test_dns_works_on_every_host(mesh: SetUpHosts) -> None:
     assert all(resolves(host, "api.service.consul") for host in (mesh.server, *mesh.webs))
 
 
-def test_check_on_a_client_skips_what_its_token_may_not_read(mesh: Mesh) -> None:
+def test_check_on_a_client_skips_what_its_token_may_not_read(mesh: SetUpHosts) -> None:
     report = json.loads(mesh.webs[0].shell("lictor check -json || true"))
     statuses = {row["Name"]: row["Status"] for row in report["Findings"]}
     assert (statuses["agent"], statuses["raft"]) == (OK, SKIPPED)
 
 
-def test_status_on_a_client_does_not_count_a_replaced_server(mesh: Mesh) -> None:
+def test_status_on_a_client_does_not_count_a_replaced_server(mesh: SetUpHosts) -> None:
     servers = mesh.server.api(mesh.server.token("management"))
     web = mesh.webs[0].api(mesh.webs[0].token("dns"))
     down = {"CheckID": "serfHealth", "Name": "Serf Health Status", "Status": "critical"}
@@ -94,7 +93,7 @@ def test_status_on_a_client_does_not_count_a_replaced_server(mesh: Mesh) -> None
         servers.put("/v1/catalog/deregister", {"Node": "old"})
 
 
-def test_root_operates_its_own_host_and_no_other(mesh: Mesh) -> None:
+def test_root_operates_its_own_host_and_no_other(mesh: SetUpHosts) -> None:
     web = mesh.webs[0]
     web.shell("lictor reload; lictor info; lictor debug -duration 1s")
     web.shell("lictor maint -enable -service web; lictor services add web; lictor maint -disable -service web")
@@ -115,7 +114,7 @@ def test_root_operates_its_own_host_and_no_other(mesh: Mesh) -> None:
             root.put(path, body)
 
 
-def test_flags_change_only_their_part_of_a_definition(mesh: Mesh) -> None:
+def test_flags_change_only_their_part_of_a_definition(mesh: SetUpHosts) -> None:
     server = mesh.server
     app_port, new_port, sidecar_port, upstream_port = free_ports(4)
     upstream = {"destination_name": "api", "local_bind_port": upstream_port, "config": {"connect_timeout_ms": 700}}
@@ -149,7 +148,7 @@ def test_flags_change_only_their_part_of_a_definition(mesh: Mesh) -> None:
     (server.directory / "run/lictor-sidecar@shop.pid").unlink()  # other tests inspect each of these processes
 
 
-def test_a_host_has_only_the_rights_of_its_services(mesh: Mesh) -> None:
+def test_a_host_has_only_the_rights_of_its_services(mesh: SetUpHosts) -> None:
     web = mesh.webs[0]
     assert "its join token did not name that service" in web.shell("lictor services add api", status=1)
     assert "server-1" in web.shell("lictor members")
@@ -163,7 +162,7 @@ def test_a_host_has_only_the_rights_of_its_services(mesh: Mesh) -> None:
         mesh.server.api().put("/v1/kv/key", b"value")
 
 
-def test_a_server_allows_one_host_another_service(mesh: Mesh) -> None:
+def test_a_server_allows_one_host_another_service(mesh: SetUpHosts) -> None:
     server, (web, other) = mesh.server, mesh.webs
     allow = "lictor services allow cart -node web-1 -json"
     assert [json.loads(server.shell(allow))["Changed"] for _ in range(2)] == [True, False]
@@ -183,7 +182,7 @@ def test_a_server_allows_one_host_another_service(mesh: Mesh) -> None:
         (web.directory / name).unlink()
 
 
-def test_removing_a_service_from_a_server_deletes_its_token(mesh: Mesh) -> None:
+def test_removing_a_service_from_a_server_deletes_its_token(mesh: SetUpHosts) -> None:
     server = mesh.server
     server.shell(f"lictor services add cart -sidecar-port {free_ports(1)[0]}")
     secret = server.token("service/cart")
@@ -195,7 +194,7 @@ def test_removing_a_service_from_a_server_deletes_its_token(mesh: Mesh) -> None:
     (server.directory / "run/lictor-sidecar@cart.pid").unlink()
 
 
-def test_a_missing_upstream_is_added_as_why_advises(mesh: Mesh) -> None:
+def test_a_missing_upstream_is_added_as_why_advises(mesh: SetUpHosts) -> None:
     server = mesh.server
     sidecar_port, port = free_ports(2)
     server.shell(f"lictor services add shop -sidecar-port {sidecar_port}")
@@ -210,7 +209,7 @@ def test_a_missing_upstream_is_added_as_why_advises(mesh: Mesh) -> None:
     (server.directory / "run/lictor-sidecar@shop.pid").unlink()
 
 
-def test_a_second_bootstrap_names_the_reset_file_that_allows_it(mesh: Mesh) -> None:
+def test_a_second_bootstrap_names_the_reset_file_that_allows_it(mesh: SetUpHosts) -> None:
     server = mesh.server
     advice = server.shell("lictor acl bootstrap >/dev/null 2>&1 || true; lictor acl bootstrap", status=1)
     index, file = re.findall(r"write (\d+) to (\S+),", advice)[0]
@@ -218,14 +217,14 @@ def test_a_second_bootstrap_names_the_reset_file_that_allows_it(mesh: Mesh) -> N
     server.shell("lictor acl bootstrap >/dev/null")
 
 
-def test_the_audit_log_names_the_token_of_a_registration(mesh: Mesh) -> None:
+def test_the_audit_log_names_the_token_of_a_registration(mesh: SetUpHosts) -> None:
     api = mesh.server.api(mesh.server.token("management"))
     records = api.get("/v1/operator/audit-log", {"object": "service/web"}).json()["Records"]
     assert records
     assert all(record["Actor"]["AccessorID"] and record["Actor"]["Node"] for record in records)
 
 
-def test_secrets_are_only_in_private_files(mesh: Mesh) -> None:
+def test_secrets_are_only_in_private_files(mesh: SetUpHosts) -> None:
     hosts = (mesh.server, *mesh.webs)
     files = [path for host in hosts for path in (host.directory / "tokens").rglob("*") if path.is_file()]
     files.append(mesh.server.home / "join.token")
@@ -240,7 +239,7 @@ def test_secrets_are_only_in_private_files(mesh: Mesh) -> None:
     assert [path for path in files if path.read_text().strip().partition("@")[0] in visible] == []
 
 
-def test_repeating_the_commands_changes_nothing(mesh: Mesh) -> None:
+def test_repeating_the_commands_changes_nothing(mesh: SetUpHosts) -> None:
     server, web = mesh.server, mesh.webs[0]
 
     def state() -> dict[Path, bytes]:
@@ -265,7 +264,7 @@ def test_repeating_the_commands_changes_nothing(mesh: Mesh) -> None:
     assert "already belongs to a node" in web.shell("lictor setup server", status=1)
 
 
-def test_a_host_returns_after_a_reboot_and_a_service_can_change(mesh: Mesh) -> None:
+def test_a_host_returns_after_a_reboot_and_a_service_can_change(mesh: SetUpHosts) -> None:
     web, (port,) = mesh.webs[0], free_ports(1)
     web.stop()
     assert "No changes" not in web.shell("lictor setup join")
@@ -276,7 +275,7 @@ def test_a_host_returns_after_a_reboot_and_a_service_can_change(mesh: Mesh) -> N
     assert wait_until(lambda: is_allowed(mesh.ports[0]), PATIENCE_S)
 
 
-def test_a_consul_configuration_joins_with_a_token_file(mesh: Mesh, tmp_path: Path) -> None:
+def test_a_consul_configuration_joins_with_a_token_file(mesh: SetUpHosts, tmp_path: Path) -> None:
     host = mesh.spare
     config = {
         "node_name": "web-consul",
@@ -286,14 +285,14 @@ def test_a_consul_configuration_joins_with_a_token_file(mesh: Mesh, tmp_path: Pa
         "ports": {"http": host.http_port, "dns": host.dns_port},
     }
     (tmp_path / "agent.json").write_text(json.dumps(config))
-    with running(*LICTOR, "agent", "-config-file", str(tmp_path / "agent.json"), log=tmp_path / "log"):
+    with AgentProcess(tmp_path / "log", "-config-file", str(tmp_path / "agent.json")):
         assert wait_until(lambda: is_listening(host.http_port), PATIENCE_S)
         assert wait_until(lambda: resolves(host, "api.service.consul"), PATIENCE_S)
         with pytest.raises(Rejected, match="Permission denied"):
             host.api().put("/v1/kv/key", b"value")
 
 
-def test_an_instance_is_revoked_on_one_node(mesh: Mesh) -> None:
+def test_an_instance_is_revoked_on_one_node(mesh: SetUpHosts) -> None:
     server, revoked = mesh.server, mesh.webs[1]
     assert "reported no certificate" in server.shell("lictor identity revoke -service-id api -node web-2", status=1)
     with closing(call(mesh.ports[0])) as spared, closing(call(mesh.ports[1])) as cut:
@@ -320,7 +319,7 @@ def follow(host: SetUpHost, title: str) -> str:
     return host.shell(section.split("```sh\n")[1].split("```")[0])
 
 
-def test_expelling_a_host_cuts_it_off_and_spares_the_others(mesh: Mesh) -> None:
+def test_expelling_a_host_cuts_it_off_and_spares_the_others(mesh: SetUpHosts) -> None:
     server, expelled = mesh.server, mesh.webs[1]
     with closing(call(mesh.ports[0])) as spared, closing(call(mesh.ports[1])) as cut:
         assert (echoes(spared), echoes(cut)) == (True, True)
@@ -343,7 +342,7 @@ def test_expelling_a_host_cuts_it_off_and_spares_the_others(mesh: Mesh) -> None:
         call(mesh.ports[1])
 
 
-def test_a_lost_server_is_rebuilt_from_a_backup_and_the_recovery_file(mesh: Mesh) -> None:
+def test_a_lost_server_is_rebuilt_from_a_backup_and_the_recovery_file(mesh: SetUpHosts) -> None:
     server = mesh.server
     assert wait_until(lambda: any(server.directory.glob("backups/*.snap")), PATIENCE_S), "backups are scheduled"
     assert (server.home / "lictor-recovery.key").stat().st_mode & 0o777 == 0o600
@@ -364,7 +363,7 @@ def test_a_lost_server_is_rebuilt_from_a_backup_and_the_recovery_file(mesh: Mesh
     assert "was deleted" not in sidecar_log.read_text()
 
 
-def test_a_host_whose_token_is_gone_is_told_to_rejoin(mesh: Mesh) -> None:
+def test_a_host_whose_token_is_gone_is_told_to_rejoin(mesh: SetUpHosts) -> None:
     host, api = mesh.webs[1], mesh.server.api(mesh.server.token("management"))
     accessor_id = mesh.server.api(host.token("dns")).get("/v1/acl/token/self").json()["AccessorID"]
     api.write("DELETE", f"/v1/acl/token/{accessor_id}")
@@ -372,14 +371,14 @@ def test_a_host_whose_token_is_gone_is_told_to_rejoin(mesh: Mesh) -> None:
     assert "no longer exists" in host.join(mesh.server.home / "join.token", status=1)
 
 
-def test_a_leaked_join_token_is_revoked(mesh: Mesh) -> None:
+def test_a_leaked_join_token_is_revoked(mesh: SetUpHosts) -> None:
     mesh.server.shell("lictor snapshot save before.snap")
     assert "web-pool" in follow(mesh.server, "A join token has leaked")
     mesh.server.shell("lictor snapshot restore before.snap")
     assert "was revoked" in mesh.spare.join(mesh.server.home / "join.token", status=1)
 
 
-def test_a_leaked_management_token_is_replaced(mesh: Mesh) -> None:
+def test_a_leaked_management_token_is_replaced(mesh: SetUpHosts) -> None:
     old = mesh.server.token("management")
     mesh.server.shell("lictor snapshot save leaked.snap")
     api = mesh.server.api(old)
@@ -396,7 +395,7 @@ def test_a_leaked_management_token_is_replaced(mesh: Mesh) -> None:
             host.api(old).put("/v1/kv/key", b"value")
 
 
-def test_leaked_keys_are_replaced(mesh: Mesh) -> None:
+def test_leaked_keys_are_replaced(mesh: SetUpHosts) -> None:
     server = mesh.server
 
     def secrets() -> list[object]:
@@ -413,7 +412,7 @@ def test_leaked_keys_are_replaced(mesh: Mesh) -> None:
     server.shell("! lictor snapshot inspect -recovery-file lictor-recovery.key new-backup.snap")
 
 
-def test_removing_a_host_warns_of_its_tokens_until_it_is_expelled(mesh: Mesh) -> None:
+def test_removing_a_host_warns_of_its_tokens_until_it_is_expelled(mesh: SetUpHosts) -> None:
     server, web = mesh.server, mesh.webs[0]
     web.stop()
     assert "lictor expel web-1" in server.shell("lictor force-leave web-1")

@@ -135,7 +135,7 @@ class World:
         return self.violations(targets)
 
 
-class Mesh:
+class SeededServices:
     """The services of one seed, and the model of what calls to them must do."""
 
     def __init__(self, world: World, seed: int) -> None:
@@ -332,7 +332,7 @@ def world() -> Iterator[World]:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_call_arrives_where_it_was_addressed_or_fails(world: World, seed: int) -> None:
-    mesh = Mesh(world, seed)
+    mesh = SeededServices(world, seed)
     mesh.start()
     try:
         for _ in mesh.changes():

@@ -107,7 +107,7 @@ class World:
         assert reached == expected
 
 
-class Mesh:
+class PortServices:
     """A service in each cluster, with two instances. The local one fails over to a standby with other defaults."""
 
     def __init__(self, world: World, seed: int) -> None:
@@ -177,7 +177,7 @@ def world() -> Iterator[World]:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_call_reaches_the_port_that_it_dialed_or_fails(world: World, seed: int) -> None:
-    mesh = Mesh(world, seed)
+    mesh = PortServices(world, seed)
     try:
         mesh.start()
         hosts = list(mesh.expected())

@@ -88,7 +88,7 @@ CURL = "curl -sS -m 20 http://echo-server.service.consul/"
 
 
 @dataclass
-class Mesh:
+class UsersHost:
     """Alice's app is ``web`` and Bob's is ``batch``. Only ``web`` may call the servers, which a third user runs."""
 
     alice: User
@@ -100,7 +100,7 @@ class Mesh:
 
 
 @pytest.fixture(scope="module")
-def mesh() -> Iterator[Mesh]:
+def mesh() -> Iterator[UsersHost]:
     need("curl", "go", "psql", "redis-cli", "redis-server", "setpriv")
     postgres = max(Path("/usr/lib/postgresql").glob("*/bin"))
     with host_cluster(servers=1, clients=0) as cluster:
@@ -131,11 +131,11 @@ def mesh() -> Iterator[Mesh]:
         for sidecar in (web, batch, *servers.values()):
             sidecar.wait_for()
         operator.wait_healthy(*servers)  # the HTTP, TCP and gRPC checks reach the apps
-        yield Mesh(alice, bob, web, batch, servers, programs)
+        yield UsersHost(alice, bob, web, batch, servers, programs)
 
 
 @pytest.mark.smoke
-def test_unconfigured_programs_call_under_their_users_identities(mesh: Mesh) -> None:
+def test_unconfigured_programs_call_under_their_users_identities(mesh: UsersHost) -> None:
     calls = {
         "curl -fsS http://echo-server.virtual.consul:1234/": HELLO,
         f"BACKEND_ADDR=echo-server.service.consul {mesh.programs}/echo-client": f"Client received: {HELLO}",
@@ -153,7 +153,7 @@ def test_unconfigured_programs_call_under_their_users_identities(mesh: Mesh) -> 
     mesh.bob.revoke("batch", "cache")
 
 
-def test_a_deleted_intention_cuts_a_live_call(mesh: Mesh) -> None:
+def test_a_deleted_intention_cuts_a_live_call(mesh: UsersHost) -> None:
     mesh.bob.allow("batch", "cache")
     wait_until(lambda: mesh.batch.run("redis-cli -h cache.service.consul ping") == (0, "PONG"))
     mesh.batch.begin("redis-cli -h cache.service.consul subscribe news")
@@ -164,7 +164,7 @@ def test_a_deleted_intention_cuts_a_live_call(mesh: Mesh) -> None:
     assert time.monotonic() - deleted_at < 3, "the promise is one second; the rest is for a busy machine"
 
 
-def test_the_app_and_the_host_are_separated(mesh: Mesh) -> None:
+def test_the_app_and_the_host_are_separated(mesh: UsersHost) -> None:
     host, web = mesh.alice.host, mesh.web
     assert web.run("redis-cli -p $CACHE_PORT ping") == (0, "PONG"), "a declared upstream works too"
     upstream_port = web.run("echo $CACHE_PORT")[1]
@@ -177,7 +177,7 @@ def test_the_app_and_the_host_are_separated(mesh: Mesh) -> None:
 
 
 @pytest.mark.parametrize("has_tproxy", [True, False])
-def test_what_is_intercepted(mesh: Mesh, has_tproxy: bool) -> None:
+def test_what_is_intercepted(mesh: UsersHost, has_tproxy: bool) -> None:
     alice, address = mesh.alice, mesh.alice.host.address
     (alice.home / "interception.py").write_text(INTERCEPTION)
     app = (sys.executable, "interception.py", address, str(VIRTUAL_V6[1]))
@@ -197,7 +197,7 @@ def test_what_is_intercepted(mesh: Mesh, has_tproxy: bool) -> None:
     server.communicate()
 
 
-def test_passed_ports_reach_the_hosts_loopback(mesh: Mesh) -> None:
+def test_passed_ports_reach_the_hosts_loopback(mesh: UsersHost) -> None:
     server = (
         "import socket; u = socket.socket(type=socket.SOCK_DGRAM); u.bind(('127.0.0.1', 7001)); "
         "t = socket.create_server(('127.0.0.1', 7000)); print(flush=True); t.accept()[0].sendall(b'tcp'); "
@@ -215,7 +215,7 @@ def test_passed_ports_reach_the_hosts_loopback(mesh: Mesh) -> None:
     assert mesh.web.run(command) == (0, "b'tcp'\nb'UDP'")
 
 
-def test_a_reload_loses_no_call(mesh: Mesh) -> None:
+def test_a_reload_loses_no_call(mesh: UsersHost) -> None:
     web, server = mesh.web, mesh.servers["echo-server"]
     web.begin(f"until [ -e stop ]; do {CURL} && redis-cli -p $CACHE_PORT ping || echo lost; done")
     wait_until(lambda: "PONG" in web.output())
@@ -230,7 +230,7 @@ def test_a_reload_loses_no_call(mesh: Mesh) -> None:
     assert {check["Status"] for check in mesh.alice.checks("echo-server")} == {"passing"}
 
 
-def test_checks_report_the_app_and_survive_a_new_registration(mesh: Mesh) -> None:
+def test_checks_report_the_app_and_survive_a_new_registration(mesh: UsersHost) -> None:
     bob, batch = mesh.bob, mesh.batch
     sidecar_port = bob.api("GET", "agent/service/batch-1-sidecar-proxy")["Port"]
     check = {"TCP": f"{bob.host.address}:8500", "Interval": "1s", "Status": "passing"}
@@ -246,7 +246,7 @@ def test_checks_report_the_app_and_survive_a_new_registration(mesh: Mesh) -> Non
     assert ip_address(address) in VIRTUAL_V4, "the mode is still transparent"
 
 
-def test_expose_checks_without_a_namespace(mesh: Mesh) -> None:
+def test_expose_checks_without_a_namespace(mesh: UsersHost) -> None:
     bob = mesh.bob
     # The app listens on loopback only, so the agent cannot reach it at the host's address.
     bob.register("plain", 6400, Check={"TCP": f"{bob.host.address}:6400", "Interval": "1s"})
@@ -265,7 +265,7 @@ def _is_gone(process: psutil.Process) -> bool:
 
 
 @pytest.mark.parametrize("victim", ["sidecar", "keeper", "app", "successor"])
-def test_nothing_is_left_after_kill_9(mesh: Mesh, victim: str) -> None:
+def test_nothing_is_left_after_kill_9(mesh: UsersHost, victim: str) -> None:
     name = f"killed-{victim}"
     mesh.bob.register(name)
     workers = "2" if victim == "sidecar" else "1"
@@ -291,7 +291,7 @@ def test_nothing_is_left_after_kill_9(mesh: Mesh, victim: str) -> None:
     assert sidecar.process.wait() != 0
 
 
-def test_the_hosts_resolver_daemons_are_hidden(mesh: Mesh) -> None:
+def test_the_hosts_resolver_daemons_are_hidden(mesh: UsersHost) -> None:
     mesh.bob.register("resolving")
     host_files = (
         "mount -t tmpfs tmpfs /run && mkdir -p /run/nscd /run/systemd/resolve && touch /run/nscd/socket "
@@ -305,7 +305,7 @@ def test_the_hosts_resolver_daemons_are_hidden(mesh: Mesh) -> None:
     assert done.stdout.split("===\n")[1] == "nameserver 127.0.0.1\nsearch lan\n"
 
 
-def test_an_agent_restart_fails_no_check(mesh: Mesh) -> None:
+def test_an_agent_restart_fails_no_check(mesh: UsersHost) -> None:
     cluster = mesh.bob.cluster
     cluster.stop("server-1")
     assert mesh.web.run(CURL) == (0, HELLO)
@@ -316,7 +316,7 @@ def test_an_agent_restart_fails_no_check(mesh: Mesh) -> None:
     assert "service:cache-1 is now critical" not in cluster.log("server-1").read_text()[logged:]
 
 
-def test_errors_name_the_alternative(mesh: Mesh) -> None:
+def test_errors_name_the_alternative(mesh: UsersHost) -> None:
     mesh.bob.register("refused")
     connect = shlex.join([*LICTOR, "connect", "-service-id", "refused-1", "-transparent", "--", "true"])
     both = f"{connect}; echo status $?; {shlex.join(LICTOR)} check"

@@ -77,7 +77,7 @@ def python(script: str) -> str:
 
 
 @dataclass
-class Mesh:
+class AppsHost:
     """Alice runs ``web``, with two workers. The operator runs the services that it may call."""
 
     alice: User
@@ -101,7 +101,7 @@ class Mesh:
 
 
 @pytest.fixture(scope="module")
-def mesh() -> Iterator[Mesh]:
+def mesh() -> Iterator[AppsHost]:
     need("curl", "nginx", "psql", "setpriv")
     with host_cluster(servers=1, clients=0) as cluster:
         cluster.start()
@@ -117,11 +117,11 @@ def mesh() -> Iterator[Mesh]:
         cluster.wait_ready()
         alice.register("web")
         flags = "-transparent", "-workers", "2", "-admin-port", "19000", "-pass", "7000"
-        yield Mesh(alice, operator, root, Sidecar(alice, "web", *flags, "--", *SHELL).wait_for())
+        yield AppsHost(alice, operator, root, Sidecar(alice, "web", *flags, "--", *SHELL).wait_for())
 
 
 @pytest.fixture(scope="module")
-def queue(mesh: Mesh) -> Sidecar:
+def queue(mesh: AppsHost) -> Sidecar:
     """A service on port 5672, whose app runs commands."""
     sidecar = mesh.service("queue", 5672, *SHELL)
     mesh.operator.wait_listed("queue")
@@ -136,7 +136,7 @@ def serve(sidecar: Sidecar, address: str, port: int) -> str:
     return f"kill {pid}; while [ -e /proc/{pid}/fd/0 ]; do sleep 0.05; done"
 
 
-def test_libpq_fails_over_in_its_first_call(mesh: Mesh, queue: Sidecar) -> None:
+def test_libpq_fails_over_in_its_first_call(mesh: AppsHost, queue: Sidecar) -> None:
     postgres = max(Path("/usr/lib/postgresql").glob("*/bin"))
     start = f"{postgres}/initdb -D data -U app -A trust -N && exec {postgres}/postgres -D data -k ''"
     mesh.service("db", 5432, "sh", "-c", start).wait_for("ready to accept connections")
@@ -146,7 +146,7 @@ def test_libpq_fails_over_in_its_first_call(mesh: Mesh, queue: Sidecar) -> None:
     assert mesh.web.run(f"psql 'host={hosts} user=app dbname=postgres' -Atc 'select 6 * 7'") == (0, "42")
 
 
-def test_a_port_probe_sees_whether_a_call_would_be_accepted(mesh: Mesh, queue: Sidecar) -> None:
+def test_a_port_probe_sees_whether_a_call_would_be_accepted(mesh: AppsHost, queue: Sidecar) -> None:
     wait_until(lambda: mesh.call("queue.service.consul", 5672) == REFUSED)
     assert mesh.web.run("bash -c 'echo >/dev/tcp/queue.service.consul/5672'")[0] == 1
     stop = serve(queue, "0.0.0.0", 5672)
@@ -160,7 +160,7 @@ def test_a_port_probe_sees_whether_a_call_would_be_accepted(mesh: Mesh, queue: S
     queue.run(stop)
 
 
-def test_closed_ports_outside_the_mesh_are_refused(mesh: Mesh) -> None:
+def test_closed_ports_outside_the_mesh_are_refused(mesh: AppsHost) -> None:
     for host, port in ((DEAD, 7001), (HOST_V6, 7001), ("localhost", 7000), ("240.0.0.77", 80)):
         assert mesh.call(host, port) == REFUSED, host
     assert mesh.call(SILENT, 7001, timeout_s=1.5) == "TimeoutError"
@@ -176,7 +176,7 @@ def test_closed_ports_outside_the_mesh_are_refused(mesh: Mesh) -> None:
     wait_until(lambda: any(failures()))
 
 
-def test_a_burst_of_handshakes_is_held_and_released(mesh: Mesh) -> None:
+def test_a_burst_of_handshakes_is_held_and_released(mesh: AppsHost) -> None:
     server = mesh.on_host(SERVER, ALIVE, "7003")
     script = f"""
 import socket
@@ -190,13 +190,13 @@ print(len({{sock.recv(9) for sock in clients}}))
     server.kill()
 
 
-def test_a_name_with_a_dead_address_fails_no_call(mesh: Mesh) -> None:
+def test_a_name_with_a_dead_address_fails_no_call(mesh: AppsHost) -> None:
     mesh.on_host(NAME_SERVER)
     mesh.on_host(SERVER, ALIVE, "7002")
     assert [mesh.call("two.example", 7002) for _ in range(4)] == ["1", "2", "3", "4"]
 
 
-def test_the_app_may_bind_any_address(mesh: Mesh) -> None:
+def test_the_app_may_bind_any_address(mesh: AppsHost) -> None:
     host = mesh.alice.host.address
     check = {"TCP": f"{host}:6000", "Interval": "1s"}
     sidecar = mesh.service("bound", 6000, *SHELL, Check=check)
@@ -212,7 +212,7 @@ def test_the_app_may_bind_any_address(mesh: Mesh) -> None:
     stranger.kill()
 
 
-def test_each_declared_port_is_found_or_refused(mesh: Mesh) -> None:
+def test_each_declared_port_is_found_or_refused(mesh: AppsHost) -> None:
     ports = [{"Name": name, "Port": 6100 + index, "Default": not index} for index, name in enumerate("abc")]
     sidecar = mesh.service("multi", 0, *SHELL, Ports=ports)
     serve(sidecar, mesh.alice.host.address, 6100)
@@ -223,7 +223,7 @@ def test_each_declared_port_is_found_or_refused(mesh: Mesh) -> None:
     assert [mesh.call("multi.service.consul", port) for port in (6102, 6103)] == [REFUSED] * 2, "closed, undeclared"
 
 
-def test_nginx_switches_user_and_root_stays_confined(mesh: Mesh) -> None:
+def test_nginx_switches_user_and_root_stays_confined(mesh: AppsHost) -> None:
     root = mesh.root
     root.home.chmod(0o755)
     (root.home / "nginx.conf").write_text(NGINX.format(root.home))
@@ -252,7 +252,7 @@ def test_nginx_switches_user_and_root_stays_confined(mesh: Mesh) -> None:
     wait_until(lambda: not Path(f"/proc/{pid}/ns/net").exists())
 
 
-def test_exec_runs_a_tool_for_the_owner_and_for_root_only(mesh: Mesh, queue: Sidecar) -> None:
+def test_exec_runs_a_tool_for_the_owner_and_for_root_only(mesh: AppsHost, queue: Sidecar) -> None:
     stop = serve(queue, "127.0.0.1", 15672)
     tool = (*LICTOR, "exec", "queue", "--", sys.executable, "-S", "-c", CLIENT, "localhost", "15672", "30")
     assert mesh.operator.run(*tool).stdout == "1\n"
@@ -264,7 +264,7 @@ def test_exec_runs_a_tool_for_the_owner_and_for_root_only(mesh: Mesh, queue: Sid
     queue.run(stop)
 
 
-def test_exec_leaves_the_exit_code_signals_and_terminal_to_the_command(mesh: Mesh, queue: Sidecar) -> None:
+def test_exec_leaves_the_exit_code_signals_and_terminal_to_the_command(mesh: AppsHost, queue: Sidecar) -> None:
     operator, prefix = mesh.operator, (*LICTOR, "exec", "queue", "--")
     assert operator.run(*prefix, "no-such-tool", check=False).returncode == 127
     done = operator.run(*prefix, "sh", "-c", "yes | head -1; exit 7", check=False)
@@ -283,7 +283,7 @@ def test_exec_leaves_the_exit_code_signals_and_terminal_to_the_command(mesh: Mes
         os.close(terminal)
 
 
-def test_dropped_datagrams_are_counted_and_reported(mesh: Mesh, queue: Sidecar) -> None:
+def test_dropped_datagrams_are_counted_and_reported(mesh: AppsHost, queue: Sidecar) -> None:
     alice = mesh.alice
     send = "import socket; [socket.socket(2, 2).sendto(b'x', (host, 8125)) for host in %r]"
     mesh.web.run(f'{PYTHON} -c "{send % (["127.0.0.1"] * 3 + [ALIVE],)}"')
@@ -302,7 +302,7 @@ def test_dropped_datagrams_are_counted_and_reported(mesh: Mesh, queue: Sidecar) 
     wait_until(lambda: is_reported("why", "web", "queue"))
 
 
-def test_a_refused_call_counts_once_although_both_families_are_tried(mesh: Mesh) -> None:
+def test_a_refused_call_counts_once_although_both_families_are_tried(mesh: AppsHost) -> None:
     mesh.operator.register("denying", 6200)
     Sidecar(mesh.operator, "denying", "-admin-port", "19001").wait_for()
     mesh.operator.wait_listed("denying")
@@ -319,7 +319,7 @@ def test_a_refused_call_counts_once_although_both_families_are_tried(mesh: Mesh)
     assert refused() == before + 5
 
 
-def test_a_wildcard_listener_is_reached_at_the_hosts_addresses_only(mesh: Mesh, queue: Sidecar) -> None:
+def test_a_wildcard_listener_is_reached_at_the_hosts_addresses_only(mesh: AppsHost, queue: Sidecar) -> None:
     for wildcard, address in (("0.0.0.0", mesh.alice.host.address), ("::", HOST_V6)):
         stop = serve(queue, wildcard, 6300)
         assert queue.run(f"{python(CLIENT)} {address} 6300 30")[1] == "1"
@@ -337,7 +337,7 @@ print(sock.recv(99).decode())
     queue.wait_for(f"dropped a UDP datagram to {ELSEWHERE}:6300")
 
 
-def test_a_kernel_without_the_log_and_socket_expressions_gets_a_warning(mesh: Mesh) -> None:
+def test_a_kernel_without_the_log_and_socket_expressions_gets_a_warning(mesh: AppsHost) -> None:
     user = User(mesh.alice.cluster, "server-1", 61002)
     nft = user.home / "nft"
     nft.write_text(f'#!/bin/sh\ncase $* in *" log "* | *" socket "*) exit 1;; esac\nexec {find()} "$@"\n')
@@ -350,7 +350,7 @@ def test_a_kernel_without_the_log_and_socket_expressions_gets_a_warning(mesh: Me
     server.kill()
 
 
-def test_a_sidecar_that_is_reloaded_from_0_5_keeps_its_namespace(mesh: Mesh) -> None:
+def test_a_sidecar_that_is_reloaded_from_0_5_keeps_its_namespace(mesh: AppsHost) -> None:
     """Its keeper still runs under the module name of that release."""
     user = User(mesh.alice.cluster, "server-1", 61015)
     code = user.home / "code"
@@ -370,7 +370,7 @@ def test_a_sidecar_that_is_reloaded_from_0_5_keeps_its_namespace(mesh: Mesh) -> 
     assert entered.stdout.strip() == sidecar.run("readlink /proc/self/ns/net")[1]
 
 
-def test_a_sidecar_that_is_reloaded_from_0_4_asks_for_a_restart(mesh: Mesh) -> None:
+def test_a_sidecar_that_is_reloaded_from_0_4_asks_for_a_restart(mesh: AppsHost) -> None:
     user = User(mesh.alice.cluster, "server-1", 61003)
     code = user.home / "code"
     shutil.copytree(released(V0_4), code)
@@ -389,7 +389,7 @@ def test_a_sidecar_that_is_reloaded_from_0_4_asks_for_a_restart(mesh: Mesh) -> N
     assert re.search(rf"0\.4\.0 has started \(pid [\d, ]*\b{sidecar.process.pid}\b", " ".join(error.split()))
 
 
-def test_refusals_and_exec_survive_a_reload(mesh: Mesh) -> None:
+def test_refusals_and_exec_survive_a_reload(mesh: AppsHost) -> None:
     mesh.web.process.send_signal(signal.SIGUSR2)
     mesh.web.wait_for("is the sidecar now")
     own = "-pid", str(mesh.web.process.pid)  # other tests have a service of this name

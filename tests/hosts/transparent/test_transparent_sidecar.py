@@ -89,7 +89,7 @@ node_prefix "" { policy = "read" }
 """
 
 
-class Mesh:
+class TransparentHost:
     """A development agent with the services web (transparent) and api, and a host outside the mesh."""
 
     def __init__(self, host: Host, outside: Host) -> None:
@@ -131,10 +131,10 @@ class Mesh:
 
 
 @pytest.fixture(scope="module")
-def mesh() -> Iterator[Mesh]:
+def mesh() -> Iterator[TransparentHost]:
     with Network() as network:
         host, outside = network.add("mesh"), network.add("outside")
-        mesh = Mesh(host, outside)
+        mesh = TransparentHost(host, outside)
         host.ip("route add local 240.0.0.0/4 dev lo")
         host.ip("route add local fd6c:6963:746f::/96 dev lo")
         host.run("nft", "-f", "-", input=RULES)
@@ -159,7 +159,7 @@ def mesh() -> Iterator[Mesh]:
         yield mesh
 
 
-def test_services_are_called_by_name_at_any_port(mesh: Mesh) -> None:
+def test_services_are_called_by_name_at_any_port(mesh: TransparentHost) -> None:
     calls = "call api.service.consul 1", "call API.virtual.dc1.consul. 443", "call6 api.virtual.consul 80"
     assert [mesh.ask(line) for line in calls] == ["api"] * 3
     mesh.api("config", {"Kind": "service-resolver", "Name": "alias", "Redirect": {"Service": "api"}})
@@ -172,20 +172,20 @@ def test_services_are_called_by_name_at_any_port(mesh: Mesh) -> None:
 
 
 @pytest.mark.skipif(not shutil.which("node"), reason="needs Node.js")
-def test_c_ares_gets_the_tagged_address(mesh: Mesh) -> None:
+def test_c_ares_gets_the_tagged_address(mesh: TransparentHost) -> None:
     address = mesh.api("catalog/connect/api")[0]["ServiceTaggedAddresses"]["consul-virtual"]["Address"]
     script = "require('dns').resolve4('api.service.consul', (error, found) => console.log(String(error ?? found)))"
     assert mesh.host.run(*mesh.with_nameserver("127.0.0.1", "node", "-e", script)).stdout.strip() == address
 
 
-def test_the_host_and_unreadable_services_are_not_reached(mesh: Mesh) -> None:
+def test_the_host_and_unreadable_services_are_not_reached(mesh: TransparentHost) -> None:
     targets = "127.0.0.1 8080", "::1 15001", "127.0.0.1 8500", f"{next(candidate_addresses('secret'))} 80"
     assert [mesh.ask(f"call {target}") for target in targets] == ["closed"] * 4
     assert mesh.host.run("curl", "-s", "127.0.0.1:15001", check=False).returncode
     wait_until(lambda: mesh.egress().get(("127.0.0.1", 15001), {}).get("BlockedBy") == "local-host")
 
 
-def test_an_unreadable_destination_is_blocked(mesh: Mesh) -> None:
+def test_an_unreadable_destination_is_blocked(mesh: TransparentHost) -> None:
     for name, host in (("secret-bank", "*.bank.example"), ("idle", "idle.example")):
         destination = {"Addresses": [host], "Port": 80}
         mesh.api("config", {"Kind": "service-defaults", "Name": name, "Destination": destination})
@@ -199,7 +199,7 @@ def test_an_unreadable_destination_is_blocked(mesh: Mesh) -> None:
     wait_until(lambda: any('service "secret-bank"' in row["Remedy"] for row in mesh.api("mesh/status")["Troubles"]))
 
 
-def test_services_without_a_sidecar_resolve_with_the_sidecars_token(mesh: Mesh) -> None:
+def test_services_without_a_sidecar_resolve_with_the_sidecars_token(mesh: TransparentHost) -> None:
     for name in ("legacy", "secret-legacy"):
         mesh.api("agent/service/register", {"Name": name, "Address": mesh.outside.address, "Port": 25})
     script = "import socket, sys; print(socket.gethostbyname(sys.argv[1] + '.service.consul.'))"
@@ -212,7 +212,7 @@ def test_services_without_a_sidecar_resolve_with_the_sidecars_token(mesh: Mesh) 
     assert not resolve("secret-legacy")
 
 
-def test_an_instance_is_dialed_directly(mesh: Mesh) -> None:
+def test_an_instance_is_dialed_directly(mesh: TransparentHost) -> None:
     assert mesh.ask("call 127.0.0.1 8080") == "closed"
     defaults = {"Kind": "service-defaults", "Name": "api", "TransparentProxy": {"DialedDirectly": True}}
     mesh.api("config", defaults)
@@ -220,7 +220,7 @@ def test_an_instance_is_dialed_directly(mesh: Mesh) -> None:
     wait_until(lambda: "upstream api.virtual/api routes to api, 1 instance" in mesh.log("web"))
 
 
-def test_a_reload_loses_no_call_and_a_deny_cuts_the_old_ones(mesh: Mesh) -> None:
+def test_a_reload_loses_no_call_and_a_deny_cuts_the_old_ones(mesh: TransparentHost) -> None:
     assert mesh.ask("hold api.service.consul 80") == "api"
     os.kill(int(re.findall(r"is ready, pid (\d+)", mesh.log("web"))[-1]), signal.SIGUSR2)
 
@@ -234,7 +234,7 @@ def test_a_reload_loses_no_call_and_a_deny_cuts_the_old_ones(mesh: Mesh) -> None
     assert mesh.ask("wait - -") == "closed"
 
 
-def test_egress_is_counted_learned_and_closed(mesh: Mesh) -> None:
+def test_egress_is_counted_learned_and_closed(mesh: TransparentHost) -> None:
     assert mesh.ask("call up.example. 25") == "outside"
     mesh.outside.ip("address add 192.0.2.100/24 dev eth0")
     assert mesh.ask("call 192.0.2.100 80 shop.example") == mesh.ask("call 192.0.2.100 25") == "outside"
@@ -263,7 +263,7 @@ def test_egress_is_counted_learned_and_closed(mesh: Mesh) -> None:
     assert "lacks service:read" in mesh.api("mesh/why?source=web&destination=secret")["Text"]
 
 
-def test_a_passthrough_call_falls_back_to_the_other_addresses_of_its_name(mesh: Mesh) -> None:
+def test_a_passthrough_call_falls_back_to_the_other_addresses_of_its_name(mesh: TransparentHost) -> None:
     mesh.api("config", {"Kind": "mesh", "Name": "mesh"})
     mesh.outside.ip("address add 192.0.2.102/24 dev eth0")
     mesh.host.ip("route add local 2001:db8::2 dev lo")  # nothing listens there

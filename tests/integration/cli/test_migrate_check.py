@@ -21,7 +21,7 @@ from raftstate.model.rows.migration import Phase
 from raftstate.state.commands import EndMigration, SetMigrationPhase, StageHandover, StartMigration
 from tests.support.api.acl import ROOT
 from tests.support.consul.recorded import RECORDINGS, RecordedConsul, recorded_consul
-from tests.support.nodes.dev_agent import LICTOR, running
+from tests.support.nodes.agent_process import AgentProcess
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
@@ -37,7 +37,7 @@ def lictor(tmp_path: Path) -> Iterator[Lictor]:
         "connect": {"enabled": True, "ca_config": {"cluster_id": CLUSTER_ID}},
     }
     (tmp_path / "agent.json").write_text(json.dumps(config))
-    with running(*LICTOR, "agent", "-dev", f"-config-file={tmp_path}/agent.json", log=tmp_path / "log"):
+    with AgentProcess(tmp_path / "log", "-dev", f"-config-file={tmp_path}/agent.json"):
         api = ApiClient(f"127.0.0.1:{config['ports']['http']}", PATIENCE_S, ROOT)
         wait_for(lambda: "" if read_roots(api) and api.get("/v1/acl/token/self") else "starting", PATIENCE_S)
         wait_for(lambda: "" if Lictor(api).status().can_delegate else "no feature level", PATIENCE_S)

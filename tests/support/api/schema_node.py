@@ -7,8 +7,8 @@ import threading
 from pathlib import Path
 
 from node.config.file import load_config
-from node.processes.startup.process import NodeProcess
 from node.security.tls import certificates as pki
+from tests.support.nodes.in_process import whole_node
 from tests.support.ports import free_ports
 
 TIMEOUT_S = 60.0
@@ -40,7 +40,7 @@ class Node:
         self._ready = threading.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._over = asyncio.Event()
-        self._process = NodeProcess(config, config.node("server-1"), on_stop=lambda why: None)
+        self._process = whole_node(config, "server-1")
         # `asyncio.run` ends what is left: a loop that is merely closed leaves generators and threads to be found.
         self._thread = threading.Thread(target=lambda: asyncio.run(self._run()))
 

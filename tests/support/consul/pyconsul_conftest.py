@@ -20,8 +20,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from node.config.file import load_config
-from node.processes.startup.process import NodeProcess
 from node.security.tls.certificates import ensure_local_pki
+from tests.support.nodes.in_process import whole_node
 
 CONSUL_VERSION = "1.20.6"
 """The version whose answers the tests expect."""
@@ -53,7 +53,7 @@ def serve(directory: Path, token: str = "") -> Iterator[int]:
     loop, over = asyncio.new_event_loop(), asyncio.Event()
 
     async def run() -> None:
-        node = NodeProcess(config, config.node("server-1"), on_stop=lambda why: loop.call_soon_threadsafe(over.set))
+        node = whole_node(config, "server-1", on_stop=lambda why: loop.call_soon_threadsafe(over.set))
         await node.start()
         await over.wait()
         await node.stop()

@@ -11,8 +11,9 @@ from node.agent.servers.node import ClientNode
 from node.config.file import parse_config
 from node.config.settings import ClusterConfig
 from node.security.tls import certificates as pki
-from node.server.node import ServerNode, open_server
+from node.server.node import ServerNode
 from tests.support.api.rpc import eventually
+from tests.support.nodes.in_process import leader_among, start_member
 from tests.support.nodes.teardown import skip_leadership_transfer
 from tests.support.ports import free_ports
 
@@ -42,14 +43,12 @@ class Cluster:
         self.clients: dict[str, ClientNode] = {}
 
     async def start_server(self, name: str) -> ServerNode:
-        server = await open_server(self.config, self.config.node(name))
-        await server.start()
+        server = await start_member(self.config, name)
         self.servers[name] = server
         return server
 
     async def start_client(self, name: str) -> ClientNode:
-        client = ClientNode(self.config, self.config.node(name))
-        await client.start()
+        client = await start_member(self.config, name)
         self.clients[name] = client
         return client
 
@@ -58,12 +57,7 @@ class Cluster:
 
     async def leader(self) -> ServerNode:
         """Return the leader once it is ready to serve."""
-
-        def leads() -> bool:
-            return any(server.duties.leading for server in self.servers.values())
-
-        await eventually(leads)
-        return next(server for server in self.servers.values() if server.duties.leading)
+        return await leader_among(self.servers.values)
 
     async def follower(self) -> ServerNode:
         leader = await self.leader()

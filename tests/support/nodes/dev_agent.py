@@ -5,17 +5,16 @@ from __future__ import annotations
 import contextlib
 import os
 import subprocess
-import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from cli.commands.demo.stage import is_listening
 from node.waiting import wait_until
+from tests.support.nodes.agent_process import LICTOR, AgentProcess
 from tests.support.nodes.teardown import ask_to_stop
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
-LICTOR = (sys.executable, "-P", "-m", "cli")
 STOP_S = 15.0
 
 
@@ -62,6 +61,6 @@ def dev_agent(directory: Path, *flags: str) -> Iterator[str]:
     http, dns, server, grpc = free_ports(4)
     ports = f"ports {{ http = {http} dns = {dns} server = {server} grpc = {grpc} }}"
     log = directory / "lictor.log"
-    with running(*LICTOR, "agent", "-dev", "-hcl", ports, *flags, log=log):
+    with AgentProcess(log, "-dev", "-hcl", ports, *flags):
         assert wait_until(lambda: answers(f"127.0.0.1:{http}"), PATIENCE_S), log.read_text()
         yield f"127.0.0.1:{http}"

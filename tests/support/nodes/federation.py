@@ -28,7 +28,7 @@ from node.host.files import write_private
 from node.processes.startup.process import NodeProcess
 from node.security.tls import certificates as pki
 from node.server.node import ServerNode
-from tests.support.api.rpc import eventually
+from tests.support.nodes.in_process import leader_among, whole_node
 from tests.support.nodes.teardown import skip_leadership_transfer
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
@@ -59,10 +59,7 @@ class Datacenter:
 
     async def start(self, *names: str) -> None:
         """Start these nodes, or all, and wait for a leader."""
-        processes = {
-            name: NodeProcess(self.config, self.config.node(name), on_stop=lambda reason: None)
-            for name in names or self.config.nodes
-        }
+        processes = {name: whole_node(self.config, name) for name in names or self.config.nodes}
         self.nodes |= processes
         await asyncio.gather(*(process.start() for process in processes.values()))
         await self.leader()
@@ -78,8 +75,7 @@ class Datacenter:
 
     async def leader(self) -> ServerNode:
         """Return the leader once it is ready to serve."""
-        await eventually(lambda: any(server.duties.leading for server in self.servers.values()))
-        return next(server for server in self.servers.values() if server.duties.leading)
+        return await leader_among(lambda: self.servers.values())  # noqa: PLW0108 - they may still be starting
 
     def backend(self, node: str = "server-1") -> Backend:
         member = self.nodes[node].member

@@ -11,10 +11,10 @@ from typing import Any
 from node.backend.acl.tokens import hash_secret
 from node.config.file import parse_config
 from node.host.files import write_private
-from node.processes.startup.process import NodeProcess
 from raftstate.model.rows.acl import Policy, Token
 from raftstate.state import commands as c
 from tests.support.nodes.cluster_steps import config_of
+from tests.support.nodes.in_process import running_node
 
 KEYS = [f"app/{folder}/{number:04}" for folder in "ab" for number in range(1024)]
 
@@ -28,18 +28,12 @@ async def cluster(directory: Path) -> AsyncIterator[list[Any]]:
     config = parse_config(
         f'[cluster]\nacl_enabled = true\nacl_token_file = "{directory}/token"\n{path.read_text()}', path
     )
-    nodes: list[Any] = [NodeProcess(config, node, on_stop=lambda why: None) for node in config.nodes.values()]
-    for node in nodes:
-        await node.start()
-    try:
+    async with running_node(config, "server-1") as server, running_node(config, "client-1") as agent:
         for start in range(0, len(KEYS), 64):
-            await nodes[0].member.backend.apply(
+            await server.member.backend.apply(
                 c.Txn(tuple(c.TxnKV("set", key, b"x" * 1000) for key in KEYS[start : start + 64]))
             )
-        yield nodes
-    finally:
-        for node in reversed(nodes):
-            await node.stop()
+        yield [server, agent]
 
 
 async def token_for(server: Any, rules: str) -> str:

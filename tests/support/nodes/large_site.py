@@ -14,7 +14,6 @@ from typing import Any
 from node.backend.acl.tokens import hash_secret
 from node.config.file import parse_config
 from node.host.files import write_private
-from node.processes.startup.process import NodeProcess
 from raftstate.model.rows.acl import Policy, Token
 from raftstate.model.rows.auth_method import AuthMethod, BindingRule, MethodConfig
 from raftstate.model.rows.catalog import CRITICAL, PASSING, Check, Node, ServiceInstance, ServiceProxy
@@ -22,6 +21,7 @@ from raftstate.model.rows.intention import Intention
 from raftstate.model.rows.prepared_query import PreparedQuery, ServiceQuery
 from raftstate.state import commands as c
 from tests.support.nodes.cluster_steps import config_of
+from tests.support.nodes.in_process import running_node
 from tests.support.trust.provider import Signer
 
 NODES = 1000
@@ -53,17 +53,14 @@ async def large_site(directory: Path) -> AsyncIterator[Site]:
     write_private(directory / "token", ROOT.encode())
     text = f'[cluster]\nacl_enabled = true\nacl_token_file = "{directory}/token"\n'
     config = parse_config(f'{text}{path.read_text()}[liveness]\nnode_ttl = "1h"\n', path)
-    server, agent = [NodeProcess(config, node, on_stop=lambda why: None) for node in config.nodes.values()]
     signer = Signer()
     async with AsyncExitStack() as stack:
-        await server.start()
-        stack.push_async_callback(server.stop)
+        server = await stack.enter_async_context(running_node(config, "server-1"))
         for commands in (_catalog(), _keys(), _access(signer)):
             while batch := list(islice(commands, 100)):
                 for applied in await asyncio.gather(*map(server.member.backend.apply, batch)):
                     applied.unwrap()
-        await agent.start()
-        stack.push_async_callback(agent.stop)
+        agent = await stack.enter_async_context(running_node(config, "client-1"))
         yield Site(server, agent, signer.token(exp=2**32))
 
 

@@ -16,6 +16,7 @@ from typing import NamedTuple
 import pytest
 
 from cli.compiled import PACKAGES, ROOT
+from tests.support.nodes.agent_process import AgentProcess
 from tests.support.system.archives import unpack
 
 
@@ -80,20 +81,12 @@ def command(tree: Path, *arguments: str) -> list[str]:
     return ["env", f"PYTHONPATH={tree}", sys.executable, "-P", *arguments]
 
 
-class Agent:
+class Agent(AgentProcess):
     """A node process that runs a given release."""
 
     def __init__(self, tree: Path, config: Path, name: str) -> None:
-        self.log = config.with_name(f"{name}-released.log")
-        with self.log.open("ab") as output:
-            arguments = ("-m", "cli", "agent", "-config", str(config), "-node", name)
-            self.process = subprocess.Popen(command(tree, *arguments), stdout=output, stderr=output)
-
-    def end(self, number: signal.Signals = signal.SIGTERM) -> None:
-        """Stop the process and wait for it to exit."""
-        if self.process.poll() is None:
-            self.process.send_signal(number)
-        self.process.wait(30)
+        log = config.with_name(f"{name}-released.log")
+        super().__init__(log, "-config", str(config), "-node", name, program=command(tree, "-m", "cli"))
 
 
 @contextmanager

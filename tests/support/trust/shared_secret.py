@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import http.client
 import os
-import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -14,6 +13,7 @@ from pathlib import Path
 from cli.api.client import Api
 from cli.errors import UserFacingError
 from node.waiting import wait_until
+from tests.support.nodes.agent_process import AgentProcess
 from tests.support.promises import PATIENCE_S
 
 KEYS = ("pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=", "aPuGh+5UDskRAbkLaXRzFoSOcSM+5vAK+NEYOWHJH7w=")
@@ -22,20 +22,10 @@ KEYS = ("pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=", "aPuGh+5UDskRAbkLaXRzFoS
 @contextmanager
 def agent(directory: Path, *flags: str, **variables: str) -> Iterator[subprocess.Popen[bytes]]:
     """Run an agent on loopback until the end of the block."""
-    command = [sys.executable, "-P", "-m", "cli", "agent", "-bind=127.0.0.1", "-dns-port=-1", *flags]
-    log = directory.with_suffix(".log")
-    with (
-        log.open("a") as file,
-        subprocess.Popen(
-            [*command, f"-data-dir={directory}"], stdout=file, stderr=file, env=os.environ | variables
-        ) as one,
-    ):
-        try:
-            yield one
-        finally:
-            one.send_signal(signal.SIGTERM)
-            one.wait(PATIENCE_S)
-    assert one.returncode == 0, log.read_text()
+    flags = ("-bind=127.0.0.1", "-dns-port=-1", *flags, f"-data-dir={directory}")
+    with AgentProcess(directory.with_suffix(".log"), *flags, env=os.environ | variables) as one:
+        yield one.process
+    assert one.process.returncode == 0, one.log.read_text()
 
 
 def has_members(api: Api, *names: str) -> bool:

@@ -26,7 +26,7 @@ RATE = 3
 INTERVAL_S = 15
 
 
-class Mesh:
+class ReportingProxy:
     """A proxy that serves `RATE` calls per second, its agent and two servers. In its first minute, all calls fail
     slowly.
     """
@@ -91,9 +91,9 @@ class Mesh:
 
 
 @pytest.fixture
-async def mesh(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Mesh]:
+async def mesh(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[ReportingProxy]:
     """A mesh that has run for half an hour."""
-    mesh = Mesh(monkeypatch)
+    mesh = ReportingProxy(monkeypatch)
     mesh.connect()
     await mesh.run(1800)
     yield mesh
@@ -103,7 +103,7 @@ async def mesh(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Mesh]:
 
 @pytest.mark.parametrize("is_older_agent", [False, True])
 @pytest.mark.parametrize("reconnects_after_s", [0, INTERVAL_S])
-async def test_an_agent_restarts(mesh: Mesh, reconnects_after_s: int, is_older_agent: bool) -> None:
+async def test_an_agent_restarts(mesh: ReportingProxy, reconnects_after_s: int, is_older_agent: bool) -> None:
     mesh.restart_agent()
     mesh.is_older_agent = is_older_agent
     if reconnects_after_s:
@@ -112,7 +112,7 @@ async def test_an_agent_restarts(mesh: Mesh, reconnects_after_s: int, is_older_a
     await mesh.assert_no_replay()
 
 
-async def test_old_errors_and_latencies_are_not_current_after_an_agent_restart(mesh: Mesh) -> None:
+async def test_old_errors_and_latencies_are_not_current_after_an_agent_restart(mesh: ReportingProxy) -> None:
     mesh.restart_agent()
     mesh.connect()
     (pair,) = traffic_of([("n1", await mesh.run(INTERVAL_S))], ())["Pairs"]
@@ -120,28 +120,28 @@ async def test_old_errors_and_latencies_are_not_current_after_an_agent_restart(m
     assert (pair["Calls"], pair["Errors"]) == (1815 * RATE, 60 * RATE), "the totals are kept"
 
 
-async def test_a_sidecar_reconnects_after_minutes(mesh: Mesh) -> None:
+async def test_a_sidecar_reconnects_after_minutes(mesh: ReportingProxy) -> None:
     mesh.disconnect()
     await mesh.run(600)
     mesh.connect()
     await mesh.assert_no_replay()
 
 
-async def test_a_sidecar_responds_again_after_minutes(mesh: Mesh) -> None:
+async def test_a_sidecar_responds_again_after_minutes(mesh: ReportingProxy) -> None:
     mesh.connected["api"].unresponsive = True
     await mesh.run(600)
     mesh.connected["api"].unresponsive = False
     await mesh.assert_no_replay()
 
 
-async def test_a_reloaded_sidecar_loses_no_call(mesh: Mesh) -> None:
+async def test_a_reloaded_sidecar_loses_no_call(mesh: ReportingProxy) -> None:
     mesh.proxy_since = mesh.now
     mesh.connect()
     await mesh.assert_no_replay()
     assert min((await mesh.chart("api"))[-10:]) == pytest.approx(RATE)
 
 
-async def test_an_agent_moves_to_another_server_and_back(mesh: Mesh) -> None:
+async def test_an_agent_moves_to_another_server_and_back(mesh: ReportingProxy) -> None:
     for _ in range(3):
         await mesh.run(INTERVAL_S)
         mesh.now -= 2  # it is back before the first server takes it for silent
